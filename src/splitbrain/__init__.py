@@ -23,6 +23,7 @@ if TYPE_CHECKING:
         NamespacedSystem,
         ProgramSystem,
     )
+    from splitbrain.campaigns.sweep.handle import Sweep
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
@@ -147,6 +148,7 @@ __all__ = [
     "StandardOptions",
     "Step",
     "Stream",
+    "Sweep",
     "System",
     "SystemUnderTest",
     "Taken",
@@ -245,6 +247,7 @@ _HOMES = {
     "StandardOptions": "splitbrain.systems.standard_options",
     "Step": "splitbrain.checkers.verdict",
     "Stream": "splitbrain.env.random",
+    "Sweep": "splitbrain.campaigns.sweep.handle",
     "System": "splitbrain._compat.systems.base",
     "SystemUnderTest": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",

@@ -35,6 +35,8 @@ from typing import TYPE_CHECKING, Any, Final, cast
 import pytest
 
 if TYPE_CHECKING:
+    from splitbrain.campaigns.sweep.handle import Sweep
+    from splitbrain.pytest_sweeps import SweptTest
     from splitbrain.runner.result import WatchedResult
 
 
@@ -42,6 +44,7 @@ _SEED_COUNT: Final = 1_000_000
 _BASE_SEED: Final = "splitbrain_base_seed"
 _BASE_SEED_KEY: Final = pytest.StashKey[int]()
 _RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
+_SWEEP_KEY: Final = pytest.StashKey["SweptTest"]()
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
@@ -98,6 +101,13 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         default="skip",
         help="whether a test fails or is skipped if this machine cannot run it (default: skip)",
     )
+    group.addoption(
+        "--splitbrain-attempt",
+        metavar="STEP",
+        action="append",
+        help="make only this attempt of a sweep, as printed by a failure; repeat the option for "
+        "each step",
+    )
     parser.addini(
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
@@ -115,6 +125,11 @@ def pytest_configure(config: pytest.Config) -> None:
         "markers",
         f"splitbrain({arguments}): test a distributed system under faults; the splitbrain "
         "fixture holds the result",
+    )
+    config.addinivalue_line(
+        "markers",
+        "sweep(stack, *, faults, minutes, ...): repeat the test with a fault at each call between "
+        "the services of a splitbrain.Stack; the test uses the sweep fixture",
     )
     if config.getoption("--splitbrain-repeat") < 1:
         raise pytest.UsageError("invalid value for --splitbrain-repeat: expected at least 1")
@@ -221,7 +236,7 @@ class Runner:
         substrate = self._item.config.getoption("--splitbrain-on")
         settings = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
-        seed, store = self._seed(settings.get("seed")), self._results_dir()
+        seed, store = self._seed(settings.get("seed")), _results_dir(self._item.config)
         try:
             result = run_trial(
                 settings, store=store, seed=seed, beside=test_directory, on_note=self._add_note
@@ -265,14 +280,6 @@ class Runner:
             )
         return reason
 
-    def _results_dir(self) -> Path:
-        config = self._item.config
-        directory = config.getoption("--splitbrain-results-dir")
-        if directory is not None:
-            return Path(config.invocation_params.dir, directory)
-        directory = config.getini("splitbrain_results_dir") or config.getini("splitbrain_store")
-        return Path(config.rootpath, directory)
-
     def _seed(self, test_seed: Any) -> int:
         """Return ``--splitbrain-seed``, the test's own seed, or a seed derived from the test's ID."""
         repetition = _repetition(self._item)
@@ -289,6 +296,14 @@ class Runner:
         base_seed = self._item.config.stash[_BASE_SEED_KEY]
         seed_text = f"{base_seed} {_stable_id(self._item)} {repetition} {len(self._results)}"
         return int.from_bytes(hashlib.sha256(seed_text.encode()).digest()[:8]) % _SEED_COUNT
+
+
+def _results_dir(config: pytest.Config) -> Path:
+    directory = config.getoption("--splitbrain-results-dir")
+    if directory is not None:
+        return Path(config.invocation_params.dir, directory)
+    directory = config.getini("splitbrain_results_dir") or config.getini("splitbrain_store")
+    return Path(config.rootpath, directory)
 
 
 def _repetition(item: pytest.Item) -> int:
@@ -360,6 +375,37 @@ def _expected_verdict(item: pytest.Item) -> str | None:
     return expect
 
 
+# --- sweeps -------------------------------------------------------------------------------------
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+    """Run all attempts of a sweep. A project's own marker ``sweep`` has no stack, and is ignored."""
+    kinds = (type(it) for marker in item.iter_markers("sweep") for it in marker.args)
+    if not any(
+        base.__module__.startswith("splitbrain.") for it in kinds for base in it.__mro__
+    ):
+        return None
+    from splitbrain.pytest_sweeps import SweptTest
+
+    item.stash[_SWEEP_KEY] = test = SweptTest(item, _results_dir(item.config))
+    test.run(nextitem)
+    return True
+
+
+@pytest.fixture
+def sweep(request: pytest.FixtureRequest) -> Sweep:
+    """Acts on the stack of ``@pytest.mark.sweep(STACK)``, and checks it."""
+    if _SWEEP_KEY not in request.node.stash:
+        pytest.fail(
+            "splitbrain: the sweep fixture requires a marker with a stack; add "
+            "@pytest.mark.sweep(splitbrain.Stack(...)) to this test",
+            pytrace=False,
+        )
+    test: SweptTest = request.node.stash[_SWEEP_KEY]
+    return test.begin()
+
+
 # --- checking the verdict -----------------------------------------------------------------------
 
 
@@ -392,6 +438,8 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the verdict and the commands that repeat the run to a failure report."""
+    if _SWEEP_KEY in item.stash:
+        item.stash[_SWEEP_KEY].observe(call)
     report = yield
     if report.failed and call.when in ("setup", "call"):
         for result in item.stash.get(_RESULTS_KEY, []):
@@ -422,7 +470,7 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Print any notes, the number of runs per verdict, and the base seed that repeats them."""
-    counts = Counter[str]()
+    counts, has_seeds = Counter[str](), False
     tests_by_note: dict[str, set[str]] = {}
     for reports in terminalreporter.stats.values():
         for report in reports:
@@ -430,6 +478,10 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
                 for name, value in getattr(report, "user_properties", ()):
                     if name == "splitbrain_verdict":
                         counts[value] += 1
+                    elif name == "splitbrain_sweep" and report.passed:
+                        terminalreporter.write_line(f"splitbrain: {report.nodeid}\n{value}")
+                    elif name == "splitbrain_seed":
+                        has_seeds = True
                     elif name == "splitbrain_note":
                         tests_by_note.setdefault(value, set()).add(report.nodeid)
     for note, tests in sorted(tests_by_note.items()):
@@ -438,4 +490,4 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     if counts:
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
         seed = _base_seed_line(config).removeprefix("splitbrain: ")
-        terminalreporter.write_line(f"splitbrain: {verdicts}; {seed}")
+        terminalreporter.write_line(f"splitbrain: {verdicts}{f'; {seed}' * has_seeds}")

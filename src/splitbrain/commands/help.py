@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "Test": ("run", "demo", "drill", "hunt", "experiment", "mark"),
+    "Test": ("run", "demo", "drill", "hunt", "sweep", "experiment", "mark"),
     "Analyze": (
         "check", "report", "serve", "replay", "shrink", "compare", "trends", "export",
     ),

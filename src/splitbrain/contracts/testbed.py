@@ -517,6 +517,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         power: whether the run may use the ``power`` fault. If so, disks track unsynced data.
         disk_faults: whether the run may use other disk faults.
         clock_faults: whether the run may use clock faults.
+        parses_calls: whether the proxies between nodes must recognize calls.
         python_programs: whether the simulator must run the nodes as Python processes.
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
@@ -534,6 +535,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     power: bool = False
     disk_faults: bool = False
     clock_faults: bool = False
+    parses_calls: bool = False
     python_programs: bool = False
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}

@@ -287,7 +287,7 @@ class _Execution:
                 name = f"{directory.parent.name}-{directory.name}"
                 label = f"splitbrain-{name}-{secrets.token_hex(4)}"
                 if test.spec.substrate != "sim":
-                    journal = stack.enter_context(_journal(directory, label))
+                    journal = stack.enter_context(open_journal(directory, label))
                     read_marks = partial(marks_of, directory)
             info = test.run_info(
                 directory=None if directory is None else str(directory.absolute()),
@@ -430,7 +430,7 @@ def _follows_interrupt(error: BaseException | None) -> bool:
 
 
 @contextmanager
-def _journal(directory: Path, label: str) -> Iterator[Journal]:
+def open_journal(directory: Path, label: str) -> Iterator[Journal]:
     """Open the journal of a run on real nodes. On exit, undo any changes that the run left behind."""
     from splitbrain.substrates.heal import heal
     from splitbrain.substrates.journal import FileJournal

@@ -161,6 +161,12 @@ class LocalNet(RealNet):
         self._bare_probes = BareProbes()
         self._readings: dict[tuple[str, int], Mapping[str, Any]] = {}
 
+    @property
+    def proxies(self) -> Proxies:
+        """The proxy process. ``proxy_name`` gives the names of its links."""
+        assert self._proxies is not None
+        return self._proxies
+
     async def apply_distances(self) -> None:
         async with self._lock:
             await self._apply()

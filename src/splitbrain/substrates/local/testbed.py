@@ -132,7 +132,7 @@ class LocalTestbed(RealTestbed[LocalHost]):
             if options.clients:
                 links += [(CLIENT, node) for node in self.nodes]
             specs = [
-                LinkSpec(name=proxy_name(link, name), port=port.number)
+                LinkSpec(name=proxy_name(link, name), port=port.number, parses=run.parses_calls)
                 for link in links
                 for name, port in self._ports[link[1]].items()
             ]

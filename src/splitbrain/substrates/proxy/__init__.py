@@ -3,6 +3,7 @@
 ``__main__`` is that process, ``relay`` handles its connections, and ``client`` controls it. The
 ``local`` substrate uses one process for the links between nodes. For faults between clients and
 servers, ``routes`` uses another one, and ``traps`` holds single requests and replies in it.
+A link can also recognize the calls in its connections (``protocols``), and hold each one (``gates``).
 
 This module defines the protocol of the process, which uses one JSON object per line::
 
@@ -11,7 +12,11 @@ This module defines the protocol of the process, which uses one JSON object per 
     -> {"id":2,"op":"set","states":{"n1->n2":{"forward":{"hold":true}}}}
     <- {"id":2}
 
-``set`` carries complete states rather than changes, so it is idempotent.
+``set`` carries complete states rather than changes, so it is idempotent. Messages with the ID 0
+get no reply. They report a held call, and decide what happens to it::
+
+    <- {"id":0,"call":{"number":7,"side":"request","link":"n1->n2","shape":"GET k", ...}}
+    -> {"id":0,"op":"release","call":7,"side":"request"}
 """
 
 from __future__ import annotations
@@ -53,11 +58,30 @@ class LinkState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The name and destination of a link to open."""
+    """The name and destination of a link to open, and whether it recognizes calls."""
 
     name: str
     port: int
     host: str = "127.0.0.1"
+    parses: bool = False
+
+
+class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A call that waits at a gate. ``protocols.base.Call`` describes the remaining attributes.
+
+    Attributes:
+        number: identifies the call, and is the same for its request and its reply.
+        side: what is held. A call is ``abandoned``, and not held, if its connection has ended.
+    """
+
+    number: int
+    side: Literal["request", "reply", "abandoned"]
+    link: str
+    protocol: str
+    shape: str
+    writes: bool
+    outcome: str = ""
+    status: str = ""
 
 
 class TrapSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -98,13 +122,17 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A request to the proxy process.
 
     Attributes:
-        op: ``open``, ``set``, ``arm``, ``disarm``, ``counts`` or ``ping``.
+        op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``release``, ``drop``, ``counts`` or
+            ``ping``.
         links: the links to create, for ``open``.
         seed: the seed for jitter, for ``open``.
         states: the new link states, for ``set``.
         trap_id: identifies a trap, for ``arm`` and ``disarm``.
         trap: what the trap does, for ``arm``.
-        names: the links that the trap observes, for ``arm``.
+        names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
+            are held from now on.
+        call: the number of a held call, for ``release`` and ``drop``.
+        side: the side of that call.
     """
 
     id: int
@@ -115,6 +143,8 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap_id: int = 0
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
+    call: int = 0
+    side: str = ""
 
 
 class Counts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -145,3 +175,4 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     ports: dict[str, int] = {}
     counts: dict[str, Counts] = {}
     report: TrapReport = TrapReport()
+    call: HeldCall | None = None

@@ -16,6 +16,7 @@ import msgspec
 
 from splitbrain.env.real import reuse_large_blocks
 from splitbrain.substrates.proxy import Reply, Request, TrapReport
+from splitbrain.substrates.proxy.gates import Watch
 from splitbrain.substrates.proxy.relay import Link
 from splitbrain.substrates.proxy.traps import Trap
 
@@ -26,6 +27,7 @@ class _Server:
     def __init__(self) -> None:
         self._links: dict[str, Link] = {}
         self._traps: dict[int, tuple[Trap, list[Link]]] = {}
+        self._watch = Watch(lambda call: _send(Reply(id=0, call=call)))
 
     async def handle(self, line: bytes) -> Reply:
         request = msgspec.json.decode(line, type=Request)
@@ -38,7 +40,7 @@ class _Server:
         if request.op == "open":
             ports = {}
             for spec in request.links:
-                link = Link(spec, request.seed)
+                link = Link(spec, request.seed, self._watch)
                 ports[spec.name] = await link.listen()
                 self._links[spec.name] = link
             return Reply(id=request.id, ports=ports)
@@ -52,6 +54,10 @@ class _Server:
             self._arm(request)
         elif request.op == "disarm":
             return Reply(id=request.id, report=self._disarm(request.trap_id))
+        elif request.op == "watch":
+            self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
+        elif request.op in ("release", "drop"):
+            self._watch.decide(request.call, request.side, drop=request.op == "drop")
         elif request.op == "counts":
             return Reply(
                 id=request.id,
@@ -78,14 +84,18 @@ class _Server:
         return trap.report
 
 
+def _send(reply: Reply) -> None:
+    os.write(1, msgspec.json.encode(reply) + b"\n")
+
+
 async def _serve() -> None:
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=1 << 22)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     server = _Server()
     while (line := await reader.readline()).endswith(b"\n"):
-        reply = msgspec.json.encode(await server.handle(line)) + b"\n"
-        os.write(1, reply)
+        if (reply := await server.handle(line)).id:
+            _send(reply)
 
 
 def main() -> None:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import HarnessError, HostError
 from splitbrain.substrates.proxy import (
     Counts,
+    HeldCall,
     LinkSpec,
     LinkState,
     Reply,
@@ -23,6 +25,8 @@ from splitbrain.substrates.proxy import (
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
 _TIMEOUT_S = 10.0
+_CALL_PREFIX = b'{"id":0,'
+_DECODER = msgspec.json.Decoder(Reply)
 
 
 class Proxies:
@@ -38,6 +42,9 @@ class Proxies:
         self._log = log
         self._last_id = 0
         self._lock = asyncio.Lock()
+        self._listener: Callable[[HeldCall], None] = self.release
+        self._replies = asyncio.Queue[bytes]()
+        self._reading = start_task(self._read())
 
     @classmethod
     async def start(cls, run: RunInfo, log: str) -> Proxies:
@@ -65,12 +72,43 @@ class Proxies:
         """Disarm a trap, and return its report. A trap that is over is forgotten."""
         return (await self._request(Request(id=0, op="disarm", trap_id=trap_id))).report
 
+    async def watch(self, names: Sequence[str], listener: Callable[[HeldCall], None]) -> None:
+        """Hold the calls of these links, and of no others. The links must have ``parses``.
+
+        ``listener`` gets each held call, and must see that it is eventually released or dropped.
+        """
+        self._listener = listener
+        await self._request(Request(id=0, op="watch", names=tuple(names)))
+
+    def release(self, call: HeldCall) -> None:
+        """Forward the held request or reply."""
+        self._send(Request(id=0, op="release", call=call.number, side=call.side))
+
+    def drop(self, call: HeldCall) -> None:
+        """Reset the connection, so that the held request or reply never arrives."""
+        self._send(Request(id=0, op="drop", call=call.number, side=call.side))
+
     async def counts(self) -> Mapping[str, Counts]:
         """Return the proxies' counts. They are supporting evidence, not proof of effect."""
         return (await self._request(Request(id=0, op="counts"))).counts
 
     async def close(self) -> None:
         await self._process.close(1.0)
+        await end_tasks([self._reading])
+        self._replies.put_nowait(b"")
+
+    def _send(self, request: Request) -> None:
+        self._process.write(msgspec.json.encode(request) + b"\n")
+
+    async def _read(self) -> None:
+        try:
+            while line := await self._process.reader.readline():
+                if not line.startswith(_CALL_PREFIX):
+                    self._replies.put_nowait(line)
+                elif call := _DECODER.decode(line).call:
+                    self._listener(call)
+        finally:
+            self._replies.put_nowait(b"")
 
     async def _request(self, request: Request) -> Reply:
         # A cancelled caller must not leave its reply for the next request to read.
@@ -79,17 +117,17 @@ class Proxies:
     async def _exchange(self, request: Request) -> Reply:
         async with self._lock:
             self._last_id += 1
-            line = msgspec.json.encode(msgspec.structs.replace(request, id=self._last_id))
-            self._process.write(line + b"\n")
+            self._send(msgspec.structs.replace(request, id=self._last_id))
             try:
                 async with asyncio.timeout(_TIMEOUT_S):
-                    reply_line = await self._process.reader.readline()
+                    reply_line = await self._replies.get()
             except TimeoutError as error:
                 pid = self._process.child.pid
                 raise HostError(
                     f"the proxy process (pid {pid}) is not responding. See {self._log}"
                 ) from error
         if not reply_line:
+            self._replies.put_nowait(b"")  # for later requests
             await self._process.child.wait(1.0)
             code = self._process.child.returncode
             reason = (
@@ -97,7 +135,7 @@ class Proxies:
             )
             raise HarnessError(f"the proxy process {reason}. See {self._log}")
         with contextlib.suppress(msgspec.MsgspecError):
-            reply = msgspec.json.decode(reply_line, type=Reply)
+            reply = _DECODER.decode(reply_line)
             if reply.error:
                 raise HarnessError(
                     f"the proxy process rejected the request {request.op!r}: {reply.error}"

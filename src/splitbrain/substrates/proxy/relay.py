@@ -14,161 +14,17 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
-from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
-from splitbrain.env.random import Random, Stream
+from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
+from splitbrain.substrates.proxy.gates import Gate, ParsedConnection, Watch
+from splitbrain.substrates.proxy.pipe import END, RESET, Ending, Item, Pipe, Wire
 from splitbrain.substrates.proxy.traps import Trap
 
-_CHUNK_S = 0.02
-_CHUNK_BYTES_MIN = 256
 BUFFER_BYTES_MAX = 1 << 20
 """How many bytes one direction of a connection buffers before the proxy stops reading."""
-_BURST_S = 0.1
-_REPLAY_GAP_S = 0.25
 _NO_LINGER = struct.pack("ii", 1, 0)
-
-
-class Ending:
-    """The way a stream ends. The two instances are ``END`` and ``RESET``."""
-
-    def __init__(self, name: str) -> None:
-        self.name = name
-
-    def __repr__(self) -> str:
-        return self.name
-
-
-END = Ending("END")
-"""The sender has closed its side (FIN)."""
-RESET = Ending("RESET")
-"""The sender's connection is gone (RST, or closed on both sides)."""
-
-Item = bytes | Ending
-
-
-class Wire:
-    """The bandwidth state of one direction of a link. ``free_at`` is when it next becomes idle."""
-
-    __slots__ = ("free_at",)
-
-    def __init__(self) -> None:
-        self.free_at = 0.0
-
-
-class Pipe:
-    """The queue of delayed bytes for one direction of one connection.
-
-    Bytes are only ever delayed. They are never lost, duplicated or reordered.
-
-    - A chunk that arrives at time t is forwarded at ``t + delay + random jitter``, but never before
-      an earlier chunk. Chunks wait concurrently, so a delay does not limit throughput. (A proxy
-      that slept for each chunk would limit a 50 ms link to twenty chunks per second.)
-    - With a rate limit, chunks are sent one at a time, each taking size / rate, before their delay
-      starts. All connections on a link share the rate.
-    - While the direction is held, nothing is forwarded. When the hold ends, the waiting data is
-      forwarded immediately.
-    - The end of the stream is queued as a chunk, so that it also stays in order.
-
-    Example::
-
-        pipe = Pipe(Random(7).stream("jitter"))
-        pipe.shape(Flow(delay_ms=50), 0.0)
-        pipe.put(b"hello", 1.0)
-        assert pipe.take(1.049) == [] and pipe.due(1.049) == 1.05
-        assert pipe.take(1.05) == [b"hello"]
-    """
-
-    __slots__ = ("_flow", "_last_due", "_queue", "_stream", "_wire", "queued_bytes")
-
-    def __init__(self, stream: Stream, wire: Wire | None = None) -> None:
-        self._stream = stream
-        self._wire = wire or Wire()
-        self._flow = Flow()
-        self._queue: deque[tuple[float, Item]] = deque()
-        self._last_due = 0.0
-        self.queued_bytes = 0
-
-    def shape(self, flow: Flow, now: float) -> None:
-        """Set the faults. If no shaping remains, all queued data becomes due immediately."""
-        if flow == self._flow:
-            return
-        shaped = flow.delay_ms or flow.jitter_ms or flow.rate_kbps
-        self._flow = flow
-        if not shaped:
-            self._queue = deque((min(due, now), item) for due, item in self._queue)
-            self._last_due = now
-            self._wire.free_at = min(self._wire.free_at, now)
-
-    def put(self, item: Item, now: float) -> None:
-        """Queue a chunk of data or the end of the stream."""
-        if isinstance(item, Ending) or not self._flow.rate_kbps:
-            self._put(item, now)
-            return
-        # Split the data into small chunks, so that a slow link delivers a steady stream.
-        size = max(_CHUNK_BYTES_MIN, int(self._flow.rate_kbps * 125 * _CHUNK_S))
-        for start in range(0, len(item), size):
-            self._put(item[start : start + size], now)
-
-    def _put(self, item: Item, now: float) -> None:
-        flow = self._flow
-        size = 0 if isinstance(item, Ending) else len(item)
-        due = now
-        if flow.rate_kbps:
-            self._wire.free_at = max(self._wire.free_at, now) + size / (flow.rate_kbps * 125)
-            due = self._wire.free_at
-        if flow.delay_ms or flow.jitter_ms:
-            due += (flow.delay_ms + self._stream.random() * flow.jitter_ms) / 1000
-        self._last_due = max(self._last_due, due)
-        self._queue.append((self._last_due, item))
-        self.queued_bytes += size
-
-    def take(self, now: float) -> list[Item]:
-        """Remove and return everything that is due, in order, joining adjacent chunks."""
-        if self._flow.hold:
-            return []
-        items: list[Item] = []
-        chunks: list[bytes] = []
-        while self._queue and self._queue[0][0] <= now:
-            item = self._queue.popleft()[1]
-            if isinstance(item, Ending):
-                if chunks:
-                    items.append(b"".join(chunks))
-                    chunks = []
-                items.append(item)
-            else:
-                self.queued_bytes -= len(item)
-                chunks.append(item)
-        if chunks:
-            items.append(b"".join(chunks))
-        return items
-
-    def due(self, now: float) -> float | None:
-        """Return when the next chunk is due, or None if the pipe is empty or held."""
-        if self._flow.hold or not self._queue:
-            return None
-        return max(self._queue[0][0], now)
-
-    def replay(self, now: float) -> None:
-        """Make the first burst of queued data due now, and the rest a little later.
-
-        The rest is what a client sent when it gave up, such as a cancellation. If it arrived
-        together with the request, the server might never execute the request.
-        """
-        if not self._queue:
-            return
-        burst_end = self._queue[0][0] + _BURST_S
-        self._queue = deque(
-            (now if due <= burst_end else now + _REPLAY_GAP_S, item)
-            for due, item in self._queue
-        )
-        self._last_due = self._queue[-1][0]
-
-    def drop(self) -> None:
-        """Drop everything, because the receiver is gone."""
-        self._queue.clear()
-        self.queued_bytes = 0
 
 
 class _End(asyncio.Protocol):
@@ -231,7 +87,12 @@ class _End(asyncio.Protocol):
 class _Direction:
     """Forwards bytes from one socket to the other through a pipe."""
 
-    def __init__(self, source: _End, target: _End, pipe: Pipe, relay: _Relay) -> None:
+    def __init__(
+        self, source: _End, target: _End, pipe: Pipe, relay: _Relay, gate: Gate | None
+    ) -> None:
+        self._gate = gate
+        if gate is not None:
+            gate.forward = self._put
         self.source = source
         self.target = target
         self.pipe = pipe
@@ -249,8 +110,20 @@ class _Direction:
         """Queue data or an end of stream from the source."""
         if self.target.is_closed:
             return
-        self.pipe.put(item, self._loop.time())
+        if self._gate is None:
+            self._put((item,))
+        else:
+            self._gate.put(item)
+            self.update_reading()
+
+    def _put(self, items: Sequence[Item]) -> None:
+        for item in items:
+            self.pipe.put(item, self._loop.time())
         self.pump()
+
+    @property
+    def queued_bytes(self) -> int:
+        return self.pipe.queued_bytes + (self._gate.queued_bytes if self._gate else 0)
 
     def shape(self, flow: Flow) -> None:
         self.pipe.shape(flow, self._loop.time())
@@ -291,7 +164,7 @@ class _Direction:
 
     def update_reading(self) -> None:
         """Read from the source only while the buffer has room."""
-        has_room = self.pipe.queued_bytes < (
+        has_room = self.queued_bytes < (
             BUFFER_BYTES_MAX if self._is_reading else BUFFER_BYTES_MAX // 2
         )
         reading = has_room and not self.target.is_full
@@ -311,6 +184,8 @@ class _Direction:
 
     def close(self) -> None:
         self.pipe.drop()
+        if self._gate is not None:
+            self._gate.close()
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -330,8 +205,11 @@ class _Relay:
             Pipe(link.jitter_stream, link.forward_wire),
             Pipe(link.jitter_stream, link.backward_wire),
         )
-        self.forward = _Direction(self._client_end, self._server_end, forward_pipe, self)
-        self.backward = _Direction(self._server_end, self._client_end, backward_pipe, self)
+        self._calls = calls = link.parse(self.reset)
+        requests, replies = (calls.requests, calls.replies) if calls else (None, None)
+        client, server = self._client_end, self._server_end
+        self.forward = _Direction(client, server, forward_pipe, self, requests)
+        self.backward = _Direction(server, client, backward_pipe, self, replies)
 
     def accept(self) -> asyncio.Protocol:
         """Return the protocol for the client's socket."""
@@ -340,7 +218,7 @@ class _Relay:
     def on_connected(self, end: _End) -> None:
         if end is self._client_end:
             self._link.add_relay(self)
-        elif self._client_end.is_closed and not self.forward.pipe.queued_bytes:
+        elif self._client_end.is_closed and not self.forward.queued_bytes:
             end.reset()
         else:
             self.forward.pump()
@@ -376,6 +254,8 @@ class _Relay:
 
     def on_lost(self, end: _End) -> None:
         """Handle a socket being closed or reset."""
+        if self._calls is not None and self._client_end.is_closed:
+            self._calls.abandon()
         if end.fed_by is not None:
             end.fed_by.close()
         if end is self._client_end and self._server_end.transport is None:
@@ -429,14 +309,15 @@ class _Relay:
     @property
     def queued_bytes(self) -> int:
         """The number of bytes buffered in both directions."""
-        return self.forward.pipe.queued_bytes + self.backward.pipe.queued_bytes
+        return self.forward.queued_bytes + self.backward.queued_bytes
 
 
 class Link:
     """A listening port, its destination, and its faults."""
 
-    def __init__(self, spec: LinkSpec, seed: int) -> None:
+    def __init__(self, spec: LinkSpec, seed: int, watch: Watch | None = None) -> None:
         self.spec = spec
+        self._watch = watch
         self.state = LinkState()
         self.traps: list[Trap] = []
         self.jitter_stream = Random(seed).stream("jitter", spec.name)
@@ -452,6 +333,14 @@ class Link:
         self._server = await loop.create_server(factory, "127.0.0.1", 0, backlog=128)
         port: int = self._server.sockets[0].getsockname()[1]
         return port
+
+    def parse(self, reset: Callable[[], None]) -> ParsedConnection | None:
+        """Return the gates for a new connection, if this link recognizes calls."""
+        if self._watch is None or not self.spec.parses:
+            return None
+        from splitbrain.substrates.proxy.protocols.detection import ConnectionParser  # is slow
+
+        return ParsedConnection(self.spec.name, ConnectionParser(), self._watch, reset)
 
     def set(self, state: LinkState) -> None:
         self.state = state

@@ -30,6 +30,7 @@ from splitbrain.systems.stack.templates import (
     NODE_PLACEHOLDERS,
     SERVICE_FIELDS,
     expand,
+    placeholders,
     words_of,
 )
 
@@ -139,16 +140,66 @@ class Commands:
         if field in system.server.ports:
             return ",".join(links.at(field).get(node, own.ports[field]) for node in nodes)
         addresses = [links.get(node, own.address) for node in nodes]
-        if field == "addresses":
-            return ",".join(addresses)
-        if isinstance(system, CommandSystem):  # spread the callers over equal nodes
+        if isinstance(system, CommandSystem) and field != "addresses":
+            # Spread the callers over equal nodes.
             addresses = [addresses[(int(caller.rpartition("-")[2]) - 1) % len(nodes)]]
-        host, port = split_address(addresses[0])
-        login = urlsplit(_url(system, addresses[:1]))
+        return _field(system, addresses, field)
+
+
+class OutsideView:
+    """The placeholders of a stack for a caller that is none of its nodes.
+
+    Args:
+        addresses: by node and name of the port, which is "" for the main port.
+    """
+
+    def __init__(
+        self,
+        stack: Stack,
+        systems: Mapping[str, SystemUnderTest],
+        addresses: Mapping[tuple[str, str], str],
+    ) -> None:
+        self._stack, self._systems, self._addresses = stack, systems, addresses
+
+    def value(self, placeholder: str) -> str:
+        """Return a placeholder's value. It may also name a node in place of its service."""
+        name, dot, field = placeholder.partition(".")
+        nodes = {each: nodes_of(self._stack, each) for each in self._systems}
+        service = next((it for it in nodes if name == it or name in nodes[it]), None)
+        if service is None:
+            raise UnknownName("service", name, self._systems)
+        if not listens(self._stack, service):
+            raise RequestError(f"{name} has no address, because it does not use {{port}}")
+        system, chosen = self._systems[service], nodes.get(name, (name,))
+        if field in system.server.ports:
+            return ",".join(self._addresses[node, field] for node in chosen)
+        if dot and field not in SERVICE_FIELDS:
+            fields = (*SERVICE_FIELDS, *system.server.ports)
+            raise UnknownName("placeholder", placeholder, [f"{name}.{it}" for it in fields])
+        value = _field(system, [self._addresses[node, ""] for node in chosen], field)
+        if not (value or field):
+            raise RequestError(
+                f"one URL cannot stand for all nodes of {name}. Name one of them"
+            )
+        return value
+
+    def environment(self) -> dict[str, str]:
+        """Return those of the stack's variables that do not describe a node."""
         return {
-            "": _url(system, addresses),
-            "host": host,
-            "port": str(port),
-            "user": unquote(login.username or ""),
-            "password": unquote(login.password or ""),
-        }[field]
+            key: expand(str(text), self.value)
+            for key, text in self._stack.env.items()
+            if set(NODE_PLACEHOLDERS).isdisjoint(placeholders(str(text)))
+        }
+
+
+def _field(system: SystemUnderTest, addresses: Sequence[str], field: str) -> str:
+    host, port = split_address(addresses[0])
+    login = urlsplit(_url(system, addresses[:1]))
+    return {
+        "": _url(system, addresses),
+        "addresses": ",".join(addresses),
+        "host": host,
+        "port": str(port),
+        "user": unquote(login.username or ""),
+        "password": unquote(login.password or ""),
+    }[field]

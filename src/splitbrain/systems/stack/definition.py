@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import graphlib
 import os
 import re
@@ -253,3 +254,11 @@ def entry_of(stack: Stack) -> str:
             f'Stack(..., entry="{candidates[-1]}")'
         )
     return candidates[0]
+
+
+def without_clients(stack: Stack) -> Stack:
+    """Return a copy for a sweep, which needs neither a client nor a particular entry."""
+    stack = copy.copy(stack)
+    stack.client = {"kv": object}
+    stack.entry = next((name for name in stack.services if listens(stack, name)), "")
+    return stack

@@ -90,8 +90,12 @@ class RunningStack(RunningComposite):
         return cast("Testbed", _ServiceTestbed(self._testbed, self._services[name]))
 
     async def ready(self) -> None:
-        done = {name: asyncio.Event() for name in self._order}
-        tasks = [asyncio.create_task(self._bring_up(name, done)) for name in self._order]
+        await self.bring_up(self._order)
+
+    async def bring_up(self, names: Sequence[str]) -> None:
+        """Start and set up these services in order. Any others that they need must be running."""
+        done = {name: asyncio.Event() for name in names}
+        tasks = [asyncio.create_task(self._bring_up(name, done)) for name in names]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -100,7 +104,7 @@ class RunningStack(RunningComposite):
 
     async def _bring_up(self, name: str, done: Mapping[str, asyncio.Event]) -> None:
         service = self._stack.services[name]
-        for other in service.after:
+        for other in done.keys() & service.after:
             await done[other].wait()
         self._steps[name] = (
             "does not listen at {host}:{port}" if service.command else "is still starting"

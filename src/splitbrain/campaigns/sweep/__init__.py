@@ -1,0 +1,19 @@
+"""Sweeps, which record the calls of a test and then repeat it with a fault at each of them.
+
+settings.py     what the user can adjust
+handle.py       ``Sweep``, the object that the test uses
+execution.py    the sequence of attempts, with their retries and confirmations
+plan.py         chooses the next attempt (pure)
+verdict.py      the verdict of all attempts (pure)
+attempt.py      one execution of the test, which ``storage.py`` writes as a run directory
+calls.py        the names of calls, and the points at which faults strike (pure)
+traffic.py      counts the calls of an attempt, and recognizes when only idle ones remain
+faults.py       injects the faults
+programs.py     waits for the application's processes to start, and restarts them
+race.py         runs concurrent requests one call at a time
+application.py  what a sweep needs from the application, which ``stack.py`` provides
+commands.py     a test that consists of commands
+
+The test runs in the caller's thread. Everything else runs on an event loop in another thread
+(``loop.py``).
+"""

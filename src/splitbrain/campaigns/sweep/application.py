@@ -1,0 +1,90 @@
+"""What a sweep needs from the application that it tests."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from collections.abc import Callable, Collection, Iterable, Mapping
+from pathlib import Path
+from typing import Final, Protocol
+
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.testbed import Journal, Node
+from splitbrain.substrates.proxy.client import Proxies
+
+_BUSY_SAMPLES: Final = 3
+_SAMPLE_S: Final = 0.004
+
+
+class Application(Protocol):
+    """An application whose calls go through a proxy. The methods run on the sweep's event loop.
+
+    Attributes:
+        spec: describes the nodes, for the run directories of the attempts.
+        services: the nodes of each service.
+        programs: the nodes that run the application's own code, and start afresh in each attempt.
+        protected: the services whose calls get no faults.
+        links: the caller's node (or ``client``) and the callee's node of each link of the proxy.
+            This and the following attributes are available after ``open``.
+    """
+
+    spec: TestSpec
+    services: Mapping[str, tuple[str, ...]]
+    programs: tuple[str, ...]
+    protected: frozenset[str]
+    links: Mapping[str, tuple[str, str]]
+    proxies: Proxies
+
+    async def open(self, directory: Path, label: str, journal: Journal) -> None:
+        """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""
+
+    async def start(self) -> None:
+        """Start the programs for an attempt, with the saved data. Their calls must be released."""
+
+    async def stop(self) -> None:
+        """Kill the programs at the end of an attempt."""
+
+    async def close(self) -> None:
+        """Remove everything. This is also called if ``open`` has failed."""
+
+    def node(self, name: str) -> Node:
+        """Return a node, to kill, pause, restart or observe it."""
+
+    async def is_listening(self, node: str) -> bool | None:
+        """Return whether a program accepts connections, or None if it has no port."""
+
+    async def is_busy(self, nodes: Collection[str]) -> bool:
+        """Return whether any of these nodes is computing, or waits for a CPU or the disk."""
+
+    def value(self, placeholder: str) -> str:
+        """Return what ``web``, ``web-2`` or ``db.port`` means for the test, or raise RequestError."""
+
+    def environment(self) -> Mapping[str, str]:
+        """Return the variables with which a command of the test finds the services."""
+
+
+async def are_busy(pids: Iterable[int]) -> bool:
+    """Whether some thread of these processes is active in each of several samples.
+
+    A process that only polls is almost never active that often.
+    """
+    pids = tuple(pids)
+    for _ in range(_BUSY_SAMPLES):
+        if not any(map(_is_active, pids)):
+            return False
+        await asyncio.sleep(_SAMPLE_S)
+    return True
+
+
+def _is_active(pid: int) -> bool:
+    with contextlib.suppress(OSError):
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with open(f"/proc/{pid}/task/{thread}/stat", "rb") as file:
+                if file.read().rpartition(b") ")[2][:1] in (b"R", b"D"):
+                    return True
+    return False
+
+
+Clock = Callable[[], int]
+"""Returns the nanoseconds since an attempt began."""

@@ -1,0 +1,142 @@
+"""A test that consists of commands, for ``splitbrain sweep``."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import tempfile
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from splitbrain.campaigns.sweep.handle import Sweep
+from splitbrain.errors import CannotError, RequestError
+from splitbrain.substrates.tools import procfs
+from splitbrain.substrates.tools.child import describe_exit
+from splitbrain.systems.stack.templates import expand, placeholders, words_of
+
+OUTCOME: Final = "SPLITBRAIN_ACT"
+"""The variable that gives the check the outcome of each action, such as ``ok`` or ``ok,unknown``."""
+_TIMEOUT_S: Final = 120.0
+_OUTPUT_LINES: Final = 5
+_CANNOT_RUN: Final = (126, 127)
+_STOP_POLLS: Final = 200
+
+
+class CommandFailed(Exception):
+    """A command was killed, timed out, or could not be run by its shell."""
+
+
+class CommandTest:
+    """Acts with one command, or races several, and then checks with another.
+
+    Raises:
+        RequestError: a command is malformed.
+    """
+
+    def __init__(self, actions: Sequence[str], check: str) -> None:
+        self._actions = [_words("--act", action) for action in actions]
+        self._check = _words("--check", check)
+        self._process: subprocess.Popen[bytes] | None = None
+
+    @property
+    def has_one_action(self) -> bool:
+        """Whether faults can kill and pause the action. Racing ones cannot be told apart."""
+        return len(self._actions) == 1
+
+    def __call__(self, sweep: Sweep) -> None:
+        application = sweep._attempt.application
+        for word in (word for words in (*self._actions, self._check) for word in words):
+            for name in placeholders(word):
+                application.value(name)  # rejects an unknown name
+        environment = {**os.environ, **application.environment()}
+        sweep._attempt.faults.client = self
+        actions = [partial(self._act, sweep, words, environment) for words in self._actions]
+        outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
+        environment[OUTCOME] = ",".join("ok" if each.ok else "unknown" for each in outcomes)
+
+        def check() -> None:
+            code, text = self._run(sweep, self._check, environment)
+            if code:
+                raise (CommandFailed if code < 0 or code in _CANNOT_RUN else AssertionError)(
+                    text
+                )
+
+        check.__name__ = "the check"
+        sweep.eventually(check)
+
+    def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:
+        code, text = self._run(sweep, words, environment)
+        if code:
+            raise CommandFailed(text)
+
+    def _run(
+        self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]
+    ) -> tuple[int, str]:
+        """Return a command's exit status, and a description that ends with its output."""
+        argv = [expand(word, sweep.url) for word in words]
+        with tempfile.TemporaryFile() as output:
+            try:
+                process = self._process = subprocess.Popen(
+                    argv,
+                    stdin=subprocess.DEVNULL,
+                    stdout=output,
+                    stderr=output,
+                    env=environment,
+                    start_new_session=True,
+                )
+            except OSError as error:
+                raise CannotError(f"cannot run {words[0]!r}: {error.strerror}") from error
+            try:
+                code = process.wait(_TIMEOUT_S)
+            except subprocess.TimeoutExpired:
+                raise CommandFailed(f"{words[0]} ran for more than {_TIMEOUT_S:g} s") from None
+            finally:
+                _signal(process, signal.SIGKILL)
+                process.wait()
+            output.seek(max(0, output.tell() - 4096))
+            lines = output.read().decode(errors="replace").strip().splitlines()
+        return code, "\n".join(
+            [f"{words[0]} ended with {describe_exit(code)}", *lines[-_OUTPUT_LINES:]]
+        )
+
+    async def kill(self) -> bool:
+        return await self._change_state(signal.SIGKILL, "ZX")
+
+    async def pause(self) -> bool:
+        return await self._change_state(signal.SIGSTOP, "T")
+
+    async def resume(self) -> None:
+        if self._process is not None:
+            _signal(self._process, signal.SIGCONT)
+
+    async def _change_state(self, number: signal.Signals, states: str) -> bool:
+        """Signal the running command, and return whether the kernel shows one of the states."""
+        process = self._process
+        if process is None or process.returncode is not None:
+            return False
+        _signal(process, number)
+        for _ in range(_STOP_POLLS):
+            observed = procfs.read_process(process.pid)
+            if ("X" if observed is None else observed.state) in states:
+                return True
+            await asyncio.sleep(0.01)
+        return False
+
+
+def _signal(process: subprocess.Popen[bytes], number: signal.Signals) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, number)
+
+
+def _words(flag: str, command: str) -> tuple[str, ...]:
+    try:
+        words = words_of(command)
+    except ValueError as error:
+        raise RequestError(f"invalid value for {flag}: {error}") from error
+    if not words:
+        raise RequestError(f"{flag} is empty. Give it a command")
+    return words

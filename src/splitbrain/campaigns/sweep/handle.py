@@ -1,0 +1,210 @@
+"""``Sweep``, the object through which a test acts on the application and checks it."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import string
+import threading
+import time
+import traceback
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from functools import partial
+from typing import Any, TypeVar
+
+from splitbrain.campaigns.sweep.attempt import Attempt, Wait
+from splitbrain.campaigns.sweep.loop import BackgroundLoop
+from splitbrain.checkers.attempts import ACT, CHECK
+from splitbrain.errors import CannotError, RequestError
+from splitbrain.history.op import OpType
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of an action.
+
+    Attributes:
+        ok: whether the action returned. If it raised an exception, it may or may not have taken
+            effect.
+        value: what it returned.
+        error: what it raised.
+    """
+
+    ok: bool
+    value: Any = None
+    error: BaseException | None = None
+
+    def __bool__(self) -> bool:
+        return self.ok
+
+
+def is_assertion(error: BaseException) -> bool:
+    """Whether an exception is a failed check, including one from ``pytest.fail``."""
+    return isinstance(error, AssertionError) or type(error).__name__ == "Failed"
+
+
+def failure_of(error: BaseException) -> tuple[OpType, str]:
+    """Return the type and the text with which the history records an exception of a check."""
+    if not is_assertion(error):
+        return "info", _describe(error)
+    frames = traceback.extract_tb(error.__traceback__)
+    return "fail", str(error).strip() or (frames and frames[-1].line) or "AssertionError"
+
+
+def _describe(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error}".removesuffix(": ")
+
+
+class Sweep:
+    """The pytest fixture ``sweep``, in a test with the marker ``@pytest.mark.sweep(STACK)``.
+
+    The test runs once for each attempt, with new fixtures and a newly started application. See
+    docs/guides/sweeps.md.
+    """
+
+    def __init__(self, attempt: Attempt, loop: BackgroundLoop) -> None:
+        self._attempt, self._loop = attempt, loop
+        self._reported: BaseException | None = None
+        """The exception of a check that is already in the history."""
+
+    def url(self, service: str) -> str:
+        """Return the URL of a service such as ``web``, or of one of its nodes such as ``web-2``.
+
+        Calls to it get faults only while ``act`` or ``race`` is running. The parts of a URL have the
+        names of the stack's placeholders, such as ``db.port``.
+        """
+        return self._attempt.application.value(service)
+
+    def act(self, action: Callable[[], Any]) -> Outcome:
+        """Perform a user's action, and return an object with ``ok``, ``value`` and ``error``.
+
+        After a fault, an exception only makes ``ok`` false, which means that the outcome is unknown.
+        Without a fault, the exception is raised. The method returns when no fault is active.
+        """
+        __tracebackhide__ = True
+        _require_functions("act", action)
+        self._loop.run(self._attempt.begin_action())
+        outcome = self._perform(action, "")
+        self._loop.run(self._attempt.end_action())
+        if outcome.error is not None and not self._attempt.faults.struck:
+            raise outcome.error
+        return outcome
+
+    def race(self, *actions: Callable[[], Any]) -> list[Outcome]:
+        """Perform actions concurrently, in another order of their calls in each attempt.
+
+        Each action runs in its own thread. The results are those of ``act``. An exception is raised
+        only if every action raises one, although they ran one after the other without faults.
+        """
+        __tracebackhide__ = True
+        _require_functions("race", *actions)
+        if not 2 <= len(actions) <= len(string.ascii_uppercase):
+            raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
+        attempt, outcomes = self._attempt, dict[str, Outcome]()
+
+        def perform(letter: str, action: Callable[[], Any]) -> None:
+            try:
+                outcomes[letter] = self._perform(action, letter)
+            except BaseException as error:  # noqa: BLE001 - such as SystemExit, in this thread
+                outcomes[letter] = Outcome(False, error=error)
+            self._loop.call_soon(race.finish, letter)
+
+        threads = {
+            letter: threading.Thread(target=perform, args=(letter, action), daemon=True)
+            for letter, action in zip(string.ascii_uppercase, actions, strict=False)
+        }
+        race = attempt.new_race({letter: thread.start for letter, thread in threads.items()})
+        self._loop.run(attempt.begin_action())
+        self._loop.run(attempt.run_race(race))
+        self._loop.run(attempt.end_action())
+        results = [outcomes[letter] for letter in threads]
+        if not (any(results) or attempt.faults.struck or attempt.schedule.order):
+            raise results[0].error or AssertionError
+        return results
+
+    def eventually(self, check: Callable[[], T]) -> T:
+        """Require that a check passes once the faults have ended and the application is quiet.
+
+        The check is repeated until then, and its own calls get no faults. It fails by raising
+        ``AssertionError``. Use the method as a decorator to check immediately.
+        """
+        __tracebackhide__ = True
+        _require_functions("eventually", check)
+        attempt, wait, name = (
+            self._attempt,
+            Wait(time.monotonic()),
+            _name_of(check, "the check"),
+        )
+        self._record(0, "invoke", CHECK, {"name": name})
+        while True:
+            self._loop.run(attempt.await_quiet(wait))
+            outcome = _call(partial(_checked, check))
+            if self._loop.run(attempt.is_decided(wait, has_passed=outcome.ok)):
+                break
+        value = {"name": name, "waited_s": attempt.waited_s(wait)}
+        if outcome.error is None:
+            self._record(0, "ok", CHECK, value)
+            return outcome.value  # type: ignore[no-any-return]
+        kind, text = failure_of(outcome.error)
+        self._record(0, kind, CHECK, value, text)
+        self._reported = outcome.error
+        raise outcome.error
+
+    def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
+        process = next(self._attempt.processes)
+        value = {"name": _name_of(action, "the action"), **({"actor": actor} if actor else {})}
+        self._record(process, "invoke", ACT, value)
+        outcome = _call(action)
+        error = "" if outcome.error is None else _describe(outcome.error)
+        self._record(process, "ok" if outcome.ok else "info", ACT, value, error)
+        return outcome
+
+    def _record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
+        self._loop.call_soon(self._attempt.record, process, kind, f, value, error)
+
+
+def _require_functions(method: str, *values: object) -> None:
+    for value in values:
+        if not callable(value):
+            raise RequestError(
+                f"{method} takes a function, not a {type(value).__name__}. Write "
+                f"sweep.{method}(lambda: ...)"
+            )
+
+
+def _name_of(function: object, default: str) -> str:
+    name = getattr(function, "__name__", "<")
+    return default if name.startswith("<") else name
+
+
+def _checked(check: Callable[[], Any]) -> Any:
+    """Call a check. One that returns False instead of asserting must not pass."""
+    if (value := _completed(check())) is False:
+        raise AssertionError("the check returned False")
+    return value
+
+
+def _call(function: Callable[[], Any]) -> Outcome:
+    try:
+        return Outcome(True, _completed(function()))
+    except BaseException as error:
+        is_own = isinstance(error, RequestError | CannotError)  # such as an unknown service
+        if (isinstance(error, Exception) or is_assertion(error)) and not is_own:
+            return Outcome(False, error=error)
+        raise
+
+
+def _completed(value: Any) -> Any:
+    """Await the result of an ``async def``, in a thread because the test may have its own loop."""
+
+    async def result(awaitable: Awaitable[Any]) -> Any:
+        return await awaitable
+
+    if not inspect.isawaitable(value):
+        return value
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(asyncio.run, result(value)).result()

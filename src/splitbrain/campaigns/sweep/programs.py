@@ -1,0 +1,142 @@
+"""Waits for the application's programs to start, and restarts those that exit or are killed.
+
+A worker has no port, and its startup can continue long after its first call. The first attempt
+therefore waits until no new calls appear. Later ones wait for the calls that it saw.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Callable
+from typing import Final
+
+from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.env.tasks import end_tasks
+from splitbrain.errors import NodeFailed
+
+POLL_S: Final = 0.05
+_GAP_S: Final = 1.5
+"""A program has started when it has made no new kind of call for this long."""
+_FIRST_CALL_S: Final = 10.0
+"""How long to wait for the first call of a program without a port."""
+_RESTART_DELAY_S: Final = 0.2
+_EXCUSED_EXITS: Final = 3
+"""After this many exits, a restart no longer extends the deadline of a check."""
+
+
+class Programs:
+    """The programs during one attempt.
+
+    Args:
+        on_exit: called with a node that has exited by itself.
+
+    Attributes:
+        starting: the nodes that are down, or not ready yet.
+        recovered_s: the monotonic time at which a program last became ready again.
+    """
+
+    def __init__(
+        self,
+        application: Application,
+        habits: Habits,
+        traffic: Traffic,
+        on_exit: Callable[[str], None],
+    ) -> None:
+        self._application, self._habits, self._traffic = application, habits, traffic
+        self._on_exit = on_exit
+        self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._exits = 0
+        self.recovered_s = 0.0
+
+    @property
+    def starting(self) -> list[str]:
+        return [node for node, task in self._tasks.items() if not task.done()]
+
+    @property
+    def is_recovering(self) -> bool:
+        """Whether a check must wait for a restart, as opposed to a crash loop."""
+        return bool(self.starting) and self._exits <= _EXCUSED_EXITS
+
+    async def start(self) -> None:
+        """Start all programs, and wait until they are ready."""
+        await self._application.start()
+        nodes = self._application.programs
+        self._tasks = {node: asyncio.create_task(self._start_first(node)) for node in nodes}
+        await asyncio.gather(*self._tasks.values())
+
+    async def _start_first(self, name: str) -> None:
+        if not await self._await_ready(name):
+            node = self._application.node(name)
+            reason = "it exited, or was still starting, before the test began"
+            raise NodeFailed(name, reason, tuple(await node.log_tail()))
+        seen = self._traffic.first_requests[name].keys()
+        self._habits.startup.setdefault(name, set(seen)).intersection_update(seen)
+
+    async def _await_ready(self, node: str) -> bool:
+        """Return False if the program exits first, or does not become ready in time."""
+        application, began_s = self._application, time.monotonic()
+        expected, listens = self._habits.startup.get(node), None
+        while application.node(node).state().status != "exited":
+            now_s, seen = time.monotonic(), self._traffic.first_requests[node]
+            if now_s > began_s + READY_S:
+                return bool(listens or seen)
+            if not listens and (listens := await application.is_listening(node)) is not None:
+                listening_s = now_s
+            if listens is not False:
+                if expected is not None and expected <= seen.keys():
+                    return True
+                if listens or seen:
+                    due_s = max(*seen.values(), began_s, listening_s if listens else 0) + _GAP_S
+                else:
+                    due_s = began_s + _FIRST_CALL_S
+                if now_s > due_s and not await application.is_busy([node]):
+                    return True
+            await asyncio.sleep(POLL_S)
+        return False
+
+    def supervise(self) -> None:
+        """Restart the programs that have exited since the last call."""
+        for node in self._application.programs:
+            if (
+                self._application.node(node).state().status == "exited"
+                and self._tasks[node].done()
+            ):
+                self._tasks[node] = asyncio.create_task(self._keep_starting(node))
+
+    async def kill(self, node: str) -> None:
+        """Kill a program. It stays down until ``restart``."""
+        await end_tasks([self._tasks[node]])
+        await self._application.node(node).kill()
+
+    async def restart(self, node: str) -> None:
+        """Restart a killed program, and wait until it is ready or is in a crash loop."""
+        task = self._tasks[node] = asyncio.create_task(self._keep_starting(node))
+        while not task.done() and self._exits <= _EXCUSED_EXITS:
+            await asyncio.wait([task], timeout=POLL_S)
+        if task.done() and not task.cancelled():
+            task.result()
+
+    async def _keep_starting(self, name: str) -> None:
+        node = self._application.node(name)
+        while True:
+            if node.state().status == "exited":
+                self._exits += 1
+                self._on_exit(name)
+                await asyncio.sleep(_RESTART_DELAY_S)
+            self._traffic.first_requests[name].clear()
+            with contextlib.suppress(NodeFailed):
+                await node.restart()
+            if await self._await_ready(name):
+                break
+            if node.state().status != "exited":  # it hangs
+                self._exits = _EXCUSED_EXITS + 1
+        if self._exits <= _EXCUSED_EXITS:
+            self.recovered_s = time.monotonic()
+
+    async def stop(self) -> None:
+        await end_tasks(list(self._tasks.values()))
+        await self._application.stop()

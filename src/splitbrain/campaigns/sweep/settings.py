@@ -1,0 +1,67 @@
+"""The settings of a sweep, which are arguments of the pytest marker and flags of the command."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES
+from splitbrain.errors import RequestError, UnknownName
+
+PATIENCE: Final = 4
+"""A check that has not passed after ``recovery_s`` gets this many times as long."""
+READY_S: Final = 60.0
+"""How long a program may take to start."""
+
+
+class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """See docs/guides/sweeps.md."""
+
+    faults: tuple[str, ...] = tuple(FAULT_SIDES)
+    minutes: float = 10.0
+    recovery_s: float = 5.0
+    quiet_s: float = 1.5
+    stall_s: float = 3.0
+    preemptions: int = 2
+    max_faults: int = 2
+    occurrences: int = 5
+
+    @classmethod
+    def of(cls, given: Mapping[str, Any]) -> SweepSettings:
+        """Validate the user's values, or raise RequestError.
+
+        >>> SweepSettings.of({"faults": "kill, pause"}).faults
+        ('kill', 'pause')
+        """
+        values = dict(given)
+        for name, value in given.items():
+            if name not in cls.__struct_fields__:
+                raise UnknownName("setting of a sweep", name, cls.__struct_fields__)
+            if name == "faults":
+                values[name] = _faults(value)
+            elif expected := _expectation(name, value):
+                raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
+        return cls(**values)
+
+
+def _faults(value: object) -> tuple[str, ...]:
+    if isinstance(value, str):
+        value = [] if value == "none" else [name.strip() for name in value.split(",")]
+    if not isinstance(value, list | tuple | set | frozenset):
+        raise RequestError(f"invalid value {value!r} for faults: expected a list of names")
+    for name in value:
+        if name not in FAULT_SIDES:
+            raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
+    return tuple(name for name in FAULT_SIDES if name in value)
+
+
+def _expectation(name: str, value: object) -> str:
+    """Return what the value should have been, or "" if it is valid."""
+    if least := {"preemptions": 1, "max_faults": 1, "occurrences": 1}.get(name):
+        is_valid = type(value) is int and value >= least
+        return "" if is_valid else f"an integer of at least {least}"
+    is_number = isinstance(value, int | float) and not isinstance(value, bool)
+    return "" if is_number and 0 < value < math.inf else "a number greater than 0"  # type: ignore[operator]

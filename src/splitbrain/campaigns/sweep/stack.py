@@ -1,0 +1,176 @@
+"""A ``Stack`` as the application of a sweep, on local processes."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import ChainMap
+from collections.abc import Awaitable, Callable, Collection, Mapping
+from pathlib import Path
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.sweep.application import are_busy
+from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.contracts.deployment import accepts_connections
+from splitbrain.contracts.testbed import Journal, Node, RunInfo
+from splitbrain.env.random import Random
+from splitbrain.errors import CannotError, RequestError
+from splitbrain.harness.setup import LoopPacer
+from splitbrain.runner.catalog import Catalog, make_system, with_system_options
+from splitbrain.runner.specify import make_spec
+from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.local.links import proxy_name
+from splitbrain.substrates.local.testbed import LocalSubstrate, LocalTestbed
+from splitbrain.substrates.proxy import LinkSpec
+from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.substrates.real.testbed import HOST, gather_all
+from splitbrain.systems.stack.commands import OutsideView
+from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
+from splitbrain.systems.stack.running import RunningStack
+from splitbrain.systems.stack.saved_data import clear_directory, save_data
+from splitbrain.systems.stack.system import StackSystem
+
+_SERVER_TIMEOUT_S: Final = 120
+"""The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
+
+
+class StackApplication:
+    """Implements ``Application``. The stack's commands are its programs.
+
+    Raises:
+        RequestError: the stack is invalid.
+        NotInstalled: a server or its driver is missing.
+    """
+
+    services: Mapping[str, tuple[str, ...]]
+    links: Mapping[str, tuple[str, str]]
+    proxies: Proxies
+    _running: RunningStack
+    _view: OutsideView
+
+    def __init__(self, stack: Stack, catalog: Catalog, name: str = "stack") -> None:
+        self._stack = stack = without_clients(stack)
+        self.services = {name: nodes_of(stack, name) for name in stack.services}
+        self._commands = [name for name, each in stack.services.items() if each.command]
+        self._servers = [name for name in stack.services if name not in self._commands]
+        self.programs = tuple(node for name in self._commands for node in self.services[name])
+        self.protected = frozenset(k for k, v in stack.services.items() if not v.faults)
+        for server in self._servers:
+            for command in set(stack.services[server].after).intersection(self._commands):
+                raise RequestError(
+                    f"service {server!r}: it cannot start after the command {command!r}, because "
+                    "a sweep keeps the servers running while it restarts the commands"
+                )
+        catalog = with_system_options(catalog, [stack])
+        catalog = replace(catalog, systems=ChainMap({name: stack}, catalog.systems))  # type: ignore[arg-type]
+        settings = {"workload": "register", "system": name, "on": "local", "seed": 0}
+        settings |= {"options": {"op-timeout": str(_SERVER_TIMEOUT_S)}, "load": catalog.loaded}
+        self.spec = make_spec(settings, catalog)
+        self._system = cast("StackSystem", make_system(self.spec, catalog))
+        self._system.validate(self.spec)
+        self._testbed: LocalTestbed | None = None
+        self._restorers: list[Callable[[], Awaitable[None]]] = []
+        self._is_fresh = True
+
+    @property
+    def _bed(self) -> LocalTestbed:
+        assert self._testbed is not None
+        return self._testbed
+
+    async def open(self, directory: Path, label: str, journal: Journal) -> None:
+        spec, server = self.spec, self._system.server
+        run = RunInfo(
+            spec=spec,
+            directory=str(directory),
+            label=label,
+            random=Random(spec.seed),
+            journal=journal,
+            events=lambda _: None,
+            ports=tuple(server.ports),
+            parses_calls=True,
+        )
+        self._testbed = testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
+        self.proxies = testbed.net.proxies
+        await self._open_links(("", *server.ports))
+        self._running = RunningStack(
+            self._stack,
+            self._system,
+            spec,
+            testbed,
+            random=run.random,
+            pacer=LoopPacer(testbed),
+        )
+        await self._bring_up(self._servers)
+        self._restorers = await gather_all(
+            save_data(*self._running.service(name)) for name in self._servers
+        )
+
+    async def _open_links(self, ports: Collection[str]) -> None:
+        """Open the test's own links, which the servers' readiness checks must not use."""
+        nodes, specs, links = self._bed.nodes, {}, {}
+        for name, node in nodes.items():
+            for port in ports:
+                number = split_address(node.ports.get(port, node.address))[1]
+                link = proxy_name((CLIENT, name), port)
+                specs[name, port] = LinkSpec(name=link, port=number, parses=True)
+                for caller in {CLIENT, *self.programs} - {name}:
+                    links[proxy_name((caller, name), port)] = caller, name
+        self.links = links
+        opened = await self.proxies.open(list(specs.values()), 0)
+        addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
+        self._view = OutsideView(self._stack, self._system.systems, addresses)
+
+    async def _bring_up(self, services: list[str]) -> None:
+        try:
+            async with asyncio.timeout(READY_S):
+                await self._running.bring_up(services)
+        except TimeoutError:
+            raise CannotError(
+                f"the stack was not ready after {READY_S:g} s ({self._running.describe_wait()}). "
+                f"Check the logs in {self._bed.files.directory}/logs"
+            ) from None
+
+    async def start(self) -> None:
+        if not self._is_fresh:
+            for name in self.programs:
+                clear_directory(self._bed.node(name).data_dir)
+            await gather_all(restore() for restore in self._restorers)
+        self._is_fresh = False
+        await self._bring_up(self._commands)
+
+    async def stop(self) -> None:
+        await gather_all(self._bed.node(name).kill() for name in self.programs)
+        for crash in self._bed.crashes():
+            if crash.node not in self.programs:
+                raise CannotError(
+                    f"the server {crash.node} exited with {crash.reason}. See "
+                    + self._bed.files.log(crash.node)
+                )
+
+    async def close(self) -> None:
+        if self._testbed is not None:
+            try:
+                await gather_all(self._bed.node(name).kill() for name in self.programs)
+                if hasattr(self, "_running"):
+                    await self._running.stop()
+            finally:
+                await self._testbed.close()
+
+    def node(self, name: str) -> Node:
+        return self._bed.node(name)
+
+    async def is_listening(self, node: str) -> bool | None:
+        if listens(self._stack, node.rpartition("-")[0]):
+            return await accepts_connections(self._bed.node(node).address)
+        return None
+
+    async def is_busy(self, nodes: Collection[str]) -> bool:
+        return await are_busy(pid for name in nodes for pid in self._bed.node(name).host.pids())
+
+    def value(self, placeholder: str) -> str:
+        return self._view.value(placeholder)
+
+    def environment(self) -> Mapping[str, str]:
+        return self._view.environment()

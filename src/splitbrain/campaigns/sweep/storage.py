@@ -1,0 +1,88 @@
+"""Checks a finished attempt, and writes its run directory."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.campaigns.sweep.attempt import Attempt
+from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.checkers.attempts import AttemptChecker
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.verdict import VALID
+from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.history.history import History
+from splitbrain.results.attempts import CALL, WORKLOAD, attempt_text
+from splitbrain.results.runs import RunRecorder, write_bytes, write_result
+from splitbrain.results.stored_result import StoredResult, with_fields
+
+_LOG_BYTES_MAX: Final = 1 << 20
+
+
+def log_sizes(sweep: Path) -> dict[Path, int]:
+    return {path: path.stat().st_size for path in (sweep / "logs").glob("*.log")}
+
+
+def store_attempt(
+    attempt: Attempt, directory: Path, log_offsets: Mapping[Path, int]
+) -> StoredResult:
+    """Write the directory. Unless the attempt has passed, it gets its part of the sweep's logs."""
+    history = History(attempt.ops)
+    events = [_event(call) for call in attempt.traffic.calls]
+    result = AttemptChecker().check(history, {}, Budget())
+    sentence, details = attempt_text(result, history, events)
+    stored = with_fields(result, sentence=sentence, details=details)
+    schedule = tuple(
+        ScheduledFault(
+            time_ns=0, f=f"start-{step.fault}", parameters={"at": str(step.point)}, id=f"f{n}"
+        )
+        for n, step in enumerate(attempt.schedule.steps, 1)
+    )
+    spec = msgspec.structs.replace(
+        attempt.application.spec, workload=WORKLOAD, schedule=schedule, concurrency=1
+    )
+    (directory / "logs").mkdir(parents=True)
+    write_bytes(directory / "spec.json", msgspec.json.encode(spec))
+    with contextlib.closing(RunRecorder(directory)) as recorder:
+        for op in history:
+            recorder.op(op)
+            if op.f.startswith(("start-", "stop-")) and "proof" in op.value:
+                recorder.fault(_scheduled(op.time_ns, op.f, op.value))
+        for event in events:
+            recorder.event(event)
+    write_result(directory, stored)
+    for path in () if result.verdict == VALID else log_sizes(directory.parent.parent):
+        with path.open("rb") as file:
+            file.seek(max(log_offsets.get(path, 0), path.stat().st_size - _LOG_BYTES_MAX))
+            if text := file.read():
+                write_bytes(directory / "logs" / path.name, text)
+    return stored
+
+
+def _scheduled(time_ns: int, f: str, value: Mapping[str, Any]) -> ScheduledFault:
+    targets, parameters = tuple(value["targets"]), value["parameters"]
+    return ScheduledFault(
+        time_ns=time_ns, f=f, targets=targets, parameters=parameters, id=value["id"]
+    )
+
+
+def _event(call: Observed) -> dict[str, Any]:
+    return {
+        "time_ns": call.sent_ns,
+        "node": call.node,
+        "kind": CALL,
+        **call.name._asdict(),
+        "target": call.target,
+        "protocol": call.protocol,
+        "replied_ns": call.replied_ns,
+        "outcome": call.outcome,
+        "status": call.status,
+        "writes": call.has_effect,
+        "idle": call.is_idle,
+        "fault": call.fault,
+        "actor": call.actor,
+    }

@@ -1,0 +1,179 @@
+"""The verdict of a sweep. It is valid only if every planned fault struck, and the test passed."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Schedule
+from splitbrain.campaigns.sweep.plan import REPEATED, Plan
+from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
+from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.results.sweeps import AttemptRecord, SweptCall
+from splitbrain.results.text import and_list, plural, visible
+
+_LABEL_WIDTH: Final = 9
+_EXAMPLES_MAX: Final = 3
+_UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
+
+
+@dataclass
+class Finished:
+    """An attempt with the text of its own verdict."""
+
+    record: AttemptRecord
+    schedule: Schedule
+    sentence: str
+    details: tuple[str, ...]
+    waited_s: float = 0.0
+
+
+@dataclass
+class Findings:
+    """What the attempts of a sweep have shown.
+
+    Attributes:
+        failure: a failure that has recurred.
+        repetitions: how often it was repeated until it recurred.
+        passed: the schedules with a fault or an order under which the test has passed.
+        doubts: the reasons for an unknown verdict, each with its attempt.
+        obstacle: a reason and a text, if the sweep could not begin or continue.
+        unrepeated: how many further faults were dropped, because their call did not recur.
+        unsettled: in how many attempts the application never became quiet.
+    """
+
+    failure: Finished | None = None
+    repetitions: int = 0
+    passed: list[Schedule] = field(default_factory=list)
+    doubts: list[tuple[str, Finished]] = field(default_factory=list)
+    obstacle: tuple[str, str] | None = None
+    has_race: bool = False
+    has_programs: bool = False
+    is_single: bool = False
+    unrepeated: int = 0
+    unsettled: int = 0
+
+    @property
+    def shown(self) -> Finished | None:
+        """The attempt that the verdict describes."""
+        return self.failure or next((attempt for _, attempt in self.doubts), None)
+
+
+def conclude(
+    findings: Findings, plan: Plan, settings: SweepSettings
+) -> tuple[Verdict, str | None, str, list[str]]:
+    """Return the verdict, the reason for an unknown one, the headline and the evidence."""
+    if failure := findings.failure:
+        return INVALID, None, failure.sentence, [*failure.details, *_confirmation(findings)]
+    lines = [_line(label, text) for label, text in _coverage(findings, plan, settings)]
+    reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
+    reasons += [findings.obstacle] if findings.obstacle else []
+    if not reasons:
+        return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
+    others = [_line("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
+    if more := len(reasons[1 + _EXAMPLES_MAX :]):
+        others.append(_line("", f"and {more} more"))
+    evidence = findings.shown.details if findings.shown else ()
+    headline = f"UNKNOWN: {visible(reasons[0][1])}"
+    return UNKNOWN, reasons[0][0], headline, [*evidence, *others, *lines]
+
+
+def _line(label: str, text: str) -> str:
+    return f"  {label:{_LABEL_WIDTH}}{visible(text)}"
+
+
+def _confirmation(findings: Findings) -> Iterator[str]:
+    assert findings.failure is not None
+    if waited_s := findings.failure.waited_s:
+        yield _line(
+            "waited",
+            f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
+            f"(the limit is {PATIENCE} times as long)",
+        )
+    if findings.repetitions > 1:
+        yield _line("timing", f"it recurred in only 1 of {findings.repetitions} repetitions")
+
+
+def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
+    text = attempt.sentence.partition(": ")[2]
+    if reason == "unconfirmed":
+        return reason, f"{text}, but passed when the attempt was repeated"
+    if reason == "test-error":
+        faults = [f"a {FAULT_NOUNS[step.fault][0]}" for step in attempt.schedule.steps]
+        when = f"after {and_list(faults)}" if faults else "without any fault"
+        return reason, f"{when if not attempt.schedule.order else 'in a race'}, {text}"
+    return reason, text
+
+
+def _covered(findings: Findings, plan: Plan) -> list[SweptCall]:
+    steps = (step for schedule in findings.passed for step in schedule.steps)
+    rows = {row for step in steps for row in plan.describe(step).calls}
+    return [plan.calls[row] for row in sorted(rows)]
+
+
+def _achievement(findings: Findings, plan: Plan) -> str:
+    if findings.is_single:
+        return "the test passed in this one attempt"
+    parts = []
+    if covered := _covered(findings, plan):
+        faults = sum(bool(schedule.steps) for schedule in findings.passed)
+        parts.append(f"with {plural(faults, 'fault')} at {plural(len(covered), 'call')}")
+    if findings.has_race:
+        orders = 1 + sum(bool(schedule.order) for schedule in findings.passed)
+        parts.append(f"in {plural(orders, 'order')} of its race")
+    return f"the test passed {' and '.join(parts)}"
+
+
+def _coverage(
+    findings: Findings, plan: Plan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
+    links = Counter(f"{call.caller} -> {call.callee}" for call in _covered(findings, plan))
+    if links:
+        yield "calls", ", ".join(f"{link}: {count}" for link, count in links.items())
+    faults = Counter(it.steps[-1].fault for it in findings.passed if it.steps)
+    if faults:
+        nouns = (
+            plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]
+        )
+        further = sum(len(schedule.steps) > 1 for schedule in findings.passed)
+        suffix = f"; {further} of them followed another fault" if further else ""
+        yield "faults", and_list(list(nouns)) + suffix
+    if findings.is_single or not plan.calls:
+        return
+    for protocol, name in _UNPARSED.items():
+        if unparsed := _links([call for call in plan.calls if call.protocol == protocol]):
+            yield (
+                "unparsed",
+                f"{unparsed} used {name}, so each exchange of bytes counted as a call",
+            )
+    for text in _omissions(findings, plan, settings):
+        yield "skipped", text
+    if findings.has_programs:
+        quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
+        yield "assumed", f"the application has finished when it has made {quiet}"
+
+
+def _links(calls: Sequence[SweptCall]) -> str:
+    return and_list(list(dict.fromkeys(f"{call.caller} -> {call.callee}" for call in calls)))
+
+
+def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Iterator[str]:
+    if not settings.faults:
+        yield "all faults"
+    elif omitted := [name for name in FAULT_SIDES if name not in settings.faults]:
+        yield f"the {'faults' if omitted[1:] else 'fault'} {and_list(omitted)}"
+    for reason in dict.fromkeys(call.skipped for call in plan.calls if call.skipped):
+        calls = [call for call in plan.calls if call.skipped == reason]
+        advice = "; raise occurrences to include them" if reason == REPEATED else ""
+        if settings.faults:
+            yield f"{plural(len(calls), 'call')} ({_links(calls)}), {reason}{advice}"
+    if findings.unrepeated:
+        yield f"{plural(findings.unrepeated, 'second fault')}, whose call did not occur again"
+    if plan.has_more_orders:
+        yield f"the orders with more than {plural(settings.preemptions, 'preemption')}"
+    if findings.unsettled:
+        attempts = plural(findings.unsettled, "attempt")
+        yield f"waiting for quiet in {attempts}, because the application kept repeating calls"

@@ -1,0 +1,225 @@
+"""``splitbrain sweep``: repeats a test that consists of commands with a fault at each call."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import click
+import msgspec
+
+from splitbrain.commands.flags import JSON, LOAD, POSITIVE, STORE
+from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
+from splitbrain.commands.output import LiveLine, exit_with
+from splitbrain.errors import RequestError, SplitbrainError, UnknownName
+
+if TYPE_CHECKING:
+    from splitbrain.campaigns.sweep.application import Application
+    from splitbrain.campaigns.sweep.commands import CommandTest
+    from splitbrain.campaigns.sweep.execution import Sweeper
+
+_COUNT = click.IntRange(min=1)
+_SETTINGS = (
+    (
+        "--faults",
+        str,
+        "NAMES",
+        "Comma-separated faults to inject, or none. Default: lost-reply, kill, dropped-request, "
+        "late-request, pause and partition.",
+    ),
+    (
+        "--minutes",
+        POSITIVE,
+        "MINUTES",
+        "Time limit. If attempts remain, the verdict is unknown. Default: 10.",
+    ),
+    (
+        "--recovery-s",
+        POSITIVE,
+        "SECONDS",
+        "Time that the application needs to recover from a fault. A check fails only "
+        "after four times as long. Default: 5.",
+    ),
+    (
+        "--quiet-s",
+        POSITIVE,
+        "SECONDS",
+        "Time without calls after which the application is assumed to have finished. Default: 1.5.",
+    ),
+    (
+        "--stall-s",
+        POSITIVE,
+        "SECONDS",
+        "Duration of a late request, a pause or a partition. Default: 3.",
+    ),
+    (
+        "--preemptions",
+        _COUNT,
+        "N",
+        "Maximum number of preemptions in an order of a race. Default: 2.",
+    ),
+    ("--max-faults", _COUNT, "N", "Maximum number of faults in one attempt. Default: 2."),
+    (
+        "--occurrences",
+        _COUNT,
+        "N",
+        "Number of identical calls that get faults, besides the last one. Default: 5.",
+    ),
+)
+
+
+def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
+    for flag, kind, metavar, text in reversed(_SETTINGS):
+        function = click.option(flag, type=kind, metavar=metavar, help=text)(function)
+    return function
+
+
+@click.command(
+    "sweep",
+    cls=Command,
+    short_help="Test an application with a fault at each of its calls.",
+    exit_codes={
+        **VERDICT_EXIT_CODES,
+        0: "Valid: the check passed in every attempt.",
+        1: "Invalid: the check failed, and failed again when the attempt was repeated.",
+    },
+    examples=(
+        "splitbrain sweep --load stack.py --act 'curl -fX PUT {web}/orders/1' "
+        "--check './check.sh {bank}'",
+    ),
+)
+@click.option(
+    "--act",
+    "actions",
+    multiple=True,
+    required=True,
+    metavar="COMMAND",
+    help="The user's action. It runs without a shell, and {web} stands for the URL of the service web. "
+    "Repeat the flag to race several actions.",
+)
+@click.option(
+    "--check",
+    required=True,
+    metavar="COMMAND",
+    help="A command that exits with 0 if the application's state is correct. Its variable "
+    "SPLITBRAIN_ACT is ok, or unknown if the action failed after a fault.",
+)
+@LOAD
+@click.option(
+    "--system", metavar="NAME", help="The stack to test, if the plugins define several."
+)
+@_settings
+@click.option(
+    "--attempt",
+    "attempt",
+    multiple=True,
+    metavar="STEP",
+    help="Make only this attempt, as printed by a failing sweep. Repeat the flag for each step.",
+)
+@STORE
+@JSON
+@click.pass_context
+def command(
+    ctx: click.Context,
+    /,
+    actions: tuple[str, ...],
+    check: str,
+    load: tuple[str, ...],
+    system: str | None,
+    attempt: tuple[str, ...],
+    store: Path,
+    as_json: bool,
+    **settings: Any,
+) -> None:
+    """Record the calls between an application's services, then repeat the test with a fault at each.
+
+    Each attempt resets the servers' data, restarts the application and runs the action. The check
+    must then pass once the faults have ended and the application is quiet.
+    """
+    from splitbrain.campaigns.sweep.calls import Schedule
+    from splitbrain.campaigns.sweep.commands import CommandTest
+    from splitbrain.campaigns.sweep.execution import Sweeper
+    from splitbrain.campaigns.sweep.settings import SweepSettings
+    from splitbrain.runner.evaluation import EXIT_CODES
+
+    test, live = CommandTest(actions, check), LiveLine(sys.stderr)
+    sweeper = Sweeper(
+        " | ".join(actions),
+        _application(load, system),
+        SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
+        store=store,
+        only=Schedule.parse(attempt) if attempt else None,
+        repeat=lambda texts: _repeat_command(ctx, texts),
+        progress=live.show,
+        kills_client=test.has_one_action,
+    )
+    try:
+        _run(sweeper, test)
+    except KeyboardInterrupt:
+        if sweeper.directory is None:
+            raise
+    finally:
+        live.clear()
+    _print(sweeper, as_json=as_json)
+    exit_with(EXIT_CODES[sweeper.record.verdict or "unknown"])
+
+
+def _application(load: Sequence[str], system: str | None) -> Application:
+    from splitbrain.campaigns.sweep.stack import StackApplication
+    from splitbrain.runner import catalog as catalogs
+    from splitbrain.systems.stack.definition import Stack
+
+    catalog = catalogs.load(load, catalogs.builtin())
+    stacks = {
+        name: stack
+        for name in sorted(catalog.plugin_systems)
+        if isinstance(stack := catalog.systems[name], Stack)
+    }
+    if not stacks:
+        raise RequestError(
+            'no stack was found. Define SYSTEMS = {"shop": splitbrain.Stack(...)} in a file, and '
+            "pass it with --load"
+        )
+    if system is None and len(stacks) > 1:
+        raise RequestError(f"choose a stack with --system: {', '.join(stacks)}")
+    if (name := system or next(iter(stacks))) not in stacks:
+        raise UnknownName("stack", name, stacks)
+    return StackApplication(stacks[name], catalog, name)
+
+
+def _run(sweeper: Sweeper, test: CommandTest) -> None:
+    with sweeper:
+        while sweeper.advance():
+            sweep, failure = sweeper.begin(), None
+            try:
+                test(sweep)
+            except SplitbrainError:
+                raise
+            except Exception as error:  # noqa: BLE001 - the result of the attempt
+                failure = error
+            sweeper.end(failure)
+
+
+def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
+    words = ["splitbrain", "sweep"]
+    for parameter in ctx.command.params:
+        name = parameter.name or ""
+        is_given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
+        if is_given and name not in ("attempt", "as_json", "junit", "minutes"):
+            values = ctx.params[name] if parameter.multiple else [ctx.params[name]]
+            words += (word for value in values for word in (parameter.opts[0], str(value)))
+    return shlex.join([*words, *(word for text in texts for word in ("--attempt", text))])
+
+
+def _print(sweeper: Sweeper, *, as_json: bool) -> None:
+    from splitbrain.results.sweeps import sweep_text
+
+    assert sweeper.directory is not None
+    if as_json:
+        row = {**msgspec.to_builtins(sweeper.record), "directory": str(sweeper.directory)}
+        click.echo(msgspec.json.encode(row))
+    else:
+        click.echo(sweep_text(sweeper.record, sweeper.directory))

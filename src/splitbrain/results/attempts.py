@@ -1,0 +1,108 @@
+"""The text of the verdict of one attempt of a sweep.
+
+Besides its history, an attempt has an event of the kind ``call`` for each call between services.
+``campaigns.sweep.storage`` writes them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from splitbrain.checkers.attempts import ACT
+from splitbrain.checkers.verdict import INVALID, VALID, Result
+from splitbrain.history.history import History
+from splitbrain.results.text import and_list, plural, shorten, visible
+
+WORKLOAD: Final = "sweep"
+"""The workload in the spec of an attempt."""
+CALL: Final = "call"
+
+Event = Mapping[str, Any]
+
+FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
+    "lost-reply": ("lost reply", "lost replies"),
+    "kill": ("kill", "kills"),
+    "dropped-request": ("dropped request", "dropped requests"),
+    "late-request": ("late request", "late requests"),
+    "pause": ("pause", "pauses"),
+    "partition": ("partition", "partitions"),
+}
+_FAULT_TEXTS: Final = {
+    "lost-reply": "the reply was lost",
+    "kill": "{node} was killed before it got the reply",
+    "dropped-request": "the request was dropped",
+    "late-request": "the request arrived late",
+    "pause": "{node} was paused before the request arrived",
+    "partition": "{caller} was partitioned from {callee}",
+}
+_CALLS_MAX: Final = 12
+_LINES_MAX: Final = 6
+_WIDTH: Final = 200
+
+
+def call_result(call: Event) -> str:
+    """Describe how a call ended, as in ``200`` or ``the reply was lost``."""
+    if call["fault"]:
+        return _FAULT_TEXTS[call["fault"]].format_map(call)
+    return str(call["status"] or call["outcome"] or "no reply")
+
+
+def attempt_text(
+    result: Result, history: History, events: Sequence[Event]
+) -> tuple[str, tuple[str, ...]]:
+    """Return the headline of an attempt's verdict, and the lines of its evidence."""
+    calls = [event for event in events if event.get("kind") == CALL]
+    headline = f"{result.verdict.upper()}: {result.summary.partition(chr(10))[0]}"
+    headline = visible(shorten(headline, _WIDTH))
+    if result.verdict in (VALID, INVALID):
+        headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"
+    if result.verdict == VALID:
+        return headline, ()
+    lines = _call_lines(_notable(calls))
+    for op in history:
+        if op.f == ACT and op.type == "info":
+            name = op.value.get("actor") or op.value["name"]
+            lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
+    for anomaly in result.anomalies:
+        failure = history[anomaly.ops[0]]
+        lines += (failure.error or "").splitlines()[:_LINES_MAX]
+    return headline, tuple(f"  {visible(shorten(line, _WIDTH))}" for line in lines)
+
+
+def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
+    if faults := [FAULT_NOUNS[call["fault"]][0] for call in calls if call["fault"]]:
+        return "after " + and_list([f"a {noun}" for noun in faults])
+    if is_invalid and any(call["actor"] for call in calls):
+        return "in a race"
+    return "without any fault"
+
+
+def _notable(calls: Sequence[Event]) -> list[Event]:
+    """Return a race's calls, or else the first fault's call and the writes that follow it."""
+    calls = sorted(calls, key=lambda call: call["time_ns"])
+    struck = [call for call in calls if call["fault"]]
+    if not struck:
+        raced = [call for call in calls if call["actor"]]
+        return raced or [call for call in calls if call["writes"]]
+    shapes = {call["shape"] for call in struck}
+    return [
+        call
+        for call in calls[calls.index(struck[0]) :]
+        if call["fault"] or call["writes"] or (call["shape"] in shapes and not call["idle"])
+    ]
+
+
+def _call_lines(calls: Sequence[Event]) -> list[str]:
+    shown = [call for n, call in enumerate(calls) if n < _CALLS_MAX or call["fault"]]
+    links = [f"{call['caller']} -> {call['callee']}" for call in shown]
+    link_width = max(map(len, links), default=0)
+    shape_width = min(50, max((len(call["shape"]) for call in shown), default=0))
+    lines = [
+        f"{call['actor'] and call['actor'] + ': '}{link:{link_width}}  "
+        f"{call['shape']:{shape_width}}   {call_result(call)}"
+        for link, call in zip(links, shown, strict=True)
+    ]
+    if omitted := len(calls) - len(shown):
+        lines.append(f"and {plural(omitted, 'more call')}")
+    return lines

@@ -1,0 +1,134 @@
+"""The record of a sweep, which repeats a test with a fault at each call.
+
+store/sweep/<time>/
+    sweep.json     a ``SweepRecord``, rewritten while the sweep runs
+    report.html    the verdict, the failing attempt and the table of calls against faults
+    logs/          one log per node, for all attempts
+    runs/<n>/      attempt n, as a run directory
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final, Literal
+
+import msgspec
+
+from splitbrain.checkers.verdict import Verdict
+from splitbrain.results.runs import write_bytes
+
+SWEEP_FILE: Final = "sweep.json"
+
+Purpose = Literal["recording", "sweep", "retry", "confirmation"]
+AttemptResult = Literal["passed", "failed", "missed", "error"]
+
+
+class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A call that the test causes.
+
+    Attributes:
+        caller: a service, or ``client`` for the test itself.
+        shape: the request without its values.
+        outcome: the class of the reply: ``data``, ``empty`` or ``error``, or "" if there was none.
+        occurrence: 1 for the first call with this caller, callee, shape and outcome, and so on.
+        protocol: ``tls`` and ``bytes`` stand for exchanges that could not be parsed.
+        writes: whether the call seems to have a lasting effect.
+        is_idle: whether the caller also makes it without the test, as a poll or a heartbeat.
+        is_recovery: whether it occurs only after a fault.
+        skipped: why it gets no faults, if it gets none.
+    """
+
+    caller: str
+    callee: str
+    shape: str
+    outcome: str
+    occurrence: int
+    protocol: str
+    writes: bool = False
+    is_idle: bool = False
+    is_recovery: bool = False
+    skipped: str = ""
+
+
+class PlannedFault(msgspec.Struct, frozen=True, kw_only=True):
+    """A fault at one call.
+
+    Attributes:
+        at: the trigger point, such as ``after-request(web->db COMMIT[INSERT orders] => data)#1``.
+        calls: the positions in ``SweepRecord.calls`` of the calls that it stands for.
+    """
+
+    fault: str
+    at: str
+    calls: tuple[int, ...] = ()
+
+
+class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One execution of the test.
+
+    Attributes:
+        number: the name of its directory in ``runs``, or 0 if it has not run.
+        purpose: a ``recording`` has no faults. A ``retry`` follows a miss or an error, and a
+            ``confirmation`` follows a failure.
+        order: for a race, the letter of the request that continued at each step, such as ``ABBA``.
+        result: ``missed`` means that a fault's call did not occur, or that the order was impossible.
+            ``error`` means that the test raised something other than a failed assertion.
+        text: what went wrong, unless the attempt passed.
+    """
+
+    number: int = 0
+    purpose: Purpose
+    faults: tuple[PlannedFault, ...] = ()
+    order: str = ""
+    result: AttemptResult | None = None
+    text: str = ""
+    seconds: float = 0.0
+
+
+class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """The contents of sweep.json.
+
+    Attributes:
+        name: the ID of the pytest test, or the command of ``--act``.
+        verdict: None while the sweep is running, or if it was killed.
+        reason: for an unknown verdict, a fixed name such as ``budget``.
+        sentence: the first line of the verdict.
+        details: the remaining lines.
+        faults: the faults that the sweep injects, which are the columns of its table.
+        attempts: the attempts that have run, in order.
+        remaining: the attempts that were planned, but have not run.
+        failure: the number of the attempt that the verdict describes, if any.
+        repeat_command: the command that repeats only that attempt.
+    """
+
+    name: str
+    verdict: Verdict | None = None
+    reason: str | None = None
+    sentence: str = ""
+    details: tuple[str, ...] = ()
+    services: tuple[str, ...] = ()
+    faults: tuple[str, ...] = ()
+    calls: tuple[SweptCall, ...] = ()
+    attempts: tuple[AttemptRecord, ...] = ()
+    remaining: tuple[AttemptRecord, ...] = ()
+    failure: int | None = None
+    repeat_command: str = ""
+    seconds: float = 0.0
+    format: int = 1
+
+
+def attempt_directory(sweep: Path, number: int) -> Path:
+    return sweep / "runs" / str(number)
+
+
+def write_sweep(directory: Path, record: SweepRecord) -> None:
+    write_bytes(directory / SWEEP_FILE, msgspec.json.encode(record) + b"\n")
+
+
+def sweep_text(record: SweepRecord, directory: Path) -> str:
+    """Return the verdict as it is printed, with the command and the paths that follow it."""
+    lines = [record.sentence, *record.details]
+    if record.failure is not None:
+        lines.append(f"repeat  {record.repeat_command}")
+        lines.append(f"run     {attempt_directory(directory, record.failure)}")
+    return "\n".join([*lines, f"report  {directory / 'report.html'}"])
