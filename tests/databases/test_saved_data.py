@@ -27,8 +27,8 @@ pytestmark = pytest.mark.processes
 def with_service(tmp_path):
     """Start a stack with one service, and pass it to the coroutine function ``body``."""
 
-    def call(system, body, nodes=1):
-        stack = sb.Stack({"db": sb.Service(system, nodes=nodes)})
+    def call(system, body, nodes=1, **options):
+        stack = sb.Stack({"db": sb.Service(system, nodes=nodes, options=options)})
         names = tuple(f"db-{number + 1}" for number in range(nodes))
         spec = sb.TestSpec(workload="register", system="stack", substrate="local", nodes=names)
         made = (builtin().systems[system] if isinstance(system, str) else system)()
@@ -118,7 +118,7 @@ def test_postgres_returns_to_its_saved_state(with_service):
         assert execute("SELECT to_regclass('t')", "a 'b") == [[(None,)]]
         assert db.node.state().incarnation == 2
 
-    with_service("postgres", body)
+    with_service("postgres", body, fsync="off")
 
 
 @pytest.mark.parametrize("system", ["redis", pytest.param("valkey", marks=pytest.mark.deep)])

@@ -13,7 +13,7 @@ import os
 import shutil
 import stat
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
 from typing import Any, Final
 
@@ -45,9 +45,9 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
         HostError: a server or the file system reported an error.
     """
     deployment, run = getattr(running, "deployment", None), getattr(testbed, "run", None)
-    specs = [each.spec for each in (deployment, run) if hasattr(each, "spec")]
+    specs = [getattr(each, "spec", None) for each in (deployment, run)]
     # isinstance(testbed, Inhabited) would not see through the testbed of a service.
-    if hasattr(testbed, "key_prefix") or any(spec.has_endpoints for spec in specs):
+    if hasattr(testbed, "key_prefix") or any(spec and spec.has_endpoints for spec in specs):
         raise Unsupported(
             "cannot reset the data of existing servers, because splitbrain never erases a server "
             "that it did not start. Let splitbrain start them"
@@ -123,8 +123,7 @@ class _Service:
                 await self._start()
             await call_plugin(deployment.restore_data)
 
-    async def save_files(self) -> Mapping[str, str]:
-        """Copy each data directory, and return the paths of the copies."""
+    async def save_files(self) -> Sequence[_Copy]:
         testbed: Any = self._testbed
         if not testbed.run.spec.uses_local_programs:
             raise Unsupported(
@@ -138,29 +137,42 @@ class _Service:
             await self._start()
         return copies
 
-    def _copy_out(self, parent: str) -> dict[str, str]:
+    def _copy_out(self, parent: str) -> list[_Copy]:
         if not any(os.listdir(node.data_dir) for node in self._nodes):
             raise Unsupported(
                 "the data directory is empty, so the server keeps its data in memory or "
                 f"elsewhere. {_REMEDY}, or make the server write to node.data_dir"
             )
-        copies = {}
+        copies = []
         for node in self._nodes:
             _reject_outside_links(node.data_dir, (node.data_dir, node.config_dir))
             copy = tempfile.mkdtemp(prefix=f"{node.name}.saved-", dir=parent)
-            _copy_directory(node.data_dir, copy, {})
-            copies[node.data_dir] = copy
+            copies.append(_Copy(node.data_dir, copy))
         return copies
 
-    async def restore_files(self, copies: Mapping[str, str]) -> None:
-        def copy_back(directory: str) -> None:
-            clear_directory(directory)
-            _copy_directory(copies[directory], directory, {})
-
+    async def restore_files(self, copies: Sequence[_Copy]) -> None:
         with self.explaining("restore"):
             await gather_all(node.kill() for node in self._nodes)
-            await gather_all(asyncio.to_thread(copy_back, directory) for directory in copies)
+            await gather_all(asyncio.to_thread(copy.restore) for copy in copies)
             await self._start()
+
+
+class _Copy:
+    """A copy of a directory. Its subdirectories are writable, so that the run can remove it."""
+
+    def __init__(self, original: str, copy: str) -> None:
+        self._original, self._copy = original, copy
+        self._modes: dict[str, int] = {}
+        _copy_directory(original, copy, {})
+        for directory, _, _ in os.walk(copy):
+            self._modes[os.path.relpath(directory, copy)] = os.stat(directory).st_mode
+            _make_writable(directory)
+
+    def restore(self) -> None:
+        clear_directory(self._original)
+        _copy_directory(self._copy, self._original, {})
+        for directory, mode in self._modes.items():
+            os.chmod(f"{self._original}/{directory}", mode)
 
 
 async def _passes(probe: _Probe) -> bool:
