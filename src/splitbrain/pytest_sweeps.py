@@ -42,7 +42,7 @@ class SweptTest:
     def __init__(self, item: pytest.Item, store: Path) -> None:
         self._item, self._store = item, store
         self._sweeper: Sweeper | None = None
-        self._has_begun = self._is_running = False
+        self._has_begun = self._is_running = self._has_shown_progress = False
         self._problem: BaseException | None = None
         self._reports: dict[int, list[pytest.TestReport]] = {}
         self._line = LiveLine(sys.stderr)
@@ -151,7 +151,10 @@ class SweptTest:
         return runtestprotocol(self._item, log=False, nextitem=self._item.parent)  # type: ignore[arg-type]
 
     def _show_progress(self, text: str, time_s: float) -> None:
-        if self._item.config.get_verbosity() >= 0 or time_s > _SILENT_S:
+        if time_s > _SILENT_S:
+            if not self._has_shown_progress:  # pytest has begun a line
+                self._has_shown_progress = True
+                sys.stderr.write("\n")
             self._line.show(f"{self._item.name}: {text}", time_s)
 
     def _repeat_command(self, texts: Sequence[str]) -> str:
@@ -205,5 +208,5 @@ class _EndedByPytest(Exception):
 
 
 _ENDS_TEST = (pytest.skip.Exception, pytest.xfail.Exception)
-_SILENT_S = 30.0
-"""How long a sweep shows no progress under ``pytest -q``."""
+_SILENT_S = 10.0
+"""How long a sweep runs before it shows its progress."""

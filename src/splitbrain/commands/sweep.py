@@ -113,6 +113,12 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
 )
 @_settings
 @click.option(
+    "--preload/--no-preload",
+    default=None,
+    help="Whether Python programs start from a process that has already imported their libraries. "
+    "Default: yes.",
+)
+@click.option(
     "--attempt",
     "attempt",
     multiple=True,
@@ -208,7 +214,7 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
     for parameter in ctx.command.params:
         name = parameter.name or ""
         is_given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-        if is_given and name not in ("attempt", "as_json", "junit", "minutes"):
+        if is_given and name not in ("attempt", "as_json", "junit", "minutes", "preload"):
             values = ctx.params[name] if parameter.multiple else [ctx.params[name]]
             words += (word for value in values for word in (parameter.opts[0], str(value)))
     return shlex.join([*words, *(word for text in texts for word in ("--attempt", text))])

@@ -79,18 +79,22 @@ def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
 
 
 def _notable(calls: Sequence[Event]) -> list[Event]:
-    """Return a race's calls, or else the first fault's call and the writes that follow it."""
+    """Return a race's calls, or else the first fault's call and the writes that follow it.
+
+    If there are many writes, the repetitions of the call are the likeliest cause.
+    """
     calls = sorted(calls, key=lambda call: call["time_ns"])
     struck = [call for call in calls if call["fault"]]
     if not struck:
         raced = [call for call in calls if call["actor"]]
         return raced or [call for call in calls if call["writes"]]
-    shapes = {call["shape"] for call in struck}
-    return [
-        call
-        for call in calls[calls.index(struck[0]) :]
-        if call["fault"] or call["writes"] or (call["shape"] in shapes and not call["idle"])
+    later = [
+        call for call in calls[calls.index(struck[0]) :] if call["fault"] or not call["idle"]
     ]
+    shapes = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
+    related = [call for call in later if call["fault"] or call["shape"] in shapes]
+    writes = [call for call in later if call in related or call["writes"]]
+    return related if len(related) > len(struck) and len(writes) > _LINES_MAX else writes
 
 
 def _call_lines(calls: Sequence[Event]) -> list[str]:

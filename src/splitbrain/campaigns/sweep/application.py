@@ -39,8 +39,12 @@ class Application(Protocol):
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""
 
-    async def start(self) -> None:
-        """Start the programs for an attempt, with the saved data. Their calls must be released."""
+    async def start(self, *, may_preload: bool) -> None:
+        """Start the programs for an attempt, with the saved data. Their calls must be released.
+
+        Args:
+            may_preload: whether this attempt may take shortcuts to start and restart programs.
+        """
 
     async def stop(self) -> None:
         """Kill the programs at the end of an attempt."""

@@ -110,11 +110,11 @@ class Attempt:
     def _on_exit(self, node: str) -> None:
         self.record(NEMESIS, "info", EXITED, {"node": node})
 
-    async def start(self, *, is_first: bool) -> None:
+    async def start(self, *, is_first: bool, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready."""
         self._is_first = is_first
         await self.application.proxies.watch(list(self.application.links), self._on_call)
-        await self.programs.start()
+        await self.programs.start(may_preload=may_preload)
         self._supervisor.append(start_task(self._supervise()))
         if is_first and self.application.programs:
             since_ns, self.traffic.learns_idle = self.time_ns(), True

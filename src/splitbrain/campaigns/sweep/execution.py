@@ -37,6 +37,7 @@ from splitbrain.campaigns.sweep.verdict import Findings, Finished, conclude
 from splitbrain.checkers.attempts import CHECK, NO_EFFECT, TEST_ERROR
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.signals import Signals
+from splitbrain.errors import NodeFailed
 from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweeps import (
     AttemptRecord,
@@ -97,6 +98,7 @@ class Sweeper:
         self._only, self._repeat, self._progress = only, repeat, progress
         self._plan = Plan(settings, application.protected, () if kills_client else (CLIENT,))
         self._habits = Habits()
+        self._may_preload = settings.preload and only is None
         self._findings = Findings(
             is_single=only is not None, has_programs=bool(application.programs)
         )
@@ -160,7 +162,16 @@ class Sweeper:
         )
         sweep = Sweep(attempt, self._loop)
         self._current = attempt, sweep, log_sizes(directory)
-        self._loop.run(attempt.start(is_first=not self._attempts))
+        is_first = not self._attempts
+        may_preload = self._may_preload and self._next.purpose in ("recording", "sweep")
+        try:
+            self._loop.run(attempt.start(is_first=is_first, may_preload=may_preload))
+        except NodeFailed:
+            if is_first or not may_preload:
+                raise
+            self._loop.run(attempt.stop())
+            self._may_preload = False
+            return self.begin()
         return sweep
 
     def end(self, error: BaseException | None) -> None:
@@ -259,6 +270,12 @@ class Sweeper:
         """Make an attempt, with any retries and confirmations. Return it if it has passed."""
         findings = self._findings
         tried = yield _Next(schedule, purpose)
+        is_suspect = self._may_preload and purpose == "recording" and len(self._attempts) > 1
+        if (
+            is_suspect and tried.result != "passed"
+        ):  # preloading may have broken the application
+            self._may_preload = False
+            tried = yield _Next(schedule, purpose)
         for _ in range(
             {"missed": _TRIES - 1, "error": purpose != "recording"}.get(tried.result or "", 0)
         ):

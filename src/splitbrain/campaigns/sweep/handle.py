@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import linecache
+import re
+import reprlib
 import string
 import threading
 import time
@@ -51,8 +54,19 @@ def failure_of(error: BaseException) -> tuple[OpType, str]:
     """Return the type and the text with which the history records an exception of a check."""
     if not is_assertion(error):
         return "info", _describe(error)
-    frames = traceback.extract_tb(error.__traceback__)
-    return "fail", str(error).strip() or (frames and frames[-1].line) or "AssertionError"
+    text = str(error).strip()
+    if text not in ("", "assert False"):
+        return "fail", text
+    # pytest does not show the values in a conditional expression, nor in a helper module.
+    *_, (frame, number) = traceback.walk_tb(error.__traceback__)
+    line = linecache.getline(frame.f_code.co_filename, number).strip()
+    names = [name for name in dict.fromkeys(re.findall(r"\w+", line)) if name in frame.f_locals]
+    values = [f"  where {name} = {_brief(frame.f_locals[name])}" for name in names]
+    return "fail", "\n".join([line or "AssertionError", *values])
+
+
+def _brief(value: object) -> str:
+    return f"Outcome(ok={value.ok})" if isinstance(value, Outcome) else reprlib.repr(value)
 
 
 def _describe(error: BaseException) -> str:
@@ -155,6 +169,7 @@ class Sweep:
         raise outcome.error
 
     def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
+        __tracebackhide__ = True
         process = next(self._attempt.processes)
         value = {"name": _name_of(action, "the action"), **({"actor": actor} if actor else {})}
         self._record(process, "invoke", ACT, value)
@@ -183,12 +198,14 @@ def _name_of(function: object, default: str) -> str:
 
 def _checked(check: Callable[[], Any]) -> Any:
     """Call a check. One that returns False instead of asserting must not pass."""
+    __tracebackhide__ = True
     if (value := _completed(check())) is False:
         raise AssertionError("the check returned False")
     return value
 
 
 def _call(function: Callable[[], Any]) -> Outcome:
+    __tracebackhide__ = True
     try:
         return Outcome(True, _completed(function()))
     except BaseException as error:

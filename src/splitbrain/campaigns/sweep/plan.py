@@ -10,7 +10,6 @@
 from __future__ import annotations
 
 import heapq
-import math
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -39,6 +38,17 @@ UNSTABLE: Final = "seen in only one recording"
 REPEATED: Final = "repeating an earlier call"
 
 
+def _urgency(fault: str, call: Observed) -> int:
+    """Order the attempts of one rank. They follow the orders of races.
+
+    No transaction can undo a call to another program, and a task queue makes many writes of its own.
+    """
+    position = 2 if call.protocol == "redis" else 0 if call.protocol == "http" else 1
+    return (
+        6 * (not call.has_effect) + 2 * position + (fault not in ("lost-reply", "late-request"))
+    )
+
+
 class Plan:
     """The calls that a sweep has seen, and the attempts that it has not made yet.
 
@@ -63,7 +73,7 @@ class Plan:
         self._known: set[Point] = set()
         self._known_names: set[Name] = set()
         self._partitioned: set[tuple[str, str]] = set()
-        self._queue: list[tuple[int, float, int, Schedule]] = []
+        self._queue: list[tuple[int, int, int, Schedule]] = []
         self._queued: set[Schedule] = set()
 
     def pop(self) -> Schedule:
@@ -98,7 +108,7 @@ class Plan:
                 skipped = UNSTABLE
             for rank, step in self._add_call(call, skipped=skipped):
                 if queues:
-                    self._push(rank, Schedule((step,)))
+                    self._push(rank, Schedule((step,)), _urgency(step.fault, call))
         self._known_names |= {call.name for call in by_point.values()}
         self._known |= by_point.keys()
 
@@ -117,7 +127,9 @@ class Plan:
             for rank, step in self._add_call(call, is_recovery=True):
                 if rank <= _DROPS and step.fault != "partition":
                     rank = _RECOVERY if call.has_effect else _READS
-                    self._push(rank, Schedule((*schedule.steps, step)))
+                    self._push(
+                        rank, Schedule((*schedule.steps, step)), _urgency(step.fault, call)
+                    )
 
     def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``."""
@@ -129,12 +141,11 @@ class Plan:
                     self.has_more_orders = True
                 else:
                     rank = _WRITES if cost <= 1 else min(cost, _IDLE)
-                    self._push(rank, Schedule(order=taken + letter), tie=cost)
+                    self._push(rank, Schedule(order=taken + letter), tie=cost - _IDLE)
             taken += choice.chosen
             preemptions += choice.previous not in ("", choice.chosen)
 
-    def _push(self, rank: int, schedule: Schedule, tie: float = math.inf) -> None:
-        """Within a rank, the orders of races come first, by their number of preemptions."""
+    def _push(self, rank: int, schedule: Schedule, tie: int) -> None:
         if schedule not in self._queued:
             self._queued.add(schedule)
             heapq.heappush(self._queue, (rank, tie, len(self._queued), schedule))

@@ -61,9 +61,9 @@ class Programs:
         """Whether a check must wait for a restart, as opposed to a crash loop."""
         return bool(self.starting) and self._exits <= _EXCUSED_EXITS
 
-    async def start(self) -> None:
+    async def start(self, *, may_preload: bool) -> None:
         """Start all programs, and wait until they are ready."""
-        await self._application.start()
+        await self._application.start(may_preload=may_preload)
         nodes = self._application.programs
         self._tasks = {node: asyncio.create_task(self._start_first(node)) for node in nodes}
         await asyncio.gather(*self._tasks.values())

@@ -28,6 +28,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     preemptions: int = 2
     max_faults: int = 2
     occurrences: int = 5
+    preload: bool = True
 
     @classmethod
     def of(cls, given: Mapping[str, Any]) -> SweepSettings:
@@ -60,6 +61,8 @@ def _faults(value: object) -> tuple[str, ...]:
 
 def _expectation(name: str, value: object) -> str:
     """Return what the value should have been, or "" if it is valid."""
+    if name == "preload":
+        return "" if isinstance(value, bool) else "True or False"
     if least := {"preemptions": 1, "max_faults": 1, "occurrences": 1}.get(name):
         is_valid = type(value) is int and value >= least
         return "" if is_valid else f"an integer of at least {least}"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 from collections import ChainMap
 from collections.abc import Awaitable, Callable, Collection, Mapping
 from pathlib import Path
@@ -36,6 +37,17 @@ _SERVER_TIMEOUT_S: Final = 120
 """The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
 
 
+def _without_fsync(stack: Stack) -> Stack:
+    """Make PostgreSQL's data faster to restore. A sweep never cuts the power."""
+    stack.services = {
+        name: dataclasses.replace(service, options={"fsync": "off", **service.options})
+        if service.system == "postgres" and "postgres.fsync" not in service.options
+        else service
+        for name, service in stack.services.items()
+    }
+    return stack
+
+
 class StackApplication:
     """Implements ``Application``. The stack's commands are its programs.
 
@@ -51,7 +63,7 @@ class StackApplication:
     _view: OutsideView
 
     def __init__(self, stack: Stack, catalog: Catalog, name: str = "stack") -> None:
-        self._stack = stack = without_clients(stack)
+        self._stack = stack = _without_fsync(without_clients(stack))
         self.services = {name: nodes_of(stack, name) for name in stack.services}
         self._commands = [name for name, each in stack.services.items() if each.command]
         self._servers = [name for name in stack.services if name not in self._commands]
@@ -132,7 +144,7 @@ class StackApplication:
                 f"Check the logs in {self._bed.files.directory}/logs"
             ) from None
 
-    async def start(self) -> None:
+    async def start(self, *, may_preload: bool) -> None:
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
