@@ -26,6 +26,7 @@ from splitbrain.substrates.local.links import proxy_name
 from splitbrain.substrates.local.testbed import LocalSubstrate, LocalTestbed
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
 from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
@@ -84,6 +85,7 @@ class StackApplication:
         self._system.validate(self.spec)
         self._testbed: LocalTestbed | None = None
         self._restorers: list[Callable[[], Awaitable[None]]] = []
+        self._preloaders: list[Preloader] = []
         self._is_fresh = True
 
     @property
@@ -105,6 +107,7 @@ class StackApplication:
         )
         self._testbed = testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
         self.proxies = testbed.net.proxies
+        self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         await self._open_links(("", *server.ports))
         self._running = RunningStack(
             self._stack,
@@ -150,6 +153,7 @@ class StackApplication:
                 clear_directory(self._bed.node(name).data_dir)
             await gather_all(restore() for restore in self._restorers)
         self._is_fresh = False
+        await gather_all(each.begin(may_preload=may_preload) for each in self._preloaders)
         await self._bring_up(self._commands)
 
     async def stop(self) -> None:
@@ -165,6 +169,7 @@ class StackApplication:
         if self._testbed is not None:
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)
+                await gather_all(each.close() for each in self._preloaders)
                 if hasattr(self, "_running"):
                     await self._running.stop()
             finally:

@@ -7,8 +7,9 @@ import contextlib
 import hashlib
 import os
 import signal
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Protocol
 
 import msgspec
 
@@ -25,7 +26,7 @@ from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState,
 from splitbrain.substrates.tools import data_cache, procfs
 from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, writable_cgroups
-from splitbrain.substrates.tools.child import Child, spawn
+from splitbrain.substrates.tools.child import spawn
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.process_tree import ProcessTree, command
 from splitbrain.substrates.tools.procfs import search_path
@@ -42,10 +43,22 @@ class _KeeperMessage(msgspec.Struct):
     errno: int = 0
 
 
+class Keeper(Protocol):
+    """A keeper's process. See ``Child``."""
+
+    @property
+    def pid(self) -> int: ...
+
+    @property
+    def start(self) -> int: ...
+
+    async def wait(self, timeout_s: float) -> bool: ...
+
+
 class ProcessInstance(Instance, asyncio.Protocol):
     """One incarnation of a node's program, launched by a keeper."""
 
-    def __init__(self, keeper: Child, cgroup: str) -> None:
+    def __init__(self, keeper: Keeper, cgroup: str) -> None:
         super().__init__()
         self._keeper = keeper
         self._tree = ProcessTree(keeper.pid, keeper.start, cgroup)
@@ -84,21 +97,29 @@ class ProcessInstance(Instance, asyncio.Protocol):
         assert keeper.popen.stdin is not None
         assert keeper.popen.stdout is not None
         keeper.popen.stdin.close()
+        try:
+            return await cls.attach(keeper, keeper.popen.stdout, cgroup)
+        except ChildProcessError as error:
+            why = error.strerror if error.errno else f"its keeper process exited (see {log})"
+            raise HostError(
+                f"{target}: cannot start {argv[0]!r}: {why}. Check that it is installed and "
+                "executable"
+            ) from None
+
+    @classmethod
+    async def attach(cls, keeper: Keeper, messages: object, cgroup: str) -> ProcessInstance:
+        """Wait until a keeper reports its program on ``messages``, which is a pipe or a socket.
+
+        Raises:
+            ChildProcessError: the program has not started. The errno is 0 if the reason is unknown.
+        """
         _, instance = await asyncio.get_running_loop().connect_read_pipe(
-            lambda: cls(keeper, cgroup), keeper.popen.stdout
+            lambda: cls(keeper, cgroup), messages
         )
         message = await instance._launched
         if not message.pid:
             await keeper.wait(_END_S)
-            why = (
-                os.strerror(message.errno)
-                if message.errno
-                else f"its keeper process exited (see {log})"
-            )
-            raise HostError(
-                f"{target}: cannot start {argv[0]!r}: {why}. Check that it is installed and "
-                "executable"
-            )
+            raise ChildProcessError(message.errno, os.strerror(message.errno))
         process = procfs.read_process(message.pid)  # None if it has already exited
         instance.pid, instance._start = message.pid, process.start if process is not None else 0
         instance.journal_fields = {"pid": instance.pid}
@@ -176,6 +197,7 @@ class ProcessHost(Host):
     Attributes:
         command_prefix: the prefix that runs a command in the node's network namespace, or empty if
             the node shares the default namespace.
+        launcher: ``ProcessInstance.launch``, or a replacement with the same arguments.
     """
 
     command_prefix: tuple[str, ...] = ()
@@ -184,6 +206,7 @@ class ProcessHost(Host):
         super().__init__(name, paths)
         self._run = run
         self.instance: ProcessInstance | None = None
+        self.launcher: Callable[..., Awaitable[ProcessInstance]] = ProcessInstance.launch
 
     async def launch(self, program: Program, environment: Mapping[str, str]) -> ProcessInstance:
         """Start the program, in a separate cgroup if one can be created.
@@ -195,7 +218,7 @@ class ProcessHost(Host):
             self.disk = await LocalDisk.mount(self.paths.data_dir, self._run)
         write_files(self.name, self.paths.config_dir, program.files)
         cached_init = data_cache.shell_command(cache_directory().absolute() / "data")
-        self.instance = await ProcessInstance.launch(
+        self.instance = await self.launcher(
             program.argv,
             command_prefix=self.command_prefix,
             cgroup=self._cgroup(),

@@ -41,16 +41,11 @@ def main() -> None:
         for name in filter(os.environ.get, ("PATH", "LD_LIBRARY_PATH", "JAVA_HOME")):
             paths = os.environ[name].split(":")
             os.environ[name] = ":".join(os.path.join(os.getcwd(), path) for path in paths)
-    if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
-        raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
-    if cgroup:
-        _ignore_errors(os.mkdir, cgroup)
-    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # before this, SIGTERM aborts the launch
+    prepare(cgroup)
 
     def prepare_program() -> None:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        if cgroup:
-            _ignore_errors(_enter, cgroup)
+        enter(cgroup)
         if clock_agent:
             _wait_until_traced(clock_agent)
 
@@ -66,23 +61,41 @@ def main() -> None:
         )
     except OSError as error:
         _report("errno", error.errno or 0)
+        _exit(cgroup)
     else:
-        _report("pid", program.pid)
-        _wait_for_all(program)
+        keep(program.pid, cgroup)
+
+
+def prepare(cgroup: str) -> None:
+    """Make this process a keeper, before it starts the program."""
+    if ctypes.CDLL(None, use_errno=True).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0):
+        raise OSError(ctypes.get_errno(), "prctl(PR_SET_CHILD_SUBREAPER)")
+    if cgroup:
+        _ignore_errors(os.mkdir, cgroup)
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)  # before this, SIGTERM aborts the launch
+
+
+def enter(cgroup: str) -> None:
+    """Move this process into the program's cgroup, if possible."""
+    if cgroup:
+        _ignore_errors(_enter, cgroup)
+
+
+def keep(program: int, cgroup: str) -> None:
+    """Report the program's PID and exit code, and exit after its last descendant."""
+    _report("pid", program)
+    with contextlib.suppress(ChildProcessError):
+        while True:
+            pid, status = os.wait()
+            if pid == program:
+                _report("code", os.waitstatus_to_exitcode(status))
+    _exit(cgroup)
+
+
+def _exit(cgroup: str) -> None:
     for directory, _, _ in os.walk(cgroup, topdown=False) if cgroup else ():
         _ignore_errors(os.rmdir, directory)
     os._exit(0)  # skip cleanup, because a kill waits for this process to exit
-
-
-def _wait_for_all(program: subprocess.Popen[bytes]) -> None:
-    while True:
-        try:
-            pid, status = os.wait()
-        except ChildProcessError:
-            return
-        if pid == program.pid:
-            program.returncode = os.waitstatus_to_exitcode(status)
-            _report("code", program.returncode)
 
 
 def _enter(cgroup: str) -> None:
