@@ -16,6 +16,7 @@ from typing import Any, Literal, NoReturn
 import pytest
 from _pytest.runner import runtestprotocol  # pytest has no public way to repeat a test
 
+from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import Schedule
 from splitbrain.campaigns.sweep.execution import Sweeper
 from splitbrain.campaigns.sweep.handle import Sweep
@@ -126,16 +127,11 @@ class SweptTest:
     def _new_sweeper(self) -> Sweeper:
         item = self._item
         arguments, settings = _arguments(item)
-        if len(arguments) != 1 or not isinstance(arguments[0], Stack):
-            raise RequestError(
-                "the marker sweep takes one Stack, followed by keyword arguments"
-            )
-        if (substrate := item.config.getoption("--splitbrain-on")) not in (None, "local"):
-            raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
+        application = self._application(arguments, settings)
         only = item.config.getoption("--splitbrain-attempt")
         self._sweeper = Sweeper(
             item.nodeid,
-            StackApplication(arguments[0], builtin()),
+            application,
             SweepSettings.of(settings),
             store=self._store,
             only=Schedule.parse(only) if only else None,
@@ -143,6 +139,26 @@ class SweptTest:
             progress=self._show_progress,
         )
         return self._sweeper
+
+    def _application(self, arguments: Sequence[Any], settings: dict[str, Any]) -> Application:
+        """Remove the keyword arguments that describe the application from ``settings``."""
+        item = self._item
+        if "compose" in settings and not arguments:
+            from splitbrain.campaigns.sweep.compose import ComposeApplication
+
+            given = (settings.pop(key, ()) for key in ("compose", "protect", "setup"))
+            files, protect, setup = ([it] if isinstance(it, str | Path) else it for it in given)
+            paths = [item.path.parent / file for file in files]
+            return ComposeApplication(
+                paths, protect=[*map(str, protect)], setup=[*map(str, setup)]
+            )
+        if len(arguments) != 1 or not isinstance(arguments[0], Stack) or "compose" in settings:
+            raise RequestError(
+                "the marker sweep takes one Stack or compose=FILE, followed by keyword arguments"
+            )
+        if (substrate := item.config.getoption("--splitbrain-on")) not in (None, "local"):
+            raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
+        return StackApplication(arguments[0], builtin())
 
     def _attempt(self) -> list[pytest.TestReport]:
         self._has_begun = False
@@ -197,8 +213,8 @@ class SweptTest:
     def _end(action: Literal["fail", "skip"], text: str) -> NoReturn:
         __tracebackhide__ = True
         if action == "skip":
-            pytest.skip(text)
-        pytest.fail(text, pytrace=False)
+            raise pytest.skip.Exception(text) from None
+        raise pytest.fail.Exception(text, pytrace=False) from None
 
 
 class _EndedByPytest(Exception):

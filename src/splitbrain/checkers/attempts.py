@@ -17,6 +17,7 @@ from splitbrain.history.op import NEMESIS, Op
 
 ACT, CHECK = "act", "check"
 EXITED, UNHEALTHY, MISSED = "program-exit", "program-unhealthy", "missed"
+HUNG: Final = "hung-call"
 FAILED_CHECK: Final = "failed-check"
 NO_EFFECT, TEST_ERROR = "no-effect", "test-error"
 
@@ -43,6 +44,9 @@ class AttemptChecker:
             has_fault |= op.f.startswith("start-")
             if op.f == UNHEALTHY:
                 return _unknown(TEST_ERROR, f"{op.value['node']} did not become ready again")
+            if op.f == HUNG:
+                call, waited_s = op.value["call"], op.value["waited_s"]
+                return _unknown(TEST_ERROR, f"the call {call} got no reply in {waited_s:g} s")
             if op.f == EXITED and not has_fault:
                 return _unknown(TEST_ERROR, f"{op.value['node']} exited without a fault")
         for op in checks:

@@ -12,20 +12,21 @@ from functools import partial
 from typing import Any, Final
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import Choice, Observed, Point, Schedule
+from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Point, Schedule
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.race import Race
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
-from splitbrain.checkers.attempts import CHECK, EXITED, MISSED, UNHEALTHY
+from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy import HeldCall, LinkState
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test, to learn its idle calls."""
 _RECHECK_S: Final = 0.25
+_HUNG_S: Final = 30.0
 _PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
 _TEXT_MAX: Final = 2000
 
@@ -86,8 +87,15 @@ class Attempt:
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
         self._is_over = self._is_checked = self._is_first = False
-        # Without programs, nothing can happen in the background.
-        self._quiet_s = settings.quiet_s if application.programs else 0.0
+
+    @property
+    def _quiet_s(self) -> float:
+        """How long no call may occur before the application is assumed to have finished."""
+        settings = self.settings
+        if not self.application.programs:  # nothing can happen in the background
+            return 0.0
+        may_retry = self.faults.struck and self.traffic.has_unfinished_work()
+        return max(settings.quiet_s, settings.recovery_s if may_retry else 0)
 
     def time_ns(self) -> int:
         return time.monotonic_ns() - self._began_ns
@@ -157,7 +165,25 @@ class Attempt:
         """Restart the programs that exit, until canceled."""
         while True:
             self.programs.supervise()
+            await self._end_hung_calls()
             await asyncio.sleep(4 * POLL_S)
+
+    async def _end_hung_calls(self) -> None:
+        """Reset the connections of a test that would otherwise wait forever for a reply."""
+        limit_s = max(_HUNG_S, PATIENCE * self.settings.recovery_s)
+        if self.schedule == Schedule() or self.faults.is_active:
+            return
+        for call in list(self.traffic.pending.values()):
+            if call.node == CLIENT and self.time_ns() > call.sent_ns + limit_s * 1e9:
+                if time.monotonic() < self.faults.healed_s + limit_s:
+                    return
+                self.record(
+                    NEMESIS, "info", HUNG, {"call": str(call.name), "waited_s": limit_s}
+                )
+                links = [k for k, ends in self.application.links.items() if ends[0] == CLIENT]
+                for state in (LinkState(reset=True), LinkState()):
+                    await self.application.proxies.set(dict.fromkeys(links, state))
+                return
 
     def new_race(self, starters: dict[str, Callable[[], None]]) -> Race:
         self.has_raced = True

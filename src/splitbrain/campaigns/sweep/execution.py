@@ -39,6 +39,7 @@ from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NodeFailed
 from splitbrain.results.runs import at_work, fresh_directory
+from splitbrain.results.sweep_page import write_sweep_page
 from splitbrain.results.sweeps import (
     AttemptRecord,
     AttemptResult,
@@ -256,6 +257,7 @@ class Sweeper:
                 findings.obstacle = obstacle
                 return False
         calls = [each.traffic.calls for each in recordings[1:] or recordings]
+        self._habits.writes = [call for call in calls[-1] if call.has_effect]
         findings.has_race = recordings[-1].has_raced
         self._plan.add_recordings(calls, queues=self._only is None)
         if self._only is None:
@@ -328,6 +330,8 @@ class Sweeper:
             repeat_command=self._repeat(shown.schedule.texts) if shown else "",
         )
         self._save()
+        if self.directory is not None:
+            write_sweep_page(self.directory)
 
 
 def _differ(recordings: Sequence[Attempt]) -> bool:

@@ -23,6 +23,8 @@ _GAP_S: Final = 1.5
 """A program has started when it has made no new kind of call for this long."""
 _FIRST_CALL_S: Final = 10.0
 """How long to wait for the first call of a program without a port."""
+_BUSY_S: Final = 5.0
+"""How long to wait for a program that has made its usual calls, but is still computing."""
 _RESTART_DELAY_S: Final = 0.2
 _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
@@ -79,22 +81,24 @@ class Programs:
     async def _await_ready(self, node: str) -> bool:
         """Return False if the program exits first, or does not become ready in time."""
         application, began_s = self._application, time.monotonic()
-        expected, listens = self._habits.startup.get(node), None
+        expected, seen = self._habits.startup.get(node), self._traffic.first_requests[node]
+        listens, silent_s = await application.is_listening(node), began_s
         while application.node(node).state().status != "exited":
-            now_s, seen = time.monotonic(), self._traffic.first_requests[node]
+            now_s = time.monotonic()
+            if listens is False:
+                listens, silent_s = await application.is_listening(node), now_s
+            silent_s = max(silent_s, *seen.values(), 0)
+            has_signs = bool(listens or seen)
+            if has_signs and expected is not None and expected <= seen.keys():
+                wait_s, limit_s = 0.0, silent_s + _BUSY_S
+            else:
+                may_be_silent = has_signs or (expected is not None and not expected)
+                wait_s, limit_s = _GAP_S if may_be_silent else _FIRST_CALL_S, began_s + READY_S
+            is_due = listens is not False and now_s >= silent_s + wait_s
+            if is_due and (now_s > limit_s or not await application.is_busy([node])):
+                return True
             if now_s > began_s + READY_S:
-                return bool(listens or seen)
-            if not listens and (listens := await application.is_listening(node)) is not None:
-                listening_s = now_s
-            if listens is not False:
-                if expected is not None and expected <= seen.keys():
-                    return True
-                if listens or seen:
-                    due_s = max(*seen.values(), began_s, listening_s if listens else 0) + _GAP_S
-                else:
-                    due_s = began_s + _FIRST_CALL_S
-                if now_s > due_s and not await application.is_busy([node]):
-                    return True
+                return listens is not False
             await asyncio.sleep(POLL_S)
         return False
 

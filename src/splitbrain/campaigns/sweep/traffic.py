@@ -9,7 +9,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.campaigns.sweep.application import Application, Clock
-from splitbrain.campaigns.sweep.calls import AFTER, BEFORE, CLIENT, Name, Observed, Point
+from splitbrain.campaigns.sweep.calls import (
+    AFTER,
+    BEFORE,
+    CLIENT,
+    FAULT_SIDES,
+    Name,
+    Observed,
+    Point,
+)
 from splitbrain.substrates.proxy import HeldCall
 
 _CLEANUP_S: Final = 0.1
@@ -24,10 +32,13 @@ class Habits:
     Attributes:
         idle: the name and outcome of each poll and heartbeat. A call that blocks has no outcome.
         startup: the calls that each program makes before it is ready.
+        writes: the calls with an effect that the test causes.
     """
 
     idle: set[tuple[Name, str]] = field(default_factory=set)
     startup: dict[str, set[Name]] = field(default_factory=dict)
+
+    writes: list[Observed] = field(default_factory=list)
 
     def is_idle_request(self, name: Name) -> bool:
         return any((name, outcome) in self.idle for outcome in ("", "empty", "data", "error"))
@@ -130,6 +141,19 @@ class Traffic:
     def is_waiting(self) -> bool:
         """Whether a call that is not idle has no reply yet."""
         return any(call.before and not call.is_idle for call in self.pending.values())
+
+    def has_unfinished_work(self) -> bool:
+        """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
+        confirmed = Counter(
+            call.name
+            for call in self.calls
+            if call.after and not call.is_idle and FAULT_SIDES.get(call.fault) != AFTER
+            if call.outcome != "error"
+        )
+        expected = Counter(
+            call.name for call in self._habits.writes if call.stage <= self.stage
+        )
+        return not expected <= confirmed
 
     def learn_blocking_calls(self, since_ns: int) -> None:
         """Treat the calls as idle that have been waiting for their reply since a time."""

@@ -15,7 +15,7 @@ from splitbrain.results.attempts import FAULT_NOUNS
 from splitbrain.results.sweeps import AttemptRecord, SweptCall
 from splitbrain.results.text import and_list, plural, visible
 
-_LABEL_WIDTH: Final = 9
+_LABEL_WIDTH: Final = 10
 _EXAMPLES_MAX: Final = 3
 _UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 
@@ -153,7 +153,9 @@ def _coverage(
         yield "skipped", text
     if findings.has_programs:
         quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
-        yield "assumed", f"the application has finished when it has made {quiet}"
+        yield "assumed", f"the application has finished when it has made {quiet},"
+        longer_s = max(settings.quiet_s, settings.recovery_s)
+        yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
 
 
 def _links(calls: Sequence[SweptCall]) -> str:

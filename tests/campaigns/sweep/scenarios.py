@@ -1,0 +1,185 @@
+"""A user's test suite with sweeps. ``test_sweeps.py`` runs it, and checks each verdict."""
+
+import contextlib
+import itertools
+import json
+import time
+import urllib.request
+from pathlib import Path
+
+import psycopg
+import pytest
+import redis
+from redis.backoff import NoBackoff
+from redis.retry import Retry
+
+import splitbrain as sb
+
+pytestmark = pytest.mark.sweep(recovery_s=0.5, quiet_s=0.3, stall_s=0.3)
+REDIS = sb.Stack({"cache": sb.Service("redis")})
+TABLE = "CREATE TABLE t (n int); INSERT INTO t VALUES (10)"
+SETUP = [
+    "{python}",
+    "-c",
+    f"import psycopg; psycopg.connect('{{db}}', autocommit=True).execute('{TABLE}')",
+]
+POSTGRES = sb.Stack({"db": sb.Service("postgres", setup=SETUP)})
+VANISHING, FLAKY = itertools.count(1), itertools.count(1)
+
+
+def shop(bug, *names):
+    services = {
+        name: sb.Service(
+            command=f"{{python}} services.py {name} {'0' if name == 'worker' else '{port}'} {bug}",
+            faults=name != "bank",
+        )
+        for name in names or ("web", "worker", "bank")
+    }
+    env = {"QUEUE": "{queue}", **({"BANK": "{bank}"} if "bank" in services else {})}
+    return sb.Stack(
+        {"queue": sb.Service("redis"), **services}, env=env, directory=Path(__file__).parent
+    )
+
+
+def request(url, data=None):
+    with urllib.request.urlopen(url, data, timeout=60) as response:
+        return json.load(response)
+
+
+@pytest.fixture
+def cache(sweep):
+    with contextlib.closing(redis.from_url(sweep.url("cache"))) as client:
+        yield client
+
+
+def increment(sweep, retries):
+    retry = Retry(NoBackoff(), retries)
+    with contextlib.closing(redis.from_url(sweep.url("cache"), retry=retry)) as client:
+        added = sweep.act(lambda: client.incr("visits"))
+        assert client.get("visits") in ([b"1"] if added.ok else [None, b"1"])
+
+
+@pytest.mark.sweep(REDIS)
+def test_retried_increment(sweep):
+    increment(sweep, 3)
+
+
+@pytest.mark.sweep(REDIS)
+def test_single_increment(sweep):
+    increment(sweep, 0)
+
+
+@pytest.mark.sweep(REDIS)
+def test_wrong_without_faults(sweep, cache):
+    sweep.act(lambda: cache.incr("visits"))
+    assert cache.get("visits") == b"2"
+
+
+@pytest.mark.sweep(REDIS)
+def test_broken_action(sweep):
+    sweep.act(lambda: 1 / 0)
+
+
+@pytest.mark.sweep(REDIS)
+def test_no_call(sweep, cache):
+    cache.incr("visits")
+    sweep.act(lambda: None)
+
+
+@pytest.mark.sweep(REDIS, minutes=1e-6)
+def test_no_time(sweep):
+    increment(sweep, 0)
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_vanishing_call(sweep, cache):
+    sweep.act(lambda: cache.incr("a") if next(VANISHING) <= 3 else cache.get("a"))
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_flaky(sweep, cache):
+    sweep.act(lambda: cache.incr("a"))
+    assert next(FLAKY) != 4
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"], recovery_s=2)
+def test_slow_recovery(sweep, cache):
+    added = sweep.act(lambda: cache.incr("a"))
+    recovered_s = time.monotonic() + 3 * (not added.ok)
+    sweep.eventually(lambda: time.monotonic() >= recovered_s)
+
+
+@pytest.mark.skip
+@pytest.mark.sweep(sb.Stack({"broken": sb.Service(command="false {port}")}))
+def test_skipped(sweep):
+    pass
+
+
+@pytest.mark.sweep(sb.Stack({"broken": sb.Service(command="false {port}")}))
+def test_broken_service(sweep):
+    pass
+
+
+def race_updates(sweep, lock):
+    def update():
+        with psycopg.connect(sweep.url("db")) as connection:
+            (number,) = connection.execute(f"SELECT n FROM t {lock}").fetchone()
+            connection.execute("UPDATE t SET n = %s", [number + 1])
+
+    assert all(sweep.race(update, update))
+    with psycopg.connect(sweep.url("db")) as connection:
+        assert connection.execute("TABLE t").fetchall() == [(12,)]
+
+
+@pytest.mark.sweep(POSTGRES, faults=[])
+def test_lost_update(sweep):
+    race_updates(sweep, "")
+
+
+@pytest.mark.sweep(POSTGRES, faults=[])
+def test_row_lock(sweep):
+    race_updates(sweep, "FOR UPDATE")
+
+
+def race_requests(sweep):
+    sweep.race(*[lambda: request(sweep.url("web") + "/increment", b"")] * 2)
+    assert request(sweep.url("web")) == 2
+
+
+@pytest.mark.sweep(shop("no-mutex", "web"), faults=[])
+def test_no_mutex(sweep):
+    race_requests(sweep)
+
+
+@pytest.mark.sweep(shop("", "web"), faults=[], preemptions=1)
+def test_mutex(sweep):
+    race_requests(sweep)
+
+
+def order(sweep):
+    placed = sweep.act(lambda: request(sweep.url("web") + "/orders/4711", b""))
+
+    @sweep.eventually
+    def charged_once():
+        charges = len(request(sweep.url("bank")))
+        assert charges == 1 if placed.ok else charges <= 1
+
+
+@pytest.mark.sweep(shop("no-key"), faults=["lost-reply"])
+def test_double_charge(sweep):
+    order(sweep)
+
+
+@pytest.mark.sweep(shop("early-pop"), faults=["kill"])
+def test_lost_order(sweep):
+    order(sweep)
+
+
+@pytest.mark.sweep(shop(""), faults=["pause"], recovery_s=5)
+def test_paused_shop(sweep):
+    order(sweep)
+
+
+@pytest.mark.sweep(shop(""), recovery_s=5)
+def test_correct_shop(sweep):
+    order(sweep)

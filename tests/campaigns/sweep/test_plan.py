@@ -1,0 +1,177 @@
+"""The attempts that a sweep plans, and the verdict of one attempt, against simple oracles."""
+
+import itertools
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from splitbrain.campaigns.sweep.calls import (
+    FAULT_SIDES,
+    Choice,
+    Name,
+    Observed,
+    Point,
+    Schedule,
+    Step,
+)
+from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.checkers.attempts import AttemptChecker
+from splitbrain.checkers.budget import Budget
+from splitbrain.errors import RequestError
+from splitbrain.history.history import History
+from splitbrain.history.op import NEMESIS, Op
+
+
+def call(shape, occurrence=1, *, caller="web", **fields):
+    name = Name(caller, "db", shape)
+    return Observed(
+        name=name,
+        node=f"{caller}-1",
+        target="db-1",
+        protocol="postgres",
+        writes=shape.startswith("COMMIT"),
+        sent_ns=0,
+        outcome="data",
+        before=Point("before", name, "", occurrence),
+        after=Point("after", name, "data", occurrence),
+        **fields,
+    )
+
+
+def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
+    stable = [
+        call("POLL", is_idle=True, is_poll=True),
+        *(call("SELECT", occurrence) for occurrence in range(1, 9)),
+        call("COMMIT"),
+        call("COMMIT", caller="bank"),
+    ]
+    plan = Plan(SweepSettings(), protected=["bank"], unkillable=[])
+    plan.add_recordings([stable, [*stable, call("ONCE")]], queues=True)
+    steps = [schedule.steps[0] for schedule in plan.remaining]
+
+    assert [(it.fault, it.point.name.shape) for it in steps[:2]] == [
+        ("lost-reply", "COMMIT"),
+        ("kill", "COMMIT"),
+    ]
+    assert steps[-1].point.name.shape == "POLL"
+    for row, each in enumerate(plan.calls):
+        faults = {step.fault for step in steps if row in plan.describe(step).calls}
+        assert faults == (set() if each.skipped else set(FAULT_SIDES))
+    skipped = [(it.caller, it.shape, it.occurrence) for it in plan.calls if it.skipped]
+    assert skipped == [
+        ("web", "SELECT", 6),
+        ("web", "SELECT", 7),
+        ("bank", "COMMIT", 1),
+        ("web", "ONCE", 1),
+    ]
+
+
+def test_only_calls_that_a_fault_causes_get_a_second_fault():
+    plan = Plan(SweepSettings(faults=("lost-reply",)), (), ())
+    plan.add_recordings([[call("SELECT"), call("COMMIT")]] * 2, queues=True)
+    first, _ = plan.pop(), plan.pop()
+    retried = [call("SELECT"), call("COMMIT"), call("SELECT", 2), call("COMMIT", 2)]
+    plan.add_recovery(first, retried)
+    plan.add_recovery(first, retried)
+
+    assert plan.remaining == [Schedule((*first.steps, Step("lost-reply", retried[-1].after)))]
+    plan.add_recovery(plan.pop(), [*retried, call("COMMIT[other]")])
+    assert not plan.remaining
+
+
+def preemptions(order):
+    return sum(
+        a != b and a in order[n + 1 :] for n, (a, b) in enumerate(itertools.pairwise(order))
+    )
+
+
+@given(st.lists(st.integers(1, 3), min_size=2, max_size=3), st.integers(1, 3))
+def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_first(
+    lengths, limit
+):
+    steps = "".join(letter * count for letter, count in zip("ABC", lengths, strict=False))
+
+    def execute(prefix):
+        left, order, choices = list(steps), "", []
+        while left:
+            enabled = "".join(dict.fromkeys(left))
+            previous = order[-1:] if order[-1:] in enabled else ""
+            chosen = previous or enabled[0]
+            if len(enabled) > 1:
+                chosen = prefix[len(choices) :][:1] or chosen
+                choices.append(Choice(chosen, enabled, previous))
+            left.remove(chosen)
+            order += chosen
+        plan.add_orders(prefix, choices)
+        return order
+
+    def all_orders(left):
+        rests = ((it, left.replace(it, "", 1)) for it in set(left))
+        return {it + rest for it, others in rests for rest in all_orders(others)} or {""}
+
+    plan = Plan(SweepSettings(preemptions=limit), (), ())
+    tried = [execute("")]
+    while len(plan):
+        tried.append(execute(plan.pop().order))
+
+    possible = all_orders(steps)
+    assert sorted(tried) == sorted(it for it in possible if preemptions(it) <= limit)
+    assert list(map(preemptions, tried)) == sorted(map(preemptions, tried))
+    assert plan.has_more_orders == (len(tried) < len(possible))
+
+
+@given(
+    st.text(st.characters(categories=("L", "P", "S", "N")) | st.just(" "), min_size=1),
+    st.sampled_from(list(FAULT_SIDES)),
+)
+def test_the_text_of_a_schedule_gives_the_same_schedule(shape, fault):
+    observed = call(shape)
+    point = observed.after if FAULT_SIDES[fault] == "after" else observed.before
+    for schedule in (Schedule((Step(fault, point),)), Schedule(order="ABA"), Schedule()):
+        assert Schedule.parse(schedule.texts) == schedule
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"fault": []},
+        {"faults": ["crash"]},
+        {"minutes": "5"},
+        {"quiet_s": 0},
+        {"max_faults": 1.5},
+    ],
+    ids=str,
+)
+def test_invalid_settings_are_rejected(settings):
+    with pytest.raises(RequestError, match=r"fault|minutes|quiet_s"):
+        SweepSettings.of(settings)
+
+
+EVENTS = {
+    "passed": (0, "ok", "check", {"name": "c"}),
+    "failed": (0, "fail", "check", {"name": "c"}),
+    "raised": (0, "info", "check", {"name": "c"}),
+    "unknown action": (1, "info", "act", {"name": "a"}),
+    "fault": (NEMESIS, "info", "start-kill", {"fault": "kill", "proof": [{"effective": True}]}),
+    "idle fault": (NEMESIS, "info", "start-kill", {"fault": "kill", "proof": [{}]}),
+    "missed": (NEMESIS, "info", "missed", {"text": "t"}),
+    "exit": (NEMESIS, "info", "program-exit", {"node": "n"}),
+    "crash loop": (NEMESIS, "info", "program-unhealthy", {"node": "n"}),
+}
+
+
+@given(st.lists(st.sampled_from(list(EVENTS)), max_size=5))
+def test_only_a_failed_assertion_is_invalid_and_every_other_problem_is_unknown(names):
+    ops = []
+    for process, kind, f, value in map(EVENTS.get, names):
+        if process != NEMESIS:
+            ops.append(Op(index=len(ops), process=process, type="invoke", f=f, value=value))
+        ops.append(Op(index=len(ops), process=process, type=kind, f=f, value=value, error="e"))
+    before_faults = itertools.takewhile(lambda name: "fault" not in name, names)
+    is_doubtful = {"raised", "idle fault", "missed", "crash loop"} & {*names} or (
+        "exit" in before_faults
+    )
+    expected = "invalid" if "failed" in names else "unknown" if is_doubtful else "valid"
+    assert AttemptChecker().check(History(ops), {}, Budget()).verdict == expected

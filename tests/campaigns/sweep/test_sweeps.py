@@ -1,0 +1,135 @@
+"""Sweeps of real servers and programs, through pytest and through the command."""
+
+import json
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from splitbrain.substrates.tools.procfs import find_program
+
+pytestmark = [
+    pytest.mark.processes,
+    pytest.mark.skipif(
+        not (find_program("redis-server") and find_program("postgres")),
+        reason="requires Redis and PostgreSQL: apt install redis-server postgresql",
+    ),
+]
+
+
+@pytest.fixture
+def project(tmp_path):
+    for name in ("scenarios.py", "services.py"):
+        shutil.copy(Path(__file__).with_name(name), tmp_path)
+    return tmp_path
+
+
+def execute(directory, program, *arguments):
+    argv = [Path(sys.executable).with_name(program), *arguments]
+    done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
+    print(done.stdout, done.stderr)
+    return done
+
+
+def run_tests(directory, names, *options):
+    """Return the outcome of each test in the JUnit file, followed by its text."""
+    tests = [f"scenarios.py::test_{name}" for name in names]
+    execute(directory, "pytest", *tests, "--junitxml=junit.xml", *options)
+    texts = {}
+    for case in ElementTree.parse(directory / "junit.xml").iter("testcase"):
+        problems = [f"{it.tag} {it.text}" for it in case if it.tag != "properties"]
+        verdicts = [it.get("value") for it in case.iterfind(".//*[@name='splitbrain_sweep']")]
+        texts[case.get("name").removeprefix("test_")] = "\n".join(problems or verdicts)
+    return texts
+
+
+def require(directory, expected, *options):
+    texts = run_tests(directory, expected, *options)
+    assert texts.keys() == expected.keys()
+    for name, pattern in expected.items():
+        assert re.match(pattern, texts[name], re.DOTALL), (name, texts[name])
+    return texts
+
+
+def test_each_kind_of_verdict_under_xdist(project):
+    expected = {
+        "retried_increment": "failure INVALID: the test failed after a lost reply\n.*INCRBY visits",
+        "single_increment": "VALID: the test passed with 4 faults at 1 call\n",
+        "wrong_without_faults": "failure INVALID: the test failed without any fault",
+        "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
+        "no_call": "failure UNKNOWN: the test's actions caused no call",
+        "no_time": "failure UNKNOWN: the time ran out with 4 attempts left",
+        "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
+        "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
+        "slow_recovery": "VALID: .*skipped +the faults kill, ",
+        "skipped": "skipped",
+        "broken_service": "failure splitbrain: .*broken-1",
+    }
+    require(project, expected, "-n2")
+
+
+def test_races_find_lost_updates_and_pass_with_locks(project):
+    expected = {
+        "lost_update": "failure INVALID: the test failed in a race\n  A: .*\n  B: ",
+        "row_lock": r"VALID: the test passed in ([4-9]|\d\d) orders",
+        "no_mutex": "failure INVALID: the test failed in a race\n",
+        "mutex": r"VALID: the test passed in \d orders",
+    }
+    require(project, expected)
+
+
+def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(project):
+    evidence = (
+        "failure INVALID: charged_once failed after a lost reply\n"
+        r"  worker -> bank +POST /orders/\? +the reply was lost\n"
+        r"  worker -> bank +POST /orders/\? +200\n.*charges = 2"
+    )
+    text = require(project, {"double_charge": evidence})["double_charge"]
+    stored = [path for path in project.glob("store/sweep/*/**/*.json*") if path.is_file()]
+    assert stored
+    assert not [path for path in stored if "/4711" in path.read_text()]
+
+    done = execute(project, *shlex.split(re.search("^repeat  (.*)", text, re.MULTILINE)[1]))
+    assert done.returncode == 1
+    assert "INVALID: charged_once failed after a lost reply" in done.stdout
+    assert "\n3 attempts (" in done.stdout
+
+
+def test_programs_are_killed_and_paused_at_their_calls(project):
+    expected = {
+        "lost_order": "failure INVALID: charged_once failed after a kill\n.*LPOP orders +worker-1",
+        "paused_shop": "VALID: the test passed with 4 faults at",
+    }
+    require(project, expected)
+
+
+@pytest.mark.deep
+def test_a_correct_application_passes_with_every_fault(project):
+    require(project, {"correct_shop": "VALID: .*worker -> bank: 1.*kills.*partitions"})
+
+
+@pytest.mark.parametrize(
+    ("action", "verdict", "code"),
+    [("set n 1", "valid", 0), ("incr n || $0 incr n", "invalid", 1)],
+)
+def test_the_command_sweeps_programs_in_any_language(project, action, verdict, code):
+    (project / "stack.py").write_text(
+        'import splitbrain as sb\nSYSTEMS = {"s": sb.Stack({"cache": sb.Service("redis")})}'
+    )
+    client = "'redis-cli -e -p {cache.port} -a {cache.password} --no-auth-warning'"
+    check = "case $SPLITBRAIN_ACT,$($0 get n) in *,1|unknown,) ;; *) exit 1;; esac"
+    done = execute(
+        project,
+        "splitbrain",
+        *("sweep", "--load", "stack.py", "--stall-s", "0.2", "--recovery-s", "0.2", "--json"),
+        *("--act", f"sh -c '$0 {action}' {client}", "--check", f"sh -c '{check}' {client}"),
+    )
+    assert (json.loads(done.stdout)["verdict"], done.returncode) == (verdict, code)
+    record = json.loads((project / "store/latest/sweep.json").read_text())
+    struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
+    assert struck == ({"lost-reply"} if code else set(record["faults"]))
