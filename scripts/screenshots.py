@@ -1,18 +1,22 @@
 """Regenerates the images in docs/images: ``python -m scripts.screenshots``.
 
 The run is simulated with a fixed seed, so it matches the verdict that the README shows.
+
+Given the directory of a failed sweep of examples/orders, the script regenerates only sweep.png.
 """
 
 from __future__ import annotations
 
 import contextlib
 import shutil
+import sys
 import tempfile
 from pathlib import Path
 
 from playwright.sync_api import sync_playwright
 
 import splitbrain
+from splitbrain.results.sweep_page import write_sweep_page
 
 IMAGES = Path(__file__).parents[1] / "docs" / "images"
 
@@ -22,6 +26,9 @@ def main() -> None:
     chromium = shutil.which("chromium")
     if chromium is None:
         raise SystemExit("Chromium is not installed; run `apt install chromium`")
+    if sys.argv[1:]:
+        _capture_sweep(Path(sys.argv[1]), chromium)
+        return
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         result = splitbrain.run(
             "register",
@@ -44,6 +51,16 @@ def main() -> None:
                 "document.querySelector('#time').scrollIntoView({behavior: 'instant'})"
             )
             page.screenshot(path=IMAGES / "timeline.png")
+
+
+def _capture_sweep(directory: Path, chromium: str) -> None:
+    """Capture the sequence diagram from the fault onward."""
+    with sync_playwright() as playwright:
+        browser = playwright.chromium.launch(executable_path=chromium)
+        page = browser.new_page(viewport={"width": 1200, "height": 1250}, color_scheme="light")
+        page.goto(write_sweep_page(directory).resolve().as_uri())
+        page.evaluate("document.querySelector('#fault').scrollIntoView({behavior: 'instant'})")
+        page.screenshot(path=IMAGES / "sweep.png")
 
 
 if __name__ == "__main__":

@@ -507,6 +507,13 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "anomaly only if the checker option `unhandled` is `fail`.",
         ),
     },
+    "Sweeps": {
+        "failed-check": _Entry(
+            "failed check",
+            "An assertion of the test, or the command of `--check`, failed in an attempt of a "
+            "sweep.",
+        ),
+    },
 }
 
 DESCRIPTIONS: Final[Mapping[str, KindDescription]] = {
@@ -645,6 +652,26 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     "broken-contract": UnknownReason(
         "a checker returned a malformed result",
         "fix the checker so that it returns a well-formed `Result`",
+    ),
+    "test-error": UnknownReason(
+        "a sweep's test or application failed without a failed assertion",
+        "fix the exception or the exit that the verdict names; a check must fail with `assert`",
+    ),
+    "unconfirmed": UnknownReason(
+        "an attempt of a sweep failed, but passed when it was repeated",
+        "read the calls of the attempt in the report, because the failure may depend on timing",
+    ),
+    "unchecked": UnknownReason(
+        "the application was still writing after a sweep's test had ended",
+        "check the result of the action with `sweep.eventually`",
+    ),
+    "interrupted": UnknownReason(
+        "a sweep was interrupted before its last attempt",
+        "run the sweep again",
+    ),
+    "error": UnknownReason(
+        "an error stopped a sweep before its last attempt",
+        "fix the error that the verdict names, and run the sweep again",
     ),
 }
 """Every ``Result.reason`` that splitbrain reports.  Advice marks flags with Markdown backticks."""

@@ -72,8 +72,8 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
         "false-progress", "stale-progress", "split-revision", "wrong-previous-value",
         "PMP",
     ),
-    # Plugins check their own guarantees, whose relation to the other kinds is unknown.
-    (_PLUGIN_KINDS,),
+    # Plugins and sweeps check their own guarantees, whose relation to the other kinds is unknown.
+    (_PLUGIN_KINDS, "failed-check"),
     # Transactions cannot be ordered, although each may look correct alone.  The cause is missing
     # isolation, or any of the above.
     (

@@ -231,7 +231,8 @@ def command(
 
     A run directory is checked with the settings that the run used. For a history file, choose the
     model with --model or --txn, unless it can be inferred from the file format or from the Jepsen
-    or Maelstrom directory. History files may be compressed with gzip.
+    or Maelstrom directory. History files may be compressed with gzip. For the directory of a sweep,
+    the stored verdict is printed.
     """
     start_s = time.monotonic()
     from splitbrain.runner.evaluation import worst_exit

@@ -17,9 +17,12 @@ from splitbrain.errors import SplitbrainError, report_unexpected
 from splitbrain.results.text import plural, shorten, visible
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from splitbrain.harness.driver import Progress
     from splitbrain.results.hunts import Shrunk
     from splitbrain.results.prune import Pruned
+    from splitbrain.results.sweeps import SweepRecord
     from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.result import RunResult
 
@@ -168,6 +171,28 @@ def run_row(finished: RunResult) -> dict[str, Any]:
         details=finished.details,
     )
     return {**row, "overlap": round(finished.overlap, 3), "server": finished.server}
+
+
+def sweep_row(record: SweepRecord, directory: Path) -> dict[str, Any]:
+    """Return the JSON object for a sweep."""
+    from splitbrain.results.stored_sweeps import fault_counts, sweep_result
+    from splitbrain.results.sweeps import attempt_directory
+
+    result, failure = sweep_result(record, directory), record.failure
+    row = result_row(
+        result,
+        result.sentence,
+        0,
+        run=str(directory),
+        seconds=record.seconds,
+        details=result.details,
+    )
+    return {
+        **row,
+        "faults": fault_counts(record),
+        "attempt": None if failure is None else str(attempt_directory(directory, failure)),
+        "sweep": msgspec.to_builtins(record),
+    }
 
 
 def result_row(

@@ -40,11 +40,13 @@ def command(
     replayed, and only the verdicts are compared.
     """
     from splitbrain.campaigns.replay import replay, stored_catalog
+    from splitbrain.results.stored_sweeps import reject_sweep
 
     if as_json and pdb is not None:
         raise click.UsageError(
             "--pdb cannot be combined with --json, because both use standard output"
         )
+    reject_sweep(run, "replay")
     replayed = replay(run, stored_catalog(run, load), store, pdb)
     difference = replayed.difference
     if as_json:

@@ -26,7 +26,10 @@ from splitbrain.commands.help import Command
 )
 @LOAD
 def command(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> None:
-    """Regenerate the HTML report of the run in the directory RUN, using its stored verdict."""
+    """Regenerate the HTML report of the run in the directory RUN, using its stored verdict.
+
+    RUN can also be the directory of a sweep, or of one of its attempts.
+    """
     from splitbrain.runner import catalog as catalogs
     from splitbrain.runner.report import rewrite_report
 

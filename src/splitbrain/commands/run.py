@@ -136,7 +136,9 @@ def command(
 def _stored_spec(settings: dict[str, Any]) -> TestSpec:
     """Read the spec of the run directory that takes the place of the workload."""
     from splitbrain.results.runs import read_spec
+    from splitbrain.results.stored_sweeps import reject_sweep
 
+    reject_sweep(Path(settings["workload"]), "run")
     spec = read_spec(Path(settings["workload"], "spec.json"))
     source_of = click.get_current_context().get_parameter_source
     for name in sorted(settings.keys() - {"workload", "seed", "load", "stop_on_anomaly"}):

@@ -61,7 +61,9 @@ def command(
     short command and its failure rate.
     """
     from splitbrain.campaigns.shrink.stored import shrink_run
+    from splitbrain.results.stored_sweeps import reject_sweep
 
+    reject_sweep(run, "shrink")
     live = LiveLine(sys.stderr)
     start_s = time.monotonic()
 

@@ -40,6 +40,8 @@ from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.streaming import Blocks, is_long
 from splitbrain.results.runs import is_run, read_spec
+from splitbrain.results.stored_sweeps import is_sweep, read_sweep
+from splitbrain.results.sweeps import attempt_directory
 
 FORMATS: Final = ("edn", "jsonl")
 _BATCH: Final = 4096
@@ -174,6 +176,11 @@ def _source(path: Path, source: str) -> tuple[Path, str]:
     if not path.is_dir():
         return path, source
     path = path if is_run(path) else latest_test(path)
+    if is_sweep(path):
+        raise RequestError(
+            f"{path} is a sweep, which has one history for each attempt; specify an attempt, "
+            f"such as {attempt_directory(path, read_sweep(path).failure or 1)}"
+        )
     if not is_run(path):
         return find_test(path).history, source
     read_spec(path / "spec.json")  # rejects runs written by a newer version

@@ -1,12 +1,12 @@
-"""Removes old runs, drills and experiments by count, age or size, but keeps recent failures.
+"""Removes old results by count, age or size, but keeps recent failures.
 
     retention = Retention(runs=20, days=14, size_bytes=2 << 30)
     pruned = prune(Path("store"), retention, now_s=..., dry_run=True)
     for entry in pruned.removed: ...
 
 A run (``store/<workload>/<time>``) is removed as a whole. So is a drill
-(``store/drills/<name>/<time>``) or an experiment, with all of its runs. ``runs`` limits the number
-kept for each name, and ``size_bytes`` limits the size of the results directory.
+(``store/drills/<name>/<time>``), an experiment or a sweep, with all of its runs. ``runs`` limits
+the number kept for each name, and ``size_bytes`` limits the size of the results directory.
 
 The following are never removed:
 
@@ -36,7 +36,8 @@ from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import EXPERIMENTS, ExperimentRecord
-from splitbrain.results.runs import began_s, is_run, read_spec
+from splitbrain.results.runs import began_s, is_at_work, is_run, read_spec
+from splitbrain.results.stored_sweeps import is_sweep, read_sweep
 
 _T = TypeVar("_T")
 DRILLS = "drills"
@@ -60,7 +61,7 @@ class Retention(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Entry(msgspec.Struct, frozen=True, kw_only=True):
-    """A run, drill or experiment that is a candidate for removal.
+    """A run, drill, experiment or sweep that is a candidate for removal.
 
     Attributes:
         group: entries in the same group share one ``runs`` limit.
@@ -184,7 +185,11 @@ def _candidates(store: Path) -> Iterator[tuple[Path, Path, _Inspect]]:
                 for collected in _directories(directory):
                     yield collected, directory / "latest", _COLLECTIONS[name.name]
             else:
-                yield directory, store / "latest", _inspect_run
+                yield (
+                    directory,
+                    store / "latest",
+                    _inspect_sweep if is_sweep(directory) else _inspect_run,
+                )
 
 
 def _directories(parent: Path) -> list[Path]:
@@ -235,6 +240,19 @@ def _inspect_run(directory: Path) -> tuple[str, bool, bool]:
     verdict = _decode(directory / "result.json", _Verdict).verdict
     group = "/".join([directory.parent.name, spec.system, *sorted(spec.bugs)])
     return group, verdict != "valid", verdict == "invalid"
+
+
+def _inspect_sweep(directory: Path) -> tuple[str, bool, bool]:
+    """Return ``(group, failed, invalid)`` for a finished sweep."""
+    try:
+        record = read_sweep(directory)
+    except NewerStore as error:
+        raise _NotPrunable("the sweep was written by a newer version of splitbrain") from error
+    except MalformedFile as error:
+        raise _NotPrunable("the file sweep.json cannot be read") from error
+    if record.verdict is None or is_at_work(directory):
+        raise _NotPrunable("the sweep has not finished")
+    return f"sweep/{record.name}", record.verdict != "valid", record.verdict == "invalid"
 
 
 def _inspect_drill(directory: Path) -> tuple[str, bool, bool]:

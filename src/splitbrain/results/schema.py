@@ -6,6 +6,7 @@
     experiment.schema.json  experiment.json, and the output of ``experiment --json``
     hunt.schema.json        the output of ``hunt --json`` and ``selftest --json``
     shrink.schema.json      the output of ``shrink --json`` and ``replay --json``
+    sweep.schema.json       sweep.json, and the output of ``sweep --json``
     trends.schema.json      the output of ``trends --json``
     compare.schema.json     the output of ``compare --json``
 
@@ -36,6 +37,7 @@ from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import HuntOutput, ReplayOutput, SelftestOutput
 from splitbrain.results.stored_result import StoredResult, TriedFault
+from splitbrain.results.sweeps import SweepRecord
 from splitbrain.results.trends.text import TrendsOutput
 
 VerdictOrError = Verdict | Literal["error"]
@@ -129,6 +131,25 @@ class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
     test: str
 
 
+class SweepOutput(VerdictOutput, frozen=True, kw_only=True):
+    """The output of ``sweep --json``.
+
+    Attributes:
+        run: the directory of the sweep.
+        seed: always null.
+        ops: always 0, because each attempt has its own history.
+        seconds: the wall-clock time of the sweep.
+        anomalies: the anomalies of the failing attempt. Their ``ops`` refer to its history.
+        checkers: always empty.
+        faults: for each kind of fault, how often it struck in attempts that passed or failed.
+        attempt: the directory of the attempt that the verdict describes, if any.
+        sweep: the contents of sweep.json.
+    """
+
+    attempt: str | None
+    sweep: SweepRecord
+
+
 class DrillOutput(DrillRecord, frozen=True, kw_only=True):
     """The contents of ``drill.json``. ``drill --json`` adds the last three fields.
 
@@ -183,6 +204,11 @@ SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
         "The output of splitbrain shrink --json and splitbrain replay --json",
         "One object on stdout.",
         (ShrinkOutput, ReplayOutput),
+    ),
+    "sweep": (
+        "A sweep's sweep.json, and the output of splitbrain sweep --json",
+        "Omitted fields have their default values.",
+        (SweepOutput, SweepRecord),
     ),
     "trends": (
         "The output of splitbrain trends --json",

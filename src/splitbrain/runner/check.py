@@ -53,6 +53,14 @@ from splitbrain.history.op import Op
 from splitbrain.history.text import plain_file
 from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, write_result
 from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
+from splitbrain.results.stored_sweeps import (
+    attempt_result,
+    is_attempt,
+    is_sweep,
+    read_sweep,
+    sweep_result,
+)
+from splitbrain.results.text import visible
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.ambiguity import (
@@ -182,6 +190,8 @@ def check_path(
         if not path.is_dir():
             return _check_file(path, options, catalog, began)
         path = path if is_run(path) else latest_test(path)
+        if is_sweep(path) or is_attempt(path):
+            return _check_sweep(path, options)
         check_directory = _check_run if is_run(path) else _check_jepsen_test
         return check_directory(path, options, catalog, began)
 
@@ -369,6 +379,44 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
         operations=run.operations,
         spec=run.spec,
         seconds=run.seconds,
+        notes=notes,
+    )
+
+
+def _check_sweep(path: Path, options: CheckOptions) -> Checked:
+    """Recompute the verdict of an attempt, or return the stored verdict of a whole sweep."""
+    _history_of_run(path, options)
+    for name in ("model",) if options.model is not None else options.model_options():
+        raise RequestError(
+            f"{path}: {flag_of(name)} does not apply to a sweep, whose test has its own checks; "
+            "remove the option"
+        )
+    run, notes = None, tuple[str, ...]()
+    if is_sweep(path):
+        record = read_sweep(path)
+        result, seconds = sweep_result(record, path), record.seconds
+        if record.repeat_command:
+            details = (*result.details, f"repeat  {visible(record.repeat_command)}")
+            result = msgspec.structs.replace(result, details=details)
+    else:
+        run = read_run(path)
+        result, seconds, notes = attempt_result(run), run.seconds, run.notes
+        try:
+            write_result(path, result)
+        except HostError as error:
+            notes += (f"{error}; the verdict was not saved",)
+    if options.report is not None:
+        from splitbrain.results.sweep_page import write_attempt_page, write_sweep_page
+
+        (write_attempt_page if run else write_sweep_page)(path, options.report)
+    return Checked(
+        path=path,
+        result=result,
+        sentence=result.sentence,
+        details=result.details,
+        operations=run.operations if run else 0,
+        spec=run.spec if run else None,
+        seconds=seconds,
         notes=notes,
     )
 

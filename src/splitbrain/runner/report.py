@@ -32,6 +32,7 @@ from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.stored_result import with_fields
+from splitbrain.results.stored_sweeps import is_attempt, is_sweep
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.clients import with_retries
@@ -87,6 +88,12 @@ def _link_diagnosis(run: StoredRun, result: Result) -> str:
 
 def rewrite_report(directory: Path, catalog: Catalog, output: Path | None = None) -> Path:
     """Regenerate the report of a stored run, by default in its directory. Return the report's path."""
+    if is_sweep(directory) or is_attempt(directory):
+        from splitbrain.results.sweep_page import write_attempt_page, write_sweep_page
+
+        return (write_sweep_page if is_sweep(directory) else write_attempt_page)(
+            directory, output
+        )
     if not is_run(directory):
         raise RequestError(f"{directory}: not a run directory (it has no spec.json)")
     run, path = _read_for_report(directory, catalog), output or directory / "report.html"

@@ -18,6 +18,7 @@ from splitbrain.results.compare.comparing import compare
 from splitbrain.results.compare.page import comparison_page
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.runs import StoredRun, is_run, read_run
+from splitbrain.results.stored_sweeps import reject_sweep
 
 
 def compare_runs(first: Path, second: Path) -> Comparison:
@@ -27,6 +28,7 @@ def compare_runs(first: Path, second: Path) -> Comparison:
 
     Raises:
         MalformedFile: a path cannot be read or is not a run.
+        RequestError: a path is a sweep or one of its attempts.
         NewerStore: a run was written by a newer version.
     """
     return compare(_read(first), _read(second))
@@ -38,6 +40,7 @@ def _read(path: Path) -> StoredRun:
         directory = directory.resolve()
     if not path.exists():
         raise MalformedFile(path, None, "no such run")
+    reject_sweep(directory, "compare")
     if not is_run(directory):
         raise MalformedFile(path, None, _why_not_a_run(directory))
     return read_run(directory)

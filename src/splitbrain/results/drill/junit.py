@@ -23,9 +23,6 @@ verdict, and its body has the whole text.
 - ``error``: the test could not be run or checked (exit code 2 or 4).
 - ``skipped``: the run was skipped or has not started. Scenarios of other shards are omitted
   entirely, because a server that merges the files of all shards would report them as skipped.
-
-Characters that XML does not allow (control characters and unpaired surrogates) are replaced with
-visible symbols.
 """
 
 from __future__ import annotations
@@ -38,12 +35,16 @@ from collections.abc import Iterable, Sequence
 
 from splitbrain.results.drill.cases import Case, cases_of, is_in_shard, report_of
 from splitbrain.results.drill.record import DrillRecord, ScenarioRecord
-from splitbrain.results.text import shorten, visible
+from splitbrain.results.junit import (
+    count_attributes,
+    document,
+    outcome_counts,
+    properties,
+    result_element,
+)
+from splitbrain.results.text import visible
 
 _TIMESTAMP = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d+)?(Z|[+-]\d\d:\d\d)?", re.ASCII)
-_COUNTS = {"failure": "failures", "error": "errors", "skipped": "skipped"}
-_MESSAGE_LENGTH = 1_000
-"""The maximum length of the ``message`` attribute. The element's body has the full text."""
 
 
 def junit(record: DrillRecord) -> bytes:
@@ -54,14 +55,12 @@ def junit(record: DrillRecord) -> bytes:
     root = ET.Element("testsuites", {"name": visible(record.name)})
     totals: Counter[str] = Counter()
     for scenario, cases in suites:
-        counts = _counts(_outcome(case, record) for case in cases)
+        counts = outcome_counts(_outcome(case, record) for case in cases)
         totals.update(counts)
         root.append(_suite(record, scenario, cases, counts))
     seconds = sum(_duration_s(cases) for _, cases in suites)
-    root.attrib.update(_count_attributes(totals, seconds))
-    ET.indent(root)
-    text: bytes = ET.tostring(root, encoding="utf-8", xml_declaration=True)
-    return text + b"\n"
+    root.attrib.update(count_attributes(totals, seconds))
+    return document(root)
 
 
 def _suite(
@@ -71,7 +70,7 @@ def _suite(
     counts: Counter[str],
 ) -> ET.Element:
     suite = ET.Element("testsuite", {"name": visible(scenario.name)})
-    suite.attrib.update(_count_attributes(counts, _duration_s(cases)))
+    suite.attrib.update(count_attributes(counts, _duration_s(cases)))
     if _TIMESTAMP.fullmatch(record.started):
         suite.set("timestamp", record.started)
     facts = {
@@ -85,7 +84,7 @@ def _suite(
         "file": f"{record.file}:{scenario.line}" if scenario.line else record.file,
         "shard": record.shard,
     }
-    suite.append(_properties({name: value for name, value in facts.items() if value}))
+    suite.append(properties({name: value for name, value in facts.items() if value}))
     for case in cases:
         suite.append(_case(record, scenario, case))
     return suite
@@ -101,22 +100,13 @@ def _case(record: DrillRecord, scenario: ScenarioRecord, case: Case) -> ET.Eleme
         },
     )
     if case.run is not None:
-        element.append(_properties({"seed": str(case.run.seed)}))
+        element.append(properties({"seed": str(case.run.seed)}))
     outcome = _outcome(case, record)
     if outcome:
-        element.append(_result_element(outcome, case))
+        kind = case.kind if outcome != "skipped" or case.status == "unknown" else ""
+        element.append(result_element(outcome, case.message, kind, case.details))
     if case.run is not None:
         ET.SubElement(element, "system-out").text = visible(_output_text(record, case))
-    return element
-
-
-def _result_element(outcome: str, case: Case) -> ET.Element:
-    message = shorten(visible(" ".join(case.message.split())), _MESSAGE_LENGTH)
-    if outcome == "skipped":
-        reason = f"{case.kind}: " if case.status == "unknown" and case.kind else ""
-        return ET.Element("skipped", {"message": visible(reason) + message})
-    element = ET.Element(outcome, {"message": message, "type": visible(case.kind)})
-    element.text = visible("\n".join([case.message, *case.details]))
     return element
 
 
@@ -144,27 +134,6 @@ def _output_text(record: DrillRecord, case: Case) -> str:
     elif run.directory:
         lines.append(f"run:    {run.directory}")
     return "\n".join(lines)
-
-
-def _properties(facts: dict[str, str]) -> ET.Element:
-    element = ET.Element("properties")
-    for name, value in facts.items():
-        ET.SubElement(element, "property", {"name": name, "value": visible(value)})
-    return element
-
-
-def _counts(outcomes: Iterable[str]) -> Counter[str]:
-    counts: Counter[str] = Counter()
-    for outcome in outcomes:
-        counts["tests"] += 1
-        if outcome:
-            counts[_COUNTS[outcome]] += 1
-    return counts
-
-
-def _count_attributes(counts: Counter[str], seconds: float) -> dict[str, str]:
-    names = ("tests", "failures", "errors", "skipped")
-    return {**{name: str(counts[name]) for name in names}, "time": f"{seconds:.3f}"}
 
 
 def _duration_s(cases: Iterable[Case]) -> float:

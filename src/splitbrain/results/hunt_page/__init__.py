@@ -111,7 +111,7 @@ def hunt_page(campaign: Campaign) -> str:
         ),
         **page_assets(
             resource("report.css") + resource("hunt.css", _HERE),
-            resource("copy.js") + resource("hunt.js", _HERE),
+            resource("copy.js") + resource("commands.js"),
         ),
     }
     return templates_of(_HERE, (duration_text,)).get_template("hunt.html.j2").render(context)

@@ -256,6 +256,13 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "The node did not handle an error, such as a lost connection or a partly written file.",
         "The machine ran out of memory or disk space, or another program killed the process.",
     ),
+    "failed-check": _advice(
+        "An assertion about the application's state failed in an attempt of a sweep.",
+        "A request that had taken effect was retried, and it is not idempotent.",
+        "The application stopped between two writes, and never made the second one.",
+        "Two requests read the same data before either of them changed it.",
+        "The application needs more time to recover than the sweep allows.",
+    ),
     "duplicate-id": _advice(
         "Two clients were given the same ID.",
         "A range of IDs was used before it was stored durably.",

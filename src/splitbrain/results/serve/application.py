@@ -2,6 +2,7 @@
 
     /                       the list; ?q= searches and ?page= selects a page
     /runs/PATH              a run, drill, experiment or hunt; a live page for a run in progress
+                            or the report of a sweep or an attempt, generated on demand
     /files/PATH             a file from the results directory, unchanged and sandboxed
     /compare?run=A&run=B    a comparison of two runs
     /trends?kind=&name=     a workload or drill over time
@@ -36,11 +37,14 @@ from splitbrain.results.bands import describe
 from splitbrain.results.compare import compare_runs, comparison_page
 from splitbrain.results.report.strips import fault_names
 from splitbrain.results.report.template import page_assets, resource, templates_of
+from splitbrain.results.runs import StoredRun, is_at_work, read_run
 from splitbrain.results.serve.guards import Access, Guards, StoreFiles, media_type
 from splitbrain.results.serve.live_run import LiveRuns, StartWatch
 from splitbrain.results.store_index.entries import StoreEntry
 from splitbrain.results.store_index.index import SearchPage, StoreIndex
-from splitbrain.results.store_index.walk import check_run_links
+from splitbrain.results.store_index.walk import check_run_links, resolve_inside
+from splitbrain.results.stored_sweeps import is_sweep, read_sweep, sweep_of
+from splitbrain.results.sweep_page import attempt_page, sweep_page
 from splitbrain.results.text import clock, count, plural, span, utc_text
 from splitbrain.results.trends import trend_page
 
@@ -100,6 +104,8 @@ class StoreViews:
         """Show one entry. ``?part=live`` returns only the part that changes during a run."""
         path = request.path_params["path"].strip("/")
         directory = self._files.real_path(path)
+        if directory is not None and (response := self._sweep_page(directory)):
+            return response
         entry = (
             None
             if directory is None
@@ -116,6 +122,36 @@ class StoreViews:
         pages = [name for name, real in real_paths.items() if real and real.is_file()]
         listing = self._files.listing(directory)
         return page("entry.html.j2", entry=entry, listing=listing, pages=pages)
+
+    def _sweep_page(self, directory: Path) -> Response | None:
+        """Render the page of a sweep or an attempt. Return None for any other directory."""
+        root, path = self._files.root, self._files.store_path(directory)
+        links = {"All results": "/", "Files": address("files", path)}
+        try:
+            if is_sweep(directory):
+                check_run_links(root, directory)
+                runs = address("runs", self._files.store_path(directory / "runs"))
+                response = ready_page(
+                    sweep_page(directory, lambda n: f"{runs}/{n}", links, self._read_attempt)
+                )
+                if is_at_work(directory):
+                    response.headers["Refresh"] = "10"
+                return response
+            sweep = sweep_of(directory)
+            if sweep is None or not sweep.is_relative_to(root):
+                return None
+            check_run_links(root, sweep)
+            links = {"Sweep": address("runs", self._files.store_path(sweep)), **links}
+            run = self._read_attempt(directory)
+            return ready_page(attempt_page(run, read_sweep(sweep), links))
+        except (SplitbrainError, OSError) as error:
+            return problem_page(422, "Cannot show this sweep", str(error))
+
+    def _read_attempt(self, directory: Path) -> StoredRun:
+        if resolve_inside(self._files.root, directory) is None:
+            raise MalformedFile(directory, None, "it does not exist in this results directory")
+        check_run_links(self._files.root, directory)
+        return read_run(directory)
 
     def _current_entry(self, path: str) -> StoreEntry | None:
         """Look up an entry, refreshing the index first unless the run is known to be in progress."""

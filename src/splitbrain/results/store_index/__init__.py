@@ -1,4 +1,4 @@
-"""A search index of the runs, drills, experiments and hunts in a results directory.
+"""A search index of the runs, drills, experiments, hunts and sweeps in a results directory.
 
 index = StoreIndex(Path("store"))
 index.refresh()

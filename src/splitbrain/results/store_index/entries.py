@@ -1,4 +1,4 @@
-"""Reads the summary of a run, drill, experiment or hunt for lists, from its small files only.
+"""Reads the summary of a run, drill, experiment, hunt or sweep, from its small files only.
 
 Histories are not read, because the text of a run's verdict and its figures are in ``result.json``.
 If an older version wrote that file without them, the text is generated from the checkers' results
@@ -26,6 +26,8 @@ from splitbrain.results.hunts import Finding
 from splitbrain.results.runs import CI_FILE, read_ci_job, read_spec
 from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
 from splitbrain.results.stored_result import StoredResult
+from splitbrain.results.stored_sweeps import read_sweep
+from splitbrain.results.sweeps import SWEEP_FILE
 from splitbrain.results.text import plural
 from splitbrain.results.verdict_text import verdict_text
 
@@ -37,13 +39,13 @@ NEVER_ENDED: Final = "did not finish"
 
 
 class StoreEntry(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, gc=False):
-    """The summary of one run, drill, experiment or hunt, as shown in lists.
+    """The summary of one run, drill, experiment, hunt or sweep, as shown in lists.
 
     Attributes:
-        kind: ``run``, ``drill``, ``experiment``, ``hunt``, or ``unreadable``.
+        kind: ``run``, ``drill``, ``experiment``, ``hunt``, ``sweep``, or ``unreadable``.
         path: the path relative to the results directory, such as ``register/20261222T044440.123``.
         part_of: the path of the drill, experiment or hunt that it belongs to, if any.
-        name: the workload of a run, or the name of a drill, experiment or hunt.
+        name: the workload of a run, or the name of a drill, experiment, hunt or sweep.
         time_s: the start time as a Unix timestamp. For a hunt, this is the time of the last update.
         verdict: ``valid``, ``invalid`` or ``unknown``, or ``passed`` or ``failed`` for a drill. It
             is empty if the entry is still running or never finished.
@@ -273,7 +275,7 @@ def _last_time_s(files: _Files) -> float:
         return 0.0
 
 
-# --- drills, experiments, hunts -------------------------------------------------------------------
+# --- drills, experiments, hunts, sweeps -----------------------------------------------------------
 
 
 def _drill_fields(files: _Files) -> dict[str, Any]:
@@ -359,9 +361,29 @@ def _hunt_fields(files: _Files) -> dict[str, Any]:
     }
 
 
+def _sweep_fields(files: _Files) -> dict[str, Any]:
+    try:
+        record = read_sweep(files.path(SWEEP_FILE).parent)
+    except MalformedFile as error:
+        raise _Unreadable(f"{SWEEP_FILE}: {error.problem}") from error
+    except NewerStore as error:
+        raise _Unreadable(str(error).removeprefix(f"{files.directory} was ")) from error
+    return {
+        "name": record.name,
+        "verdict": record.verdict or "",
+        "sentence": record.sentence or f"{plural(len(record.attempts), 'attempt')} so far",
+        "details": record.details,
+        "faults": record.faults,
+        "duration_s": record.seconds,
+        "has_report": files.has("report.html"),
+        "problem": "" if record.verdict else NEVER_ENDED,
+    }
+
+
 _READERS: Final[Mapping[str, Callable[[_Files], dict[str, Any]]]] = {
     "run": _run_fields,
     "drill": _drill_fields,
     "experiment": _experiment_fields,
     "hunt": _hunt_fields,
+    "sweep": _sweep_fields,
 }

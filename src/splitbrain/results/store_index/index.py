@@ -128,7 +128,7 @@ class _LazyEntry:
         """Return the entry, checking whether one without a verdict is still running."""
         indexed = self.indexed()
         entry = indexed.entry
-        if entry.verdict or entry.kind not in ("run", "drill", "experiment"):
+        if entry.verdict or entry.kind not in ("run", "drill", "experiment", "sweep"):
             return indexed
         directory = self._store / entry.path
         locks = (directory / "logs", directory / "runs")
@@ -143,7 +143,7 @@ def _age_order(lazy_entry: _LazyEntry) -> tuple[float, str]:
 
 
 class StoreIndex:
-    """Finds the runs, drills, experiments and hunts in a results directory. It is thread-safe.
+    """Finds the entries of a results directory, such as runs and drills. It is thread-safe.
 
     Listing the first page requires only directory names. A search reads all new entries, and caches
     them for the next process.

@@ -1,4 +1,4 @@
-"""Finds the runs, drills, experiments and hunts in a results directory without reading them.
+"""Finds the runs, drills, experiments, hunts and sweeps in a directory without reading them.
 
 The files in a directory determine its kind: a run has a ``spec.json``, and a drill has a
 ``drill.json``. The runs of a drill, experiment or hunt are in its ``runs`` subdirectory. Other
@@ -36,6 +36,7 @@ KINDS: Final = {
     "drill.json": "drill",
     "experiment.json": "experiment",
     "hunt.json": "hunt",
+    "sweep.json": "sweep",
 }
 """The file that identifies each kind of directory."""
 _WATCHED_FILES: Final = {
@@ -162,7 +163,7 @@ class Walk:
         if not kind:
             return []
         location = self._location(path, kind, part_of, fingerprint, earlier, began_s(name))
-        if kind == "run":
+        if kind in ("run", "sweep"):  # the attempts of a sweep are listed only on its page
             return [location]
         return [location, *self._locations_below(f"{path}/runs" if path else "runs", path, 3)]
 

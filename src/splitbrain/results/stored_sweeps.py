@@ -1,0 +1,193 @@
+"""Reads the directories of sweeps and of their attempts, without loading the tested application."""
+
+from __future__ import annotations
+
+import shlex
+from collections import Counter
+from collections.abc import Mapping
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.checkers.attempts import AttemptChecker
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly
+from splitbrain.env.nesting import decode_record
+from splitbrain.errors import MalformedFile, NewerStore, RequestError
+from splitbrain.results.attempts import WORKLOAD, attempt_text
+from splitbrain.results.runs import StoredRun, is_at_work, is_run, read_spec
+from splitbrain.results.stored_result import StoredResult, with_fields
+from splitbrain.results.sweeps import (
+    SWEEP_FILE,
+    AttemptRecord,
+    SweepRecord,
+    attempt_directory,
+)
+from splitbrain.results.text import plural, visible
+
+
+class Trial(msgspec.Struct, frozen=True):
+    """All attempts with the same faults and order, including retries and confirmations."""
+
+    attempts: list[AttemptRecord]
+
+    @property
+    def decisive(self) -> AttemptRecord:
+        """The last attempt, apart from those that confirm it."""
+        tries = (it for it in reversed(self.attempts) if it.purpose != "confirmation")
+        return next(tries, self.attempts[-1])
+
+    @property
+    def status(self) -> str:
+        """An attempt's result, ``not run``, or ``unconfirmed`` if a failure did not recur."""
+        repeated = [it.result for it in self.attempts if it.purpose == "confirmation"]
+        if repeated and "failed" not in repeated:
+            return "unconfirmed"
+        return self.decisive.result or "not run"
+
+
+def trials_of(record: SweepRecord) -> list[Trial]:
+    """Group the attempts that have run and those that remain, in order."""
+    trials: dict[tuple[str, ...], Trial] = {}
+    for attempt in record.attempts:
+        trials.setdefault(steps_of(attempt), Trial([])).attempts.append(attempt)
+    for attempt in record.remaining:
+        trials.setdefault(steps_of(attempt), Trial([attempt]))
+    return list(trials.values())
+
+
+def steps_of(attempt: AttemptRecord) -> tuple[str, ...]:
+    """Return the values of ``--attempt`` that select an attempt."""
+    steps = tuple(f"{fault.fault} at {fault.at}" for fault in attempt.faults)
+    return (*steps, f"order {attempt.order}") if attempt.order else steps or ("none",)
+
+
+def fault_counts(record: SweepRecord) -> Mapping[str, Mapping[str, int]]:
+    """Count the faults of the attempts that passed or failed, as the verdict of a run does."""
+    decided = (it for it in record.attempts if it.result in ("passed", "failed"))
+    counts = Counter(fault.fault for attempt in decided for fault in attempt.faults)
+    return {
+        name: {"applied": n, "effective": n, "masked": 0, "no_effect": 0}
+        for name, n in counts.items()
+    }
+
+
+def is_sweep(path: Path) -> bool:
+    return (path / SWEEP_FILE).is_file()
+
+
+def is_attempt(path: Path) -> bool:
+    """Whether a directory is one attempt of a sweep. Raises the errors of ``read_spec``."""
+    return is_run(path) and read_spec(path / "spec.json").workload == WORKLOAD
+
+
+def read_sweep(directory: Path) -> SweepRecord:
+    """Read the record of a sweep.
+
+    Raises:
+        MalformedFile: sweep.json is missing or malformed.
+        NewerStore: it was written by a newer version.
+    """
+    path = directory / SWEEP_FILE
+    try:
+        data = path.read_bytes()
+        if decode_record(data, _Format).format > SweepRecord(name="").format:
+            raise NewerStore(
+                f"{directory} was written by a newer version of splitbrain. Upgrade splitbrain "
+                "to read it"
+            )
+        return decode_record(data, SweepRecord)
+    except OSError as error:
+        raise MalformedFile(path, None, f"cannot read this file: {error.strerror}") from error
+    except msgspec.MsgspecError as error:
+        raise MalformedFile(path, None, f"invalid record of a sweep: {error}") from error
+
+
+class _Format(msgspec.Struct):
+    format: int = 1
+
+
+def sweep_result(record: SweepRecord, directory: Path) -> StoredResult:
+    """Return the stored verdict of a sweep, which is unknown unless the sweep has finished."""
+    sentence, reason = record.sentence, record.reason
+    if record.verdict is None:
+        state = "is still running" if is_at_work(directory) else "did not finish"
+        made = plural(len(record.attempts), "attempt")
+        sentence, reason = f"UNKNOWN: the sweep {state} ({made} so far)", "unfinished"
+    return StoredResult(
+        verdict=record.verdict or UNKNOWN,
+        summary=sentence.partition(": ")[2],
+        reason=reason,
+        anomalies=_anomalies(record, directory),
+        sentence=visible(sentence),
+        details=tuple(map(visible, record.details)),
+    )
+
+
+def _anomalies(record: SweepRecord, directory: Path) -> tuple[Anomaly, ...]:
+    if record.verdict != INVALID or record.failure is None:
+        return ()
+    path = attempt_directory(directory, record.failure) / "result.json"
+    try:
+        return decode_record(path.read_bytes(), StoredResult).anomalies
+    except (OSError, msgspec.MsgspecError):
+        return ()  # the verdict holds even if only sweep.json was copied
+
+
+def attempt_result(run: StoredRun) -> StoredResult:
+    """Compute the verdict of an attempt from its history.
+
+    Raises:
+        MalformedFile: the history or the calls are not those of an attempt.
+    """
+    history = run.history
+    if not len(history) or any(end is None for _, end in history.invocations()):
+        summary = "the history of the attempt is incomplete"
+        return StoredResult(
+            verdict=UNKNOWN,
+            summary=summary,
+            reason="unfinished",
+            sentence=f"UNKNOWN: {summary}",
+        )
+    try:
+        result = AttemptChecker().check(history, {}, Budget())
+        sentence, details = attempt_text(result, history, run.events)
+    except (LookupError, TypeError, AttributeError) as error:
+        problem = f"history.jsonl or events.jsonl has a malformed event ({error!r})"
+        raise MalformedFile(run.path, None, problem) from error
+    return with_fields(result, sentence=sentence, details=details)
+
+
+def sweep_of(attempt: Path) -> Path | None:
+    """Return the directory of an attempt's sweep, or None if the attempt was copied out of it."""
+    runs = attempt.resolve().parent
+    return runs.parent if runs.name == "runs" and is_sweep(runs.parent) else None
+
+
+def repeat_command(record: SweepRecord, name: str) -> str:
+    """Return the command that repeats the attempt in ``runs/<name>``, if the sweep stored one."""
+    steps = {str(attempt.number): steps_of(attempt) for attempt in record.attempts}
+    is_same = name in steps and steps[name] == steps.get(str(record.failure))
+    return record.repeat_command if is_same else ""
+
+
+def reject_sweep(path: Path, command: str) -> None:
+    """Raise RequestError if the argument of a command is a sweep or one of its attempts."""
+    if is_sweep(path):
+        what, record = "a sweep", read_sweep(path)
+        name = str(record.failure)
+    elif is_attempt(path):
+        what, sweep, name = "an attempt of a sweep", sweep_of(path), path.resolve().name
+        record = read_sweep(sweep) if sweep else SweepRecord(name="")
+    else:
+        return
+    attempt = next((it for it in record.attempts if str(it.number) == name), None)
+    advice = "To repeat it, run its pytest or `splitbrain sweep` command again"
+    if repeat := repeat_command(record, name):
+        advice = f"To repeat attempt {name}, run: {repeat}"
+    elif attempt is not None:
+        flags = shlex.join(f"--attempt={step}" for step in steps_of(attempt))
+        advice += f" with {flags} (in pytest, the flag is --splitbrain-attempt)"
+    raise RequestError(
+        f"{path} is {what}, which `splitbrain {command}` does not support. {visible(advice)}"
+    )

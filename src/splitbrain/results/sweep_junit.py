@@ -1,0 +1,55 @@
+"""The results of a sweep as JUnit XML.
+
+The test case ``verdict`` fails unless the sweep is valid, and is the only one that can fail. Each
+planned fault or order is a further case, which is skipped unless it has passed.
+"""
+
+from __future__ import annotations
+
+import xml.etree.ElementTree as ET
+from contextlib import suppress
+from pathlib import Path
+
+from splitbrain.checkers.attempts import FAILED_CHECK
+from splitbrain.checkers.verdict import VALID
+from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
+from splitbrain.results.runs import write_bytes
+from splitbrain.results.stored_sweeps import steps_of, trials_of
+from splitbrain.results.sweeps import SweepRecord, sweep_text
+from splitbrain.results.text import visible
+
+
+def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
+    """Write the file for the sweep in ``directory``, and create its parent directories."""
+    name = visible(record.name)
+    root = ET.Element("testsuites", {"name": "sweep"})
+    suite = ET.SubElement(root, "testsuite", {"name": name})
+    outcomes = []
+
+    def add_case(title: str, seconds: float, result: ET.Element | None) -> ET.Element:
+        attributes = {"classname": name, "name": visible(title), "time": f"{seconds:.3f}"}
+        case = ET.SubElement(suite, "testcase", attributes)
+        case.extend([] if result is None else [result])
+        outcomes.append("" if result is None else result.tag)
+        return case
+
+    text = sweep_text(record, directory)
+    failure = result_element(
+        "failure", record.sentence, record.reason or FAILED_CHECK, text.splitlines()[1:]
+    )
+    verdict = add_case("verdict", 0, None if record.verdict == VALID else failure)
+    ET.SubElement(verdict, "system-out").text = visible(text)
+    for trial in trials_of(record):
+        attempt, status = trial.decisive, trial.status
+        if attempt.faults or attempt.order:
+            reason = f"{status}: {attempt.text}" if attempt.text else status
+            add_case(
+                ", then ".join(steps_of(attempt)),
+                sum(each.seconds for each in trial.attempts),
+                None if status == "passed" else result_element("skipped", reason),
+            )
+    for element in (root, suite):
+        element.attrib.update(count_attributes(outcome_counts(outcomes), record.seconds))
+    with suppress(OSError):  # writing the file then fails with a clear message
+        path.parent.mkdir(parents=True, exist_ok=True)
+    write_bytes(path, document(root))

@@ -1,0 +1,123 @@
+"""The pages of a sweep and of one attempt.
+
+``diagram`` lays out the sequence diagram of an attempt, and ``table`` builds the table of calls
+against faults. A page is self-contained, and needs JavaScript only for its Copy button.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.results.report.template import page_assets, resource, templates_of
+from splitbrain.results.runs import StoredRun, is_at_work, read_run, write_bytes
+from splitbrain.results.stored_result import StoredResult
+from splitbrain.results.stored_sweeps import (
+    attempt_result,
+    read_sweep,
+    repeat_command,
+    sweep_of,
+    sweep_result,
+)
+from splitbrain.results.sweep_page.diagram import diagram_of
+from splitbrain.results.sweep_page.table import table_of
+from splitbrain.results.sweeps import SweepRecord, attempt_directory
+from splitbrain.results.text import shorten, span
+
+_HERE: Final = "splitbrain.results.sweep_page"
+_PAGE: Final = "report.html"
+_LOGS_MAX, _LOG_LINE_MAX = 30, 500
+
+
+def write_sweep_page(directory: Path, output: Path | None = None) -> Path:
+    """Write the page of a sweep, by default into its directory, and return its path."""
+    link = partial(_stored_link, directory) if output is None else lambda _: ""
+    path = output or directory / _PAGE
+    write_bytes(path, sweep_page(directory, link).encode())
+    return path
+
+
+def _stored_link(directory: Path, number: int) -> str:
+    page = attempt_directory(directory, number) / _PAGE
+    return page.relative_to(directory).as_posix() if page.is_file() else ""
+
+
+def write_attempt_page(directory: Path, output: Path | None = None) -> Path:
+    """Write the page of an attempt, by default into its directory, and return its path."""
+    sweep, path = sweep_of(directory), output or directory / _PAGE
+    has_link = sweep is not None and output is None and (sweep / _PAGE).is_file()
+    links = {"Sweep": f"../../{_PAGE}"} if has_link else {}
+    record = None if sweep is None else read_sweep(sweep)
+    write_bytes(path, attempt_page(read_run(directory), record, links).encode())
+    return path
+
+
+def sweep_page(
+    directory: Path,
+    link: Callable[[int], str],
+    links: Mapping[str, str] = {},
+    read: Callable[[Path], StoredRun] = read_run,
+) -> str:
+    """Render the page of a sweep, whether it has finished or not.
+
+    Args:
+        link: returns the URL of an attempt's page, or "" if it has none.
+        links: the URLs for the page's header, by label.
+        read: reads the directory of the failing attempt.
+    """
+    record = read_sweep(directory)
+    shown: dict[str, Any] = {}
+    if record.failure is not None:
+        try:
+            shown = _attempt_context(read(attempt_directory(directory, record.failure)))
+        except (MalformedFile, NewerStore, OSError) as error:
+            shown = {"problem": f"Attempt {record.failure} cannot be shown: {error}"}
+    result = sweep_result(record, directory)
+    word = "running" if is_at_work(directory) else "no verdict"
+    return _render(
+        result,
+        word=record.verdict or word,
+        subject=f"sweep of {record.name}",
+        command=record.repeat_command,
+        links=links,
+        number=record.failure,
+        table=table_of(record),
+        link=lambda number: "#attempt" if number == record.failure else link(number),
+        **shown,
+    )
+
+
+def attempt_page(run: StoredRun, record: SweepRecord | None, links: Mapping[str, str]) -> str:
+    """Render the page of an attempt. ``record`` describes its sweep, if that is known."""
+    result, name = attempt_result(run), run.path.resolve().name
+    return _render(
+        result,
+        word=result.verdict,
+        subject=f"attempt {name} of {record.name if record else 'a sweep'}",
+        command=repeat_command(record, name) if record else "",
+        links=links,
+        number=name,
+        **_attempt_context(run),
+    )
+
+
+def _attempt_context(run: StoredRun) -> dict[str, Any]:
+    logs = [
+        (node, [shorten(line, _LOG_LINE_MAX) for line in lines])
+        for node, lines in run.log_tails.items()
+        if lines
+    ]
+    return {"diagram": diagram_of(run), "logs": logs[:_LOGS_MAX]}
+
+
+def _render(result: StoredResult, **context: Any) -> str:
+    assets = page_assets(
+        resource("report.css") + resource("sweep.css", _HERE),
+        resource("copy.js") + resource("commands.js"),
+    )
+    defaults = {"diagram": None, "logs": (), "problem": "", "table": None}
+    template = templates_of(_HERE, (shorten, span)).get_template("sweep.html.j2")
+    return template.render({**defaults, **assets, **context, "result": result})
