@@ -49,7 +49,9 @@ UNSUITABLE = 76
 _PATCHERS = ("gevent", "eventlet", "ddtrace", "newrelic", "opentelemetry.instrumentation")
 _ALWAYS_CHANGED = frozenset({"DJANGO_SETTINGS_MODULE"})
 """Django reads this variable if a module uses the settings before they have been configured."""
-_NO_IDENTITY = ("billiard.process", "numpy.random", "opentelemetry.", "psutil", "rich.style")
+_NO_IDENTITY = (
+    "billiard.process", "fastapi.telemetry", "numpy.random", "opentelemetry.", "psutil", "rich.style"
+)  # fmt: skip
 """These modules use the PID or random numbers in their import, but not to identify the process."""
 _STANDARD_LIBRARY = os.path.dirname(os.path.realpath(os.__file__)) + "/"
 _importlib: Any = sys.modules["_frozen_importlib"]
