@@ -49,10 +49,6 @@ def test_every_field_is_described(name: str) -> None:
             "ScriptedOperation",
             "StoreEntry",
             "TestSpec",
-            "AttemptRecord",
-            "PlannedFault",
-            "SweepRecord",
-            "SweptCall",
         ):  # these have fields that need no description
             assert not undescribed, title
 

@@ -14,8 +14,8 @@ from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible
 
-WORKLOAD: Final = "sweep"
-"""The workload in the spec of an attempt."""
+WORKLOAD: Final = "sweep attempt"
+"""The workload in the spec of an attempt. No plugin can use a name with a space."""
 CALL: Final = "call"
 
 Event = Mapping[str, Any]

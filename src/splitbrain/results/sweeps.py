@@ -16,6 +16,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.results.runs import write_bytes
+from splitbrain.results.text import visible
 
 SWEEP_FILE: Final = "sweep.json"
 
@@ -28,6 +29,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         caller: a service, or ``client`` for the test itself.
+        callee: the service that receives the call.
         shape: the request without its values.
         outcome: the class of the reply: ``data``, ``empty`` or ``error``, or "" if there was none.
         occurrence: 1 for the first call with this caller, callee, shape and outcome, and so on.
@@ -54,6 +56,7 @@ class PlannedFault(msgspec.Struct, frozen=True, kw_only=True):
     """A fault at one call.
 
     Attributes:
+        fault: the name of the fault.
         at: the trigger point, such as ``after-request(web->db COMMIT[INSERT orders] => data)#1``.
         calls: the positions in ``SweepRecord.calls`` of the calls that it stands for.
     """
@@ -70,10 +73,12 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
         number: the name of its directory in ``runs``, or 0 if it has not run.
         purpose: a ``recording`` has no faults. A ``retry`` follows a miss or an error, and a
             ``confirmation`` follows a failure.
-        order: for a race, the letter of the request that continued at each step, such as ``ABBA``.
+        faults: its faults, in order.
+        order: for a race, the request that continues at each of the first choices, such as ``ABB``.
         result: ``missed`` means that a fault's call did not occur, or that the order was impossible.
             ``error`` means that the test raised something other than a failed assertion.
         text: what went wrong, unless the attempt passed.
+        seconds: its duration, including the start of the application.
     """
 
     number: int = 0
@@ -94,11 +99,15 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         reason: for an unknown verdict, a fixed name such as ``budget``.
         sentence: the first line of the verdict.
         details: the remaining lines.
+        services: the names of the services.
         faults: the faults that the sweep injects, which are the columns of its table.
+        calls: the rows of that table.
         attempts: the attempts that have run, in order.
         remaining: the attempts that were planned, but have not run.
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
+        seconds: the duration of the sweep.
+        format: the version of this file's layout.
     """
 
     name: str
@@ -129,6 +138,6 @@ def sweep_text(record: SweepRecord, directory: Path) -> str:
     """Return the verdict as it is printed, with the command and the paths that follow it."""
     lines = [record.sentence, *record.details]
     if record.failure is not None:
-        lines.append(f"repeat  {record.repeat_command}")
+        lines.append(f"repeat  {visible(record.repeat_command)}")
         lines.append(f"run     {attempt_directory(directory, record.failure)}")
     return "\n".join([*lines, f"report  {directory / 'report.html'}"])

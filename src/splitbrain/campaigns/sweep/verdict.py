@@ -87,7 +87,7 @@ def _line(label: str, text: str) -> str:
 
 def _confirmation(findings: Findings) -> Iterator[str]:
     assert findings.failure is not None
-    if waited_s := findings.failure.waited_s:
+    if (waited_s := findings.failure.waited_s) >= 1:
         yield _line(
             "waited",
             f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
@@ -109,8 +109,13 @@ def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
 
 
 def _covered(findings: Findings, plan: Plan) -> list[SweptCall]:
-    steps = (step for schedule in findings.passed for step in schedule.steps)
-    rows = {row for step in steps for row in plan.describe(step).calls}
+    rows = {
+        row
+        for schedule in findings.passed
+        for step in schedule.steps[-1:]
+        for row in plan.describe(step).calls
+        if plan.calls[row].is_recovery == (len(schedule.steps) > 1)
+    }
     return [plan.calls[row] for row in sorted(rows)]
 
 

@@ -110,7 +110,7 @@ class RedisSystem(SystemUnderTest):
         return replace(super().timeouts(spec), election_s=election_s)
 
     def connection_url(self, addresses: Sequence[str]) -> str:
-        return "" if addresses[1:] else f"redis://:{self.password}@{addresses[0]}"
+        return "" if addresses[1:] else f"redis://default:{self.password}@{addresses[0]}"
 
     def faults(self, spec: TestSpec) -> FaultModel:
         """Return the faults that lose no acknowledged write.
