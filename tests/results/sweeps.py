@@ -51,7 +51,7 @@ def write_attempt(
     nemesis: Sequence[tuple[int, str]] = (),
 ) -> Path:
     (directory / "logs").mkdir(parents=True)
-    spec = TestSpec(workload="sweep", system="not-loadable")
+    spec = TestSpec(workload="sweep attempt", system="not-loadable")
     (directory / "spec.json").write_bytes(msgspec.json.encode(spec))
     (directory / "logs/worker-1.log").write_text(f"last words: {error}\n")
     act, check = {"name": "order"}, {"name": "charged_once"}
