@@ -7,14 +7,14 @@ import pytest
 
 import splitbrain as sb
 
-WORKER = "celery -A shop.tasks worker --pool solo --without-mingle --without-gossip --without-heartbeat"
+FLAGS = "--pool solo --without-mingle --without-gossip --without-heartbeat"  # for a quick start
 SHOP = sb.Stack(
     {
         "db": sb.Service("postgres", setup="{python} shop.py migrate"),
         "queue": sb.Service("redis"),
         "bank": sb.Service(command="{python} fake_bank.py {port}", faults=False),
         "web": sb.Service(command="{python} -m uvicorn shop:api --port {port}"),
-        "worker": sb.Service(command="{python} -m " + WORKER),
+        "worker": sb.Service(command=f"{{python}} -m celery -A shop.tasks worker {FLAGS}"),
         "reconciler": sb.Service(command="{python} shop.py reconcile"),
     },
     env={"DATABASE_URL": "{db}", "REDIS_URL": "{queue}", "BANK_URL": "{bank}"},
