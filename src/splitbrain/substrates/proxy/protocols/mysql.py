@@ -198,6 +198,7 @@ class MySQL:
                 status = yield from self._read_result(server, execution)
                 if status is None or not status & _MORE_RESULTS:
                     return status
+                server.release()  # the client may use this result while a procedure continues
         if command in (_FETCH, _FIELD_LIST):
             return (yield from self._read_rows(server, execution))
         if command == _CHANGE_USER:

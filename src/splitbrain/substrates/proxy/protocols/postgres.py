@@ -249,7 +249,9 @@ def _record(execution: Execution, kind: bytes, body: bytes) -> None:
     if kind == b"E":
         code = _SQLSTATE.search(body)
         execution.error = code[1].decode() if code else "error"
-        execution.transaction.changed = False
+        execution.transaction.changed &= (
+            execution.transaction.is_explicit
+        )  # it may have savepoints
     elif kind == b"s":
         execution.call.status = "suspended"
     elif tag := _TAG.fullmatch(body):

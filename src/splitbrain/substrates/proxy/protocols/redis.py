@@ -203,18 +203,14 @@ def _read_reply(server: Stream) -> Reading[_Reply]:
     while remaining:
         line = yield from server.line()
         kind, value = line[:1], line[1:]
-        if not kind or kind not in b"+-:,(#_$=!*~>%|":
+        if not kind or kind not in b"+-:,(#_$=!*~>%":
             raise Unreadable
         if kind in b"$*" and value == b"-1":
             kind, value = b"_", b""
         remaining -= 1
-        if kind in b"$=!*~>%|" and not value.isdigit():
+        if kind in b"$=!*~>%" and not value.isdigit():
             raise Unreadable
-        if kind == b"|":  # attributes precede the value that they describe
-            remaining += 2 * int(value) + 1
-            if not reply.kind:
-                raise Unreadable  # Redis itself sends none
-        elif kind in b"*~>%":
+        if kind in b"*~>%":
             remaining += int(value) * (2 if kind == b"%" else 1)
         else:
             if kind in b"$=!":

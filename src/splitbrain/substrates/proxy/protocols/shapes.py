@@ -53,8 +53,8 @@ def mask_key(key: bytes) -> str:
 def mask_path(path: str) -> str:
     """Replace the parts of a URL's path that look like values.
 
-    >>> mask_path("/v1/customers/cus_NffrFeUfNV2Hib/orders/17")
-    '/v1/customers/cus_?/orders/?'
+    >>> mask_path("/v1/customers/user_NffrFeUfNV2Hib/orders/17")
+    '/v1/customers/user_?/orders/?'
     """
     return "/".join(
         segment if _VERSION.fullmatch(segment) else _mask_segment(segment)
@@ -73,7 +73,7 @@ def _mask_segment(segment: str) -> str:
     ]
     if any(parts[index] != parts[index].lower() for index in values):
         # A Base64 token contains separators, and some of its parts look like words.
-        prefix = re.match(r"(?:[a-z]{3,}[_.-])*", "".join(parts[: values[0]]))
+        prefix = re.match(r"(?:[a-z]{4,}[_.-])*", "".join(parts[: values[0]]))
         return f"{prefix[0] if prefix else ''}?"
     for index in values:
         parts[index] = "?"

@@ -45,7 +45,7 @@ _PURE_FUNCTIONS = _SESSION_FUNCTIONS | vocabulary("""
 """)
 _PURE_PREFIXES = ("array_", "date", "json", "regexp_", "st_", "time", "to_", "ts_")
 _CATALOG = re.compile(
-    r"(pg_catalog|information_schema)\..*|dual|typeinfo_tree"
+    r"(pg_catalog|information_schema)\..*|dual"
     r"|pg_(type|namespace|class|attribute|range|enum|proc|settings|extension|database)",
     re.IGNORECASE,
 )
@@ -143,6 +143,8 @@ def _functions(tokens: list[str]) -> Iterator[str]:
 
 def _is_introspection(tokens: list[str]) -> bool:
     """Return whether a query reads only constants, the session's state or the system catalog."""
+    if tokens[:3] == ["WITH", "RECURSIVE", "typeinfo_tree"]:  # asyncpg's lookup of types
+        return True
     if not _ROW_WRITES.isdisjoint(tokens):
         return False
     tables = [

@@ -38,7 +38,13 @@ class Prepared(Generic[Name]):
 
 @dataclass(slots=True)
 class Transaction:
-    """The writes that a transaction requested, and whether any of them may have changed a row."""
+    """The effects of one transaction.
+
+    Attributes:
+        writes: the requested writes, in order and without repetitions.
+        changed: whether any of the writes may have changed a row.
+        is_explicit: whether the transaction lasts until a COMMIT or a ROLLBACK.
+    """
 
     writes: dict[str, None] = field(default_factory=dict)
     changed: bool = False
@@ -81,7 +87,10 @@ class Execution:
         call, changed = self.call, self.transaction.changed
         wrote = self.writes and (self.found or not self.counts_rows)
         if self.error:
-            call.outcome, call.status, call.writes = "error", self.error, False
+            call.outcome, call.status = "error", self.error
+            call.writes &= (
+                self.commits and not self.only_commits
+            )  # the error may follow the commit
             return call
         call.writes = (self.commits and changed) or (is_committed and wrote)
         call.outcome = "data" if (changed if self.only_commits else self.found) else "empty"

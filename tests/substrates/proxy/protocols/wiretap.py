@@ -1,0 +1,149 @@
+"""A relay that passes real connections through the parser, and checks the parser's contract."""
+
+from __future__ import annotations
+
+import contextlib
+import random
+import select
+import socket
+import socketserver
+import struct
+import threading
+from collections.abc import Iterable, Iterator
+
+from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
+
+CLIENT, SERVER = 0, 1
+Transcript = list[tuple[int, bytes]]
+SECRET = "hunter"
+"""Tests use this word in values and credentials, so it must not appear in any call."""
+
+
+def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
+    """Return a transcript's calls, after checking all that must hold for any input."""
+    parser = ConnectionParser()
+    sent, forwarded = (bytearray(), bytearray()), (bytearray(), bytearray())
+    shapes: dict[Call, str] = {}
+    answered: set[Call] = set()
+    for side, data in [*transcript, (CLIENT, b""), (SERVER, b"")]:
+        sent[side].extend(data)
+        output = (parser.from_client, parser.from_server)[side](data)
+        assert not output or isinstance(output[-1], bytes), "a mark must precede some bytes"
+        for item in output:
+            if isinstance(item, bytes):
+                forwarded[side].extend(item)
+            elif side == CLIENT:
+                assert item not in shapes
+                shapes[item] = item.shape
+            else:
+                assert item not in answered
+                assert item.outcome
+                assert item.shape == shapes[item]
+                answered.add(item)
+        assert len(sent[CLIENT]) == len(forwarded[CLIENT])
+        assert len(sent[SERVER]) - len(forwarded[SERVER]) <= 1 << 20
+    assert forwarded == sent
+    for call in shapes:
+        assert 0 < len(call.shape) <= 100
+        assert (call.shape + call.status).isprintable()
+    return list(shapes)
+
+
+def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, bytes]]:
+    for side, data in transcript:
+        start = 0
+        while start < len(data):
+            size = rng.choice((1, 1, 2, 5, 30)) * (1 + len(data) // 500)
+            yield side, data[start : start + size]
+            start += size
+
+
+def summary(calls: Iterable[Call]) -> list[str]:
+    return [f"{call.shape} -> {call.outcome}{', writes' * call.writes}" for call in calls]
+
+
+class Wiretap(socketserver.ThreadingTCPServer):
+    """Forwards connections to a local port.
+
+    Attributes:
+        reset_at: a side and the start of a shape. The first such mark resets its connection.
+    """
+
+    def __init__(self, target: int) -> None:
+        super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
+        self.port = self.server_address[1]
+        self.calls: list[Call] = []
+        self.reset_at: tuple[int, str] | None = None
+        self._target = target
+        self._connections: list[tuple[Transcript, list[Call]]] = []
+        self._errors: list[Exception] = []
+        self._closing = False
+
+    def take(self) -> list[str]:
+        """Summarize and forget the calls so far."""
+        calls, self.calls = self.calls, []
+        return summary(calls)
+
+    def finish_request(self, request, client_address) -> None:
+        with socket.create_connection(("127.0.0.1", self._target)) as server:
+            try:
+                self._relay((request, server))
+            except ConnectionError:
+                pass
+            except Exception as error:  # noqa: BLE001 - check() reports it
+                self._errors.append(error)
+
+    def _relay(self, sockets: tuple[socket.socket, socket.socket]) -> None:
+        parser, transcript, calls = ConnectionParser(), [], []
+        for end in sockets:
+            end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        while not self._closing:
+            for source in select.select(sockets, [], [], 0.05)[0]:
+                side = sockets.index(source)
+                data = source.recv(1 << 18)
+                transcript.append((side, data))
+                for item in (parser.from_client, parser.from_server)[side](data):
+                    if isinstance(item, bytes):
+                        sockets[1 - side].sendall(item)
+                    elif self._resets(side, item):
+                        linger = struct.pack("ii", 1, 0)
+                        sockets[CLIENT].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
+                        sockets[CLIENT].close()
+                        return
+                    elif side == CLIENT:
+                        calls.append(item)
+                        self.calls.append(item)
+                if not data:
+                    self._connections.append((transcript, calls))
+                    return
+
+    def _resets(self, side: int, call: Call) -> bool:
+        if (
+            self.reset_at
+            and side == self.reset_at[0]
+            and call.shape.startswith(self.reset_at[1])
+        ):
+            self.reset_at = None
+            return True
+        return False
+
+    def check(self) -> None:
+        """Stop, and check that each connection has the same calls when it is split differently."""
+        self._closing = True
+        self.shutdown()
+        self.server_close()
+        assert not self._errors
+        for transcript, calls in self._connections:
+            assert repr(parse(split(transcript, random.Random(1)))) == repr(calls)
+            assert SECRET not in repr(calls)
+
+
+@contextlib.contextmanager
+def wiretap(target: int) -> Iterator[Wiretap]:
+    tap = Wiretap(target)
+    threading.Thread(target=tap.serve_forever, args=(0.01,)).start()
+    try:
+        yield tap
+    finally:
+        tap.check()
