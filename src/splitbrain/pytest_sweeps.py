@@ -79,7 +79,7 @@ class SweptTest:
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
         reports: list[pytest.TestReport] = []
         call = pytest.CallInfo.from_call(
-            lambda: reports.extend(self._sweep()), "call", reraise=(KeyboardInterrupt,)
+            lambda: reports.extend(self._sweep()), "call", reraise=_ENDS_SESSION
         )
         self._line.clear()
         item.user_properties[:] = [*properties, *self._properties()]
@@ -107,6 +107,8 @@ class SweptTest:
                     if not self._has_begun or reports[-1].failed:
                         raise _EndedByPytest(reports)
                     self._reports[len(self._reports) + 1] = reports
+        except _ENDS_SESSION:
+            raise
         except _EndedByPytest as ending:
             if not all(report.passed for report in ending.reports):
                 return ending.reports
@@ -224,5 +226,6 @@ class _EndedByPytest(Exception):
 
 
 _ENDS_TEST = (pytest.skip.Exception, pytest.xfail.Exception)
+_ENDS_SESSION = (KeyboardInterrupt, pytest.exit.Exception)
 _SILENT_S = 10.0
 """How long a sweep runs before it shows its progress."""

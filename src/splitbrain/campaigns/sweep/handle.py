@@ -210,7 +210,8 @@ def _call(function: Callable[[], Any]) -> Outcome:
         return Outcome(True, _completed(function()))
     except BaseException as error:
         is_own = isinstance(error, RequestError | CannotError)  # such as an unknown service
-        if (isinstance(error, Exception) or is_assertion(error)) and not is_own:
+        is_exit = type(error).__module__ == "_pytest.outcomes" and not is_assertion(error)
+        if (isinstance(error, Exception) or is_assertion(error)) and not (is_own or is_exit):
             return Outcome(False, error=error)
         raise
 

@@ -15,6 +15,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.contracts.testbed import Node
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
 
@@ -28,6 +29,11 @@ _BUSY_S: Final = 5.0
 _RESTART_DELAY_S: Final = 0.2
 _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
+
+
+async def _restart(node: Node) -> None:
+    with contextlib.suppress(NodeFailed):
+        await node.restart()
 
 
 class Programs:
@@ -132,8 +138,9 @@ class Programs:
                 self._on_exit(name)
                 await asyncio.sleep(_RESTART_DELAY_S)
             self._traffic.first_requests[name].clear()
-            with contextlib.suppress(NodeFailed):
-                await node.restart()
+            await asyncio.shield(
+                _restart(node)
+            )  # a kill waits for a launch that is in progress
             if await self._await_ready(name):
                 break
             if node.state().status != "exited":  # it hangs
