@@ -138,6 +138,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         binaries: the directories from which the nodes run their server, if the test selects any.
         start_client_proxy: starts the clients' proxies, or None if clients connect directly.
         watches_disk: whether faults wait for disk calls.
+        watches_calls: whether faults wait for calls between nodes.
     """
 
     spec: TestSpec
@@ -158,6 +159,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     binaries: Binaries | None = None
     start_client_proxy: Callable[[RunInfo], Awaitable[ClientProxy]] | None = None
     watches_disk: bool = False
+    watches_calls: bool = False
 
     @property
     def client_nodes(self) -> tuple[str, ...]:
@@ -193,6 +195,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             needs=self.system.server.requires,
             binaries=self.binaries,
             log_failures=self.log_failures,
+            parses_calls=self.watches_calls,
         )
 
 

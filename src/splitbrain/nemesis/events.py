@@ -20,8 +20,10 @@ from typing import Final
 import msgspec
 
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.nemesis.call_patterns import CallPattern
 
 LOG, LEADER_CHANGE, RESTART, DISK_CALL = "log", "leader-change", "restart", "disk-call"
+REQUESTS: Final = ("before-request", "after-request")
 LEADER_POLL_S: Final = 0.05
 
 _CALLS: Final = {
@@ -38,6 +40,10 @@ EVENTS: Final[Mapping[str, str]] = {
     LOG: "a node prints a line that matches a regular expression, as in log(became leader)",
     LEADER_CHANGE: "a node replaces another node as the leader",
     RESTART: "a node's program has just been restarted",
+    "before-request": "a node has sent a request that the other node has not received yet; "
+    "before-request(CALLER->CALLEE SHAPE)#N selects the Nth matching call",
+    "after-request": "a node has not yet received the reply to its request; "
+    "after-request(CALLER->CALLEE SHAPE => data)#N selects the Nth matching call",
     DISK_CALL: "a node is just before or just after any disk call, preferably a rare one",
     **{
         f"{side}-{call}": f"a node is just {side} {description}; {side}-{call}(FILES)#N selects "
@@ -50,14 +56,17 @@ EVENTS: Final[Mapping[str, str]] = {
 
 _SYNTAX = re.compile(r"([a-z-]+)(?:\((.+)\))?(?:#([1-9][0-9]{0,8}))?", re.DOTALL)
 _NAME = re.compile(r"[\w-]*")
+_REQUEST_PATTERN = re.compile(r"\s*(?:before|after)-request\(.*?(\)(#\d+)?\s*)?", re.DOTALL)
 
 
 class Event(msgspec.Struct, frozen=True):
     """An event that a fault waits for.
 
     Attributes:
-        pattern: a regular expression for ``log``, or a wildcard pattern for the file of a disk call.
-        count: which occurrence on a node triggers the fault, or 0 if that was not specified.
+        pattern: a regular expression for ``log``, or a wildcard pattern for a request or for the
+            file of a disk call.
+        count: which occurrence on a node triggers the fault, or 0 if that was not specified. The
+            requests of a service are counted across its nodes.
     """
 
     name: str
@@ -89,6 +98,8 @@ class Event(msgspec.Struct, frozen=True):
                 re.compile(self.pattern)
             except (re.error, OverflowError, RecursionError) as error:
                 return f"the pattern is not a valid regular expression ({error})"
+        elif self.is_request:
+            return self.call_pattern.problem(self.side)
         elif not self.is_disk_call and self.pattern:
             return f"{self.name} does not take a pattern"
         elif self.pattern.startswith(("/", "./", "../")):
@@ -97,11 +108,25 @@ class Event(msgspec.Struct, frozen=True):
 
     @property
     def is_disk_call(self) -> bool:
-        return self.name not in (LOG, LEADER_CHANGE, RESTART)
+        return self.name not in (LOG, LEADER_CHANGE, RESTART, *REQUESTS)
+
+    @property
+    def is_request(self) -> bool:
+        return self.name in REQUESTS
+
+    @property
+    def is_held(self) -> bool:
+        """Whether a call is held at this event until the fault has struck."""
+        return self.is_disk_call or self.is_request
+
+    @property
+    def call_pattern(self) -> CallPattern:
+        """For a request, its pattern."""
+        return CallPattern.parse(self.pattern, is_counted=self.count > 0)
 
     @property
     def side(self) -> str:
-        """For a disk call, ``before``, ``after``, or "" for both."""
+        """For a disk call or a request, ``before``, ``after``, or "" for both."""
         return "" if self.name == DISK_CALL else self.name.partition("-")[0]
 
     @property
@@ -116,14 +141,28 @@ def is_event(text: str) -> bool:
     return match is not None and match[0] in EVENTS
 
 
+def is_request(text: str) -> bool:
+    """Whether a trigger point begins with ``before-request`` or ``after-request``."""
+    return is_event(text) and text.startswith(REQUESTS)
+
+
 def split_points(text: str) -> tuple[str, ...]:
     """Split a list of trigger points at the commas outside parentheses."""
     points, depth = [""], 0
-    for character in re.findall(r"\\.|.", text, re.DOTALL):
+    for token in re.finditer(r"\\.|.", text, re.DOTALL):
+        character = token[0]
         depth += (character == "(") - (character == ")")
-        if character == "," and depth <= 0:
+        if character == "," and _is_complete(points[-1], depth, text[token.end() :]):
             points.append("")
             depth = 0
         else:
             points[-1] += character
     return tuple(filter(None, map(str.strip, points)))
+
+
+def _is_complete(point: str, depth: int, rest: str) -> bool:
+    """Whether a comma ends a point. The shortened shape of a call may have unpaired parentheses."""
+    request = _REQUEST_PATTERN.fullmatch(point)
+    if request is None:
+        return depth <= 0
+    return bool(request[2] or (request[1] and depth <= 0 and is_event(rest.lstrip())))

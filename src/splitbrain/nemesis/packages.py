@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from functools import partial
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -27,6 +28,7 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
+from splitbrain.nemesis.call_faults import CALL_FAULTS, strike_call
 from splitbrain.nemesis.chains import chain_schedule
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
 from splitbrain.nemesis.ledger import HOLDS
@@ -40,6 +42,9 @@ from splitbrain.nemesis.sequences.faults import SequenceFaults
 from splitbrain.nemesis.sequences.player import Player, Program
 from splitbrain.nemesis.targets import follow_leader
 from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, WaitingFaults, missed
+
+if TYPE_CHECKING:
+    from splitbrain.nemesis.call_events import Hold
 
 _WITHIN_T = 4.0
 """The longest wait of a random fault for its trigger point, in election timeouts.
@@ -67,6 +72,7 @@ class FaultNemesis:
         injectors: Mapping[str, type[FaultInjector]],
         *,
         counts_disk_calls: bool = False,
+        watches_calls: bool = False,
     ) -> None:
         self._counts_disk_calls = counts_disk_calls
         self._run = context.run
@@ -77,6 +83,10 @@ class FaultNemesis:
         self.functions = frozenset({*starts, *stops, HEAL_ALL})
         self._follows_leader = RotationOptions.of(context.run.spec).follow_leader
         self._waiting_faults = WaitingFaults(context.run, context.system)
+        if watches_calls:
+            self._waiting_faults.watch_calls()
+        self._paused_calls: dict[tuple[str, str], Hold] = {}
+        """The calls that stay held while their callers are paused."""
         self._missed_faults: set[tuple[str, str]] = set()
         """Faults whose trigger point was never reached, and which therefore need no stop."""
         self._strike_count = 0
@@ -109,7 +119,9 @@ class FaultNemesis:
             injection.targets = ()
         else:
             injection = self._started.pop(key, injection)
-            proofs = await checked_call(injector, "stop", injection)
+            proofs = await self._call(injector, "stop", injection)
+            if hold := self._paused_calls.pop(key, None):
+                hold.end()
         completion = completion_of(op, injection, proofs)
         # Readers of the history recognize the ONE_SHOT faults by name, so only others need the
         # flag.
@@ -150,29 +162,48 @@ class FaultNemesis:
         self, injector: FaultInjector, injection: Injection
     ) -> Sequence[Proof]:
         kills = isinstance(injector, Kill) and injector.kind in (Kill.kind, PowerLoss.kind)
+        key, waiting = (injection.fault, injection.id), self._waiting_faults
+        affects_call = injection.fault in CALL_FAULTS
         try:
-            node = await self._waiting_faults.wait_for(injection, kills=kills)
+            node = await waiting.wait_for(
+                injection, kills=kills, is_instant=injector.is_instant or affects_call
+            )
             if node is None:
-                self._missed_faults.add((injection.fault, injection.id))
+                self._missed_faults.add(key)
                 return [missed(injection)]
             self._strike_count += "event" in injection.parameters
+            hold = waiting.hold(injection)
+            if hold and affects_call:
+                self._started[key] = injection
+                return await strike_call(injection, hold, self._run.election_s)
             injector.aim(injection, node)
             proofs = await self._inject(injector, injection)
+            if hold and injector.kind is Fault.PAUSE and node in injection.targets:
+                hold.extend(WITHIN_S_MAX)
+                self._paused_calls[key] = hold
         finally:
-            is_exact = await self._waiting_faults.release(injection)
+            is_exact = await waiting.release(injection, keeps_hold=key in self._paused_calls)
         if kills and node in injection.targets and not is_exact:
-            observed = "the disk call returned before the node was killed"
+            call = "the call continued" if hold else "the disk call returned"
+            observed = f"{call} before the node was killed"
             return [*proofs, Proof(target=node, effective=False, observed=observed)]
         return proofs
 
     async def _inject(self, injector: FaultInjector, injection: Injection) -> Sequence[Proof]:
         await self._context.system.resolve(self._run, injection)
         since_event, strike_count = self._context.ledger.event_count, self._strike_count
-        proofs = await checked_call(injector, "start", injection)
+        proofs = await self._call(injector, "start", injection)
         self._started[injection.fault, injection.id] = injection
         if self._strike_count == strike_count and "event" not in injection.parameters:
             return proofs
         return [self._masked_since(proof, injection, since_event) for proof in proofs]
+
+    async def _call(
+        self, injector: FaultInjector, method: str, injection: Injection
+    ) -> Sequence[Proof]:
+        may_probe = not isinstance(injector, Kill) and not injector.needs_client_proxy
+        with self._waiting_faults.probing() if may_probe else nullcontext():
+            return await checked_call(injector, method, injection)
 
     def _masked_since(self, proof: Proof, injection: Injection, since_event: int) -> Proof:
         """Mask a failed proof if another fault took its node down while it was being observed."""
@@ -203,6 +234,8 @@ class FaultNemesis:
         """Heal everything, even if some steps fail, and then raise the first error."""
         self._waiting_faults.give_up_all()
         self._started.clear()
+        while self._paused_calls:
+            self._paused_calls.popitem()[1].end()
         failures = [*await self._context.ledger.heal()]
         for heal in (*(each.heal for each in self._injectors.values()), self._restore_testbed):
             try:
@@ -259,7 +292,12 @@ def fault_packages(
     """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
     context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
     injectors = faults.injectors
-    nemesis = FaultNemesis(context, injectors, counts_disk_calls=waiting.needs_disk)
+    nemesis = FaultNemesis(
+        context,
+        injectors,
+        counts_disk_calls=waiting.needs_disk,
+        watches_calls=waiting.needs_calls,
+    )
     nemeses = {name: context.instance(faults.nemeses[name]) for name in run.spec.nemesis}
     within_s = _WITHIN_T * run.election_s
     if waiting.are_events:

@@ -1,7 +1,7 @@
 """Watches real nodes for the events that one fault waits for.
 
 Logs are polled, so the node keeps running until the fault takes effect. At a disk call, the node's
-file system holds the node (see ``substrates.lossy_disk.calls``).
+file system holds the node (see ``substrates.lossy_disk.calls``). ``call_events`` holds requests.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import os
 import re
 from collections.abc import Mapping, Sequence
 from functools import cached_property
-from typing import Any, cast
+from typing import TYPE_CHECKING, Any, cast
 
 from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.base import gather_in_order
@@ -30,6 +30,9 @@ from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.real.testbed import RealTestbed
 
+if TYPE_CHECKING:
+    from splitbrain.nemesis.call_events import CallWait
+
 _DISK_POLL_S = 0.02
 _READ_BYTES = 1 << 18
 _LINE_BYTES_MAX = 1 << 16
@@ -46,8 +49,13 @@ async def count_disk_calls(run: RunContext) -> None:
 
 
 class RealEventWatch(EventWatch):
-    """A wait for events on real nodes."""
+    """A wait for events on real nodes.
 
+    Attributes:
+        calls: the wait for those events that are requests. Its creator must close it.
+    """
+
+    calls: CallWait | None = None
     _held_node: str | None = None
 
     @cached_property
@@ -63,8 +71,9 @@ class RealEventWatch(EventWatch):
         waits = [
             self._nth(point, event)
             for point, event in self._events.items()
-            if not event.is_disk_call
+            if not event.is_held
         ]
+        waits += [self.calls.first()] if self.calls else []
         return [*waits, self._disk_call()] if self._disk_points else waits
 
     async def first(self) -> Occurrence:

@@ -143,6 +143,7 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
         are_events: whether the trigger points are events (see ``nemesis.events``).
         provokes: whether faults that do not wait are injected to cause an awaited event.
         needs_disk: whether any fault, random or scheduled, waits for a disk call.
+        needs_calls: whether any such fault waits for a call between nodes.
     """
 
     share: float = 0.0
@@ -151,6 +152,7 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
     are_events: bool = False
     provokes: bool = False
     needs_disk: bool = False
+    needs_calls: bool = False
 
 
 class Overrides(msgspec.Struct, frozen=True, kw_only=True):
@@ -540,10 +542,8 @@ class EventTurns(Rotation, frozen=True, kw_only=True):
 
     @property
     def _may_start(self) -> bool:
-        """Whether another fault may start. A disk call needs no other fault to cause it."""
-        return self.event is None or (
-            self.plan.waiting.provokes and not self.event.is_disk_call
-        )
+        """Whether another fault may start. A call needs no other fault to cause it."""
+        return self.event is None or (self.plan.waiting.provokes and not self.event.is_held)
 
     def _next_fault(self) -> PlannedFault:
         if self.event is None:

@@ -192,6 +192,10 @@ class SystemFaults:
         """Return the nodes for which a name stands in a sequence."""
         return (name,)
 
+    def services_by_node(self, spec: TestSpec) -> Mapping[str, str]:
+        """Return the service of each node, if the system is a stack."""
+        return {}
+
     def spared_nodes(self, spec: TestSpec) -> Collection[str]:
         """Return the nodes that no fault may target."""
         return ()

@@ -34,10 +34,12 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
-from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, split_points
+from splitbrain.nemesis.call_faults import CALL_FAULTS, is_targeted
+from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, is_request, split_points
 from splitbrain.nemesis.targets import LEADER_ROLES, SystemFaults, exchange_names, resolve_roles
 
 if TYPE_CHECKING:
+    from splitbrain.nemesis.call_events import CallGates, CallWait, Hold
     from splitbrain.nemesis.event_watch import EventWatch
     from splitbrain.nemesis.simulated_events import SimulatedEvents
 
@@ -53,9 +55,9 @@ class TriggerOptions(Options, owner="nemesis"):
         None,
         "Comma-separated list of the trigger points that random faults wait for. On real "
         "nodes and in simulated Python programs, these are events such as log(PATTERN), "
-        "leader-change, restart and disk-call. In a simulation of minitikv, they are rare "
-        "protocol states, and by default a few are chosen at random for each fault. See "
-        "splitbrain list trigger-points for the names.",
+        "leader-change, restart, disk-call and after-request(PATTERN). In a simulation of "
+        "minitikv, they are rare protocol states, and by default a few are chosen at random "
+        "for each fault. See splitbrain list trigger-points for the names.",
     )
 
     @property
@@ -77,6 +79,9 @@ WITHIN_T = 10.0
 
 WITHIN_S_MAX = 90.0
 """The longest wait for an event. The harness cancels a nemesis operation soon after this."""
+
+_CALL_HOLD_S, _BRIEF_CALL_HOLD_S = 15.0, 0.25
+"""The longest hold of a request for a fault that is instant, and for one that may need progress."""
 
 TRIGGER_PARAMETERS = frozenset(
     {"at", "node", "within_s", "struck_ns", "proof", "event", "delay_s", "any_node"}
@@ -138,6 +143,8 @@ class WaitingFaults:
         self._end_ns = run.testbed.time_ns() + round(run.spec.time_limit_s * 1e9)
         self._timeouts: dict[tuple[str, str], asyncio.Timeout] = {}
         self._watches: dict[tuple[str, str], EventWatch] = {}
+        self._gates: CallGates | None = None
+        self._call_waits: dict[tuple[str, str], CallWait] = {}
         self._moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
         self._simulated_events: SimulatedEvents | None = None
         if hasattr(run.testbed, "observers"):
@@ -159,11 +166,23 @@ class WaitingFaults:
 
             await count_disk_calls(self._run)
 
-    async def wait_for(self, injection: Injection, *, kills: bool) -> str | None:
+    def watch_calls(self) -> None:
+        """Allow faults to wait for calls. The run's proxies must recognize them."""
+        from splitbrain.nemesis.call_events import CallGates  # most runs do not need it
+
+        self._gates = CallGates(self._run, self._system.services_by_node(self._run.spec))
+
+    def probing(self) -> contextlib.AbstractContextManager[None]:
+        """Return a context in which probes of the links do not trigger faults."""
+        return self._gates.probing() if self._gates else contextlib.nullcontext()
+
+    async def wait_for(
+        self, injection: Injection, *, kills: bool, is_instant: bool = True
+    ) -> str | None:
         """Wait for a trigger point, record it in the parameters, and return its node or None.
 
-        A real node may be held at a disk call until ``release`` is called. ``kills`` is whether the
-        fault kills its targets.
+        A disk call or a request may be held until ``release`` is called. ``kills`` is whether the
+        fault kills its targets, and ``is_instant`` whether it can be injected during a hold.
         """
         run, parameters = self._run, injection.parameters
         points, node = names_of(parameters["at"]), parameters.get("node")
@@ -181,7 +200,7 @@ class WaitingFaults:
         else:
             within_s = min(within_s, WITHIN_S_MAX)
             async with self._time_limit(injection, within_s):
-                return await self._wait_for_event(injection, within_s, kills)
+                return await self._wait_for_event(injection, within_s, kills, is_instant)
         return None
 
     @contextlib.asynccontextmanager
@@ -195,7 +214,9 @@ class WaitingFaults:
         finally:
             self._timeouts.pop((injection.fault, injection.id), None)
 
-    async def _wait_for_event(self, injection: Injection, within_s: float, kills: bool) -> str:
+    async def _wait_for_event(
+        self, injection: Injection, within_s: float, kills: bool, is_instant: bool
+    ) -> str:
         run, parameters = self._run, injection.parameters
         recorded_node = parameters.get("node")
         is_any_node = not recorded_node or bool(parameters.get("any_node"))
@@ -204,6 +225,7 @@ class WaitingFaults:
             if is_any_node
             else (str(recorded_node),)
         )
+        self._prepare_call_wait(injection, nodes, is_instant)
         watch = self._watch(injection, nodes, within_s, kills)
         self._watches[injection.fault, injection.id] = watch
         async with self._following_leaders(injection):
@@ -222,6 +244,27 @@ class WaitingFaults:
             parameters["any_node"] = True
         return node
 
+    def _prepare_call_wait(
+        self, injection: Injection, nodes: Sequence[str], is_instant: bool
+    ) -> None:
+        points, gates = (
+            list(filter(is_request, names_of(injection.parameters["at"]))),
+            self._gates,
+        )
+        if not points or gates is None:
+            return
+        from splitbrain.nemesis.call_events import CallWait
+
+        targets = injection.targets if injection.fault in CALL_FAULTS else ()
+        known = [name for node in self._run.spec.nodes for name in gates.names(node)]
+        self._call_waits[injection.fault, injection.id] = CallWait(
+            gates,
+            [Event.parse(point) for point in points],
+            nodes,
+            accepts=lambda a, b: is_targeted(targets, gates.names(a), gates.names(b), known),
+            hold_s=_CALL_HOLD_S if is_instant else _BRIEF_CALL_HOLD_S,
+        )
+
     def _watch(
         self, injection: Injection, nodes: Sequence[str], within_s: float, kills: bool
     ) -> EventWatch:
@@ -235,9 +278,11 @@ class WaitingFaults:
             )
         from splitbrain.nemesis.real_events import RealEventWatch  # simulations do not need it
 
-        return RealEventWatch(
+        watch = RealEventWatch(
             self._run, name, points, nodes, within_s=within_s, kills=kills, skipped=skipped
         )
+        watch.calls = self._call_waits.get((injection.fault, injection.id))
+        return watch
 
     @contextlib.asynccontextmanager
     async def _following_leaders(self, injection: Injection) -> AsyncIterator[None]:
@@ -270,10 +315,25 @@ class WaitingFaults:
         if needs_leader:
             injection.targets = resolve_roles(run, injection, leaders)
 
-    async def release(self, injection: Injection) -> bool:
-        """Let a held disk call continue. Return False if the program saw that call return."""
-        watch = self._watches.pop((injection.fault, injection.id), None)
-        return watch is None or await watch.close()
+    def hold(self, injection: Injection) -> Hold | None:
+        """Return the hold on the request or reply that has triggered a fault, if one has."""
+        wait, at = (
+            self._call_waits.get((injection.fault, injection.id)),
+            injection.parameters["at"],
+        )
+        return wait.hold if wait and isinstance(at, str) and is_request(at) else None
+
+    async def release(self, injection: Injection, *, keeps_hold: bool = False) -> bool:
+        """Let a held call continue. Return False if it had continued already.
+
+        With ``keeps_hold``, the caller of this method ends the ``hold`` later.
+        """
+        key, hold = (injection.fault, injection.id), self.hold(injection)
+        was_held = hold is None or hold.is_active
+        if wait := self._call_waits.pop(key, None):
+            await wait.close(keeps_hold=keeps_hold)
+        watch = self._watches.pop(key, None)
+        return (watch is None or await watch.close()) and was_held
 
     def give_up(self, injection: Injection) -> bool:
         """Cancel the wait of a fault that is being stopped, and return whether it was waiting."""

@@ -167,7 +167,10 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             faults,
             allowed_kinds,
             sees_disk_calls=triggers.why_impossible(DISK_CALL) is None,
+            why_impossible=triggers.why_impossible,
         )
+        needs_calls = any(each.requests for each in program.sequences.values())
+        waiting = msgspec.structs.replace(waiting, needs_calls=needs_calls)
     # Raised last, because errors in the test itself take priority
     if not_installed is not None:
         raise not_installed
@@ -189,6 +192,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         outside=outside_model,
         named=named_kinds,
         watches_disk=waiting.needs_disk or (program is not None and program.sees_disk_calls),
+        watches_calls=waiting.needs_calls,
         serving=client_nodes,
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Fault, minority_kinds
@@ -11,6 +11,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultSet
+from splitbrain.nemesis.events import REQUESTS
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
@@ -95,6 +96,7 @@ def program_of(
     kinds: Collection[Fault],
     *,
     sees_disk_calls: bool,
+    why_impossible: Callable[[str], str | None],
 ) -> Program:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
     reject_conflicts(spec)
@@ -116,6 +118,8 @@ def program_of(
             for need in sequence.needs
             if not usable[need]
         ]
+        if sequence.requests and (why := why_impossible(REQUESTS[0])):
+            reasons.append(f"it waits for requests, but {why}")
         for reason in filter(None, reasons):
             raise Unsupported(f"cannot play the sequence {name}: {reason}")
     roles = () if faults.system.missing(spec, system) else faults.system.roles
@@ -125,6 +129,7 @@ def program_of(
         usable=usable,
         leader_roles=(*(role for role in roles if role.endswith("-leader")), "leader"),
         sees_disk_calls=sees_disk_calls and any(it.crash_points for it in sequences.values()),
+        why_impossible=why_impossible,
     )
 
 

@@ -8,12 +8,15 @@ from typing import Any
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.contracts.services import service_of, services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event
+from splitbrain.nemesis.call_faults import side_problem
+from splitbrain.nemesis.call_patterns import CallPattern
+from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event, is_request
 from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
 from splitbrain.nemesis.trigger_points import (
     TriggerOptions,
@@ -21,6 +24,9 @@ from splitbrain.nemesis.trigger_points import (
     supports_trigger_points,
     trigger_point_names,
 )
+from splitbrain.substrates.local.testbed import LocalOptions
+
+_OTHER_POINT = "Use another trigger point"
 
 
 class TriggerSupport:
@@ -71,6 +77,8 @@ class TriggerSupport:
             if self.has_own_points:
                 return None
             return "only simulated nodes report this trigger point. Use --on sim"
+        if event.is_request:
+            return self._why_no_calls() or self._why_no_link(event.call_pattern)
         if not self.has_events:
             return (
                 "this event can be observed only in simulated Python programs, and on real nodes "
@@ -87,6 +95,55 @@ class TriggerSupport:
                 "another trigger point"
             )
         return self._reasons.get(Fault.DISK_SLOW) if event.is_disk_call else None
+
+    def _why_no_calls(self) -> str | None:
+        spec = self._spec
+        if spec.substrate != "local" or RunOptions.of(spec).endpoints:
+            return (
+                "calls can be observed only by the proxies between the nodes of the local "
+                "substrate. Use --on local, without --endpoints"
+            )
+        if len(spec.nodes) < 2:
+            return (
+                "a single node makes no calls to other nodes. Increase --nodes, or use a stack"
+            )
+        if not LocalOptions.of(spec).proxies:
+            return "the proxies that observe calls are disabled. Remove --option proxies=false"
+        if not capabilities_of(self._system).is_external:
+            return f"the calls of {spec.system} cannot be recognized. {_OTHER_POINT}"
+        if Fault.PARTITION in self._reasons:
+            remedy = (
+                "Give one service the address of another"
+                if services_of(self._system, spec)
+                else _OTHER_POINT
+            )
+            return (
+                f"no calls between the nodes of {spec.system} go through the proxies. {remedy}"
+            )
+        return None
+
+    def _why_no_link(self, pattern: CallPattern) -> str | None:
+        services = services_of(self._system, self._spec)
+        known = [*(each.name for each in services), *self._spec.nodes]
+        for name in (pattern.caller, pattern.callee):
+            if name == "client" and name not in known:
+                return (
+                    "the calls of splitbrain's clients are not events. Name a call between nodes, "
+                    "or use lost-reply or late-request without a trigger point"
+                )
+            if name and name not in known:
+                return str(UnknownName("service" if services else "node", name, known))
+        caller, callee = (service_of(it, services) for it in (pattern.caller, pattern.callee))
+        if caller is None or callee is None or callee.name in caller.calls:
+            return None
+        if caller is not callee or not caller.is_replicated:
+            return (
+                f"{caller.name} does not receive the address of {callee.name}, so it cannot call "
+                "it. Write the pattern as CALLER->CALLEE SHAPE"
+            )
+        if Fault.PARTITION in caller.impossible:
+            return f"the nodes of {caller.name} bypass the proxies. {_OTHER_POINT}"
+        return None
 
     def problems(self, parameters: Mapping[str, Any]) -> Iterator[str]:
         """Yield the reasons why the trigger parameters of a scheduled fault are malformed."""
@@ -113,6 +170,8 @@ class TriggerSupport:
                 yield f"parameter {name} is {value!r}; expected a number of at least 0"
         if parameters.get("delay_s") and any(it and it.is_disk_call for it in events):
             yield "parameter delay_s cannot be used with a disk call, which holds the node"
+        if parameters.get("delay_s") and any(it and it.is_request for it in events):
+            yield "parameter delay_s cannot be used with a request, which is held"
 
 
 def reject_idle_triggers(spec: TestSpec) -> None:
@@ -148,14 +207,20 @@ def trigger_options(
             "points. Choose another rotation, or remove the options at and trigger-points"
         )
     requested = list(options.points)
+    waits = [(name, point) for name in spec.nemesis for point in options.points]
     for fault in spec.schedule:
         if "at" in fault.parameters and fault.f.startswith("start-"):
             for problem in support.problems(fault.parameters):
                 raise RequestError(f"scheduled fault {fault.f}: {problem}")
-            requested += names_of(fault.parameters["at"])
+            points = names_of(fault.parameters["at"])
+            requested += points
+            waits += ((fault.f.removeprefix("start-"), point) for point in points)
     for point in requested:
         if reason := support.why_impossible(point):
             raise Unsupported(f"cannot use the trigger point '{point}': {reason}")
+    for name, point in waits:
+        if reason := side_problem(name, point):
+            raise RequestError(reason)
     if support.has_own_points:
         return TriggerPointOptions(
             share=options.moments or 0.0, moments=options.points or support.own_points
@@ -174,4 +239,5 @@ def trigger_options(
         are_events=bool(requested),
         provokes=options.moments != 1,
         needs_disk=any(Event.parse(point).is_disk_call for point in requested),
+        needs_calls=any(map(is_request, requested)),
     )

@@ -52,6 +52,7 @@ class FaultSequence(msgspec.Struct, frozen=True, kw_only=True):
     crash_points: bool
     stops_majority: bool
     spares_leader: bool
+    requests: bool = False
 
     @property
     def description(self) -> str:
@@ -71,6 +72,7 @@ def sequence(
     crash_points: bool = False,
     stops_majority: bool = False,
     spares_leader: bool = False,
+    requests: bool = False,
 ) -> Callable[[Script], FaultSequence]:
     """Declare a fault sequence: an ``async`` function that takes a ``Play``.
 
@@ -86,6 +88,7 @@ def sequence(
         crash_points: whether the sequence calls ``Play.crash_during``.
         stops_majority: whether it crashes or pauses more than a minority of the nodes at once.
         spares_leader: whether its faults affect only followers.
+        requests: whether its faults wait for ``before-request`` or ``after-request``.
     """
     for name in _names(presets):
         if name not in PRESETS:
@@ -103,6 +106,7 @@ def sequence(
             crash_points=crash_points,
             stops_majority=stops_majority,
             spares_leader=spares_leader,
+            requests=requests,
         )
 
     return declare

@@ -18,13 +18,15 @@ from splitbrain.checkers.result_text import counted
 from splitbrain.contracts.director import Load
 from splitbrain.contracts.fault import Injection
 from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import HarnessError
+from splitbrain.errors import HarnessError, RequestError
+from splitbrain.nemesis.call_faults import side_problem
+from splitbrain.nemesis.events import is_request
 from splitbrain.nemesis.faults.partition import cut_between
 from splitbrain.nemesis.sequences.clients import Clients
 from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
 from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
 from splitbrain.nemesis.sequences.faults import SequenceFaults, Started
-from splitbrain.nemesis.trigger_points import WITHIN_S_MAX
+from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, names_of
 
 T = TypeVar("T")
 Nodes = str | Iterable[str]
@@ -35,7 +37,7 @@ _FAILOVER_T: Final = 3.0
 """How long to wait for a failover that cannot be observed."""
 _BURST_FACTOR: Final = 6
 _ARM_S: Final = 0.02
-"""The time that a disk gets to set its traps."""
+"""The time that a disk or a proxy gets to set its traps."""
 _MISSPELLING: Final = 0.76
 """The similarity of ``delta`` and ``delta_ms`` exceeds this, but not that of ``delay_ms``."""
 _CRASH_TEXTS: Final = {"power": "cut the power of", "kill": "killed"}
@@ -48,6 +50,7 @@ class Stage(msgspec.Struct, kw_only=True):
         nodes: the nodes that store data.
         usable: the faults that each name in a sequence's ``needs`` or ``uses`` stands for.
         serving: the nodes whose clients succeeded before the first fault.
+        why_impossible: returns why faults cannot wait for a trigger point, or None.
         limit_s: the longest wait for a state.
         rate_hz: the rate of operations during such a wait.
         turns: how often each name in ``usable`` was used. Its faults take turns.
@@ -59,6 +62,7 @@ class Stage(msgspec.Struct, kw_only=True):
     usable: Mapping[str, Sequence[str]]
     leader_roles: tuple[str, ...]
     sees_disk_calls: bool
+    why_impossible: Callable[[str], str | None]
     limit_s: float
     rate_hz: float
     serving: tuple[str, ...] = ()
@@ -319,15 +323,21 @@ class Play:
         Args:
             step: a call without ``await``, such as ``play.writes(20)`` or ``play.recover(node)``.
             at: a disk call to use instead, such as the result of an earlier crash. If it is any
-                other call and the node does not make it, the play does not count.
+                other call and the node does not make it, the play does not count. It can also be
+                a request, as in ``after-request(POST /charges)``.
 
         Returns:
-            The disk call at which the node crashed, or "".
+            The call at which the node crashed, or "".
         """
         with contextlib.closing(step):
-            if not self._sequence.crash_points:
+            at_request = self._waits_for_request("kill", at)
+            if at_request and len(names := self._names([node])) == 1:
+                node = names[0]
+            elif at_request:
+                raise self._mistake(f"passes {node!r} to crash_during, which takes one node")
+            elif not self._sequence.crash_points:
                 raise self._mistake("calls crash_during, so it must declare crash_points=True")
-            if not self._stage.sees_disk_calls:
+            if not (at_request or self._stage.sees_disk_calls):
                 await step
             elif point := await self._crash_at_call(node, step, at):
                 return point
@@ -405,8 +415,9 @@ class Play:
         injection.parameters |= parameters
         roles = tuple(it for it in nodes if isinstance(it, str) and {*it} & {":", "/"})
         is_known = roles == nodes and {*roles} <= {*self._faults.context.system.roles}
-        if names := roles if is_known else self._names(nodes):
-            injection.targets = names
+        at_request = self._waits_for_request(injection.fault, parameters.get("at", ()))
+        if (names := roles if is_known else self._names(nodes)) or at_request:
+            injection.targets = names  # without any, the fault strikes the caller
         elif self._faults.injectors[injection.fault].kind and injection.targets:
             injection.targets = names = (self._stream.choice(self.nodes),)
         started = self._faults.start(injection)
@@ -423,6 +434,20 @@ class Play:
         await self._faults.stop(ending)
 
     # --- helpers ----------------------------------------------------------------------------------
+
+    def _waits_for_request(self, fault: str, at: str | Sequence[str]) -> bool:
+        """Return whether some trigger points are requests, and reject those that cannot work."""
+        points = list(filter(is_request, names_of(at)))
+        for point in points:
+            if not self._sequence.requests:
+                raise self._mistake(f"waits for '{point}', so it must declare requests=True")
+            try:
+                problem = side_problem(fault, point) or self._stage.why_impossible(point)
+            except RequestError as error:
+                problem = str(error)
+            if problem:
+                raise self._mistake(f"waits for an impossible event: {problem}")
+        return bool(points)
 
     def _check_kind(self, of: str) -> None:
         if of not in ("", "reads", "writes"):

@@ -41,6 +41,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     usable: Mapping[str, Sequence[str]]
     leader_roles: tuple[str, ...]
     sees_disk_calls: bool
+    why_impossible: Callable[[str], str | None]
 
 
 class Player:
@@ -58,6 +59,7 @@ class Player:
             usable=program.usable,
             leader_roles=program.leader_roles,
             sees_disk_calls=program.sees_disk_calls,
+            why_impossible=program.why_impossible,
             limit_s=_WAIT_T * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
             rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
         )

@@ -116,6 +116,9 @@ class StackTargets(SystemFaults):
     def named_nodes(self, spec: TestSpec, name: str) -> Sequence[str]:
         return next((each.nodes for each in self.services(spec) if each.name == name), (name,))
 
+    def services_by_node(self, spec: TestSpec) -> Mapping[str, str]:
+        return {node: each.name for each in self.services(spec) for node in each.nodes}
+
     def spared_nodes(self, spec: TestSpec) -> Collection[str]:
         return {node for each in self.services(spec) if each.is_spared for node in each.nodes}
 

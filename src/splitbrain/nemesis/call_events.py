@@ -1,0 +1,228 @@
+"""Waits for calls between the nodes of ``local``, and holds each one until its fault has struck.
+
+While any fault waits, the proxies stop every call on the links that it watches
+(``substrates.proxy.gates``). ``CallGates`` passes each call to all waiting faults, and releases it at
+once unless one of them takes hold of it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple, cast
+
+from splitbrain.contracts.test import RunContext
+from splitbrain.nemesis.event_watch import Occurrence
+from splitbrain.nemesis.events import Event
+from splitbrain.substrates.local.links import proxy_name
+from splitbrain.substrates.proxy import HeldCall
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.local.testbed import LocalTestbed
+
+_SIDES: Final = {"request": "before", "reply": "after"}
+
+
+class _Call(NamedTuple):
+    """What a pattern can match. ``caller`` and ``callee`` are nodes."""
+
+    side: str
+    caller: str
+    callee: str
+    shape: str
+    outcome: str
+
+
+class CallGates:
+    """The single listener of a run's proxies.
+
+    Args:
+        services: the service of each node of a stack.
+    """
+
+    def __init__(self, run: RunContext, services: Mapping[str, str]) -> None:
+        self.testbed = cast("LocalTestbed", run.testbed)
+        self._net, self._services = self.testbed.net, services
+        self.links = {
+            proxy_name(link, port): link
+            for link in itertools.permutations(run.spec.nodes, 2)
+            for port in ("", *self.testbed.run.ports)
+        }
+        self._waits: list[CallWait] = []
+        self._holders = Counter[HeldCall]()
+        self._probing_count = 0
+        self._probes: set[int] = set()
+
+    def service(self, node: str) -> str:
+        """Return the service of a node. Outside a stack, that is the node itself."""
+        return self._services.get(node, node)
+
+    def names(self, node: str) -> tuple[str, str]:
+        return node, self.service(node)
+
+    async def add(self, wait: CallWait) -> None:
+        self._waits.append(wait)
+        await self._watch()
+
+    async def remove(self, wait: CallWait) -> None:
+        if wait in self._waits:
+            self._waits.remove(wait)
+            await self._watch()
+
+    async def _watch(self) -> None:
+        links = {link for wait in self._waits for link in wait.links}
+        await self._net.proxies.watch(sorted(links), self._on_call)
+
+    @contextlib.contextmanager
+    def probing(self) -> Iterator[None]:
+        """Ignore exchanges of unparsed bytes during the block, because probes look like them."""
+        self._probing_count += 1
+        try:
+            yield
+        finally:
+            self._probing_count -= 1
+
+    def _on_call(self, held: HeldCall) -> None:
+        is_probe = held.number in self._probes or (
+            held.protocol == "bytes" and self._probing_count > 0
+        )
+        self._probes.discard(held.number)
+        if held.side == "abandoned":
+            return
+        if is_probe and held.side == "request":
+            self._probes.add(held.number)
+        call = _Call(_SIDES[held.side], *self.links[held.link], held.shape, held.outcome)
+        if count := 0 if is_probe else sum(wait.offer(held, call) for wait in self._waits):
+            self._holders[held] = count
+        else:
+            self._net.proxies.release(held)
+
+    def let_go(self, held: HeldCall, *, drop: bool) -> None:
+        """End one hold. The call continues after the last one, unless it has been dropped."""
+        self._holders[held] -= 1
+        if drop:
+            self._net.proxies.drop(held)
+        if not self._holders[held]:
+            del self._holders[held]
+            self._net.proxies.release(held)  # has no effect after a drop
+
+
+class Hold:
+    """One fault's hold on a call, which ends by itself after ``limit_s``."""
+
+    def __init__(self, gates: CallGates, held: HeldCall, limit_s: float) -> None:
+        self._gates, self._held = gates, held
+        self.caller, self.callee = gates.links[held.link]
+        self.services = gates.service(self.caller), gates.service(self.callee)
+        self.is_active = True
+        self._timer = asyncio.get_running_loop().call_later(limit_s, self.end)
+
+    def extend(self, limit_s: float) -> None:
+        """Move the limit to this many seconds from now."""
+        self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(limit_s, self.end)
+
+    def end(self, *, drop: bool = False) -> None:
+        """Let the call continue, or reset its connection. A killed caller's call is dropped."""
+        self._timer.cancel()
+        if self.is_active:
+            self.is_active = False
+            is_killed = self._gates.testbed.node(self.caller).state().status == "killed"
+            self._gates.let_go(self._held, drop=drop or is_killed)
+
+
+class CallWait:
+    """One fault's wait for a call. ``close`` must be called afterward.
+
+    Args:
+        nodes: the callers whose calls can trigger the fault. The calls of other replicas still count.
+        accepts: takes a caller and a callee, and returns whether the fault applies to their calls.
+        hold_s: the limit of the hold.
+
+    Attributes:
+        links: the names of the proxies that it watches.
+        hold: the hold on the call that triggered the fault.
+    """
+
+    def __init__(
+        self,
+        gates: CallGates,
+        events: Collection[Event],
+        nodes: Collection[str],
+        *,
+        accepts: Callable[[str, str], bool],
+        hold_s: float,
+    ) -> None:
+        self._gates, self._nodes, self._hold_s = gates, nodes, hold_s
+        self._patterns = {event: event.call_pattern for event in events}
+        services = set(map(gates.service, nodes))
+        self.links = {
+            name
+            for name, (a, b) in gates.links.items()
+            if gates.service(a) in services and accepts(a, b)
+            if any(
+                it.may_match(gates.names(a), gates.names(b)) for it in self._patterns.values()
+            )
+        }
+        self.hold: Hold | None = None
+        self._calls = Counter[_Call]()
+        self._counts = Counter[tuple[Event, str]]()
+        self._occurrence: asyncio.Future[Occurrence] = (
+            asyncio.get_running_loop().create_future()
+        )
+
+    async def first(self) -> Occurrence:
+        try:
+            await self._gates.add(self)
+            return await self._occurrence
+        finally:
+            self._occurrence.cancel()
+
+    async def close(self, *, keeps_hold: bool = False) -> None:
+        self._occurrence.cancel()
+        if self.hold is not None and not keeps_hold:
+            self.hold.end()
+        await self._gates.remove(self)
+
+    def offer(self, held: HeldCall, call: _Call) -> bool:
+        """Count a call, and return whether it is now held for the fault."""
+        if self._occurrence.done() or held.link not in self.links:
+            return False
+        events = [event for event in self._patterns if self._matches(event, call)]
+        if not events:
+            return False
+        service = self._gates.service(call.caller)
+        self._calls[call] += 1
+        self._counts.update((event, service) for event in events)
+        if (
+            all(self._counts[event, service] < event.count for event in events)
+            or call.caller not in self._nodes
+            or self._gates.testbed.node(call.caller).state().status != "running"
+        ):
+            return False
+        self.hold = Hold(self._gates, held, self._hold_s)
+        self._occurrence.set_result(Occurrence(self._point(call), call.caller, _text(call)))
+        return True
+
+    def _matches(self, event: Event, call: _Call) -> bool:
+        pattern, names = self._patterns.get(event) or event.call_pattern, self._gates.names
+        return event.side == call.side and pattern.matches(
+            names(call.caller), names(call.callee), call.shape, call.outcome
+        )
+
+    def _point(self, call: _Call) -> str:
+        """Return the trigger point with which a replay waits for the same call."""
+        caller, callee = map(self._gates.service, (call.caller, call.callee))
+        outcome = call.outcome and f" => {call.outcome}"
+        exact = Event(f"{call.side}-request", f"{caller}->{callee} {call.shape}{outcome}", 1)
+        count = sum(count for it, count in self._calls.items() if self._matches(exact, it))
+        return f"{exact.name}({exact.pattern})#{count}"
+
+
+def _text(call: _Call) -> str:
+    if call.side == "before":
+        return f"{call.caller} was sending {call.shape} to {call.callee}"
+    return f"{call.caller} was about to receive the reply of {call.callee} to {call.shape}"
