@@ -54,6 +54,7 @@ SEQUENCE_FIELDS = (
     "min_nodes",
     "presets",
     "crash_points",
+    "requests",
     "stops_majority",
     "spares_leader",
 )

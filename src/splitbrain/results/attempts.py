@@ -88,9 +88,11 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     if not struck:
         raced = [call for call in calls if call["actor"]]
         return raced or [call for call in calls if call["writes"]]
-    later = [
-        call for call in calls[calls.index(struck[0]) :] if call["fault"] or not call["idle"]
-    ]
+    calls.sort(
+        key=lambda call: call["replied_ns"] or call["time_ns"]
+    )  # a blocking pop is older
+    first = next(n for n, call in enumerate(calls) if call["fault"])
+    later = [call for call in calls[first:] if call["fault"] or not call["idle"]]
     shapes = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
     related = [call for call in later if call["fault"] or call["shape"] in shapes]
     writes = [call for call in later if call in related or call["writes"]]

@@ -626,11 +626,13 @@ def _fault_lines(
         # Jumps accumulate, so a large one still matters after a later, smaller one.
         jumps = [band for band in recent if band.fault == "clock-jump"]
         others += sorted(jumps, key=_jump_ms)[-1:]
+    # A service may lose work long after it has acknowledged the client's operation.
+    at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
     return [
         (label, text)
         for label, group in (("trigger", triggers), ("fault", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
-    ] + _event_lines(others)
+    ] + _event_lines(others or at_calls)
 
 
 def _jump_ms(band: Application) -> float:

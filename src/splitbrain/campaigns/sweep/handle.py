@@ -13,7 +13,7 @@ import time
 import traceback
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
@@ -38,8 +38,8 @@ class Outcome:
     """
 
     ok: bool
-    value: Any = None
-    error: BaseException | None = None
+    value: Any = field(default=None, repr=False)
+    error: BaseException | None = field(default=None, repr=False)
 
     def __bool__(self) -> bool:
         return self.ok
@@ -61,12 +61,8 @@ def failure_of(error: BaseException) -> tuple[OpType, str]:
     *_, (frame, number) = traceback.walk_tb(error.__traceback__)
     line = linecache.getline(frame.f_code.co_filename, number).strip()
     names = [name for name in dict.fromkeys(re.findall(r"\w+", line)) if name in frame.f_locals]
-    values = [f"  where {name} = {_brief(frame.f_locals[name])}" for name in names]
+    values = [f"  where {name} = {reprlib.repr(frame.f_locals[name])}" for name in names]
     return "fail", "\n".join([line or "AssertionError", *values])
-
-
-def _brief(value: object) -> str:
-    return f"Outcome(ok={value.ok})" if isinstance(value, Outcome) else reprlib.repr(value)
 
 
 def _describe(error: BaseException) -> str:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.calls import Observed, Step
 from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID
@@ -21,6 +21,7 @@ from splitbrain.results.runs import RunRecorder, write_bytes, write_result
 from splitbrain.results.stored_result import StoredResult, with_fields
 
 _LOG_BYTES_MAX: Final = 1 << 20
+_STOP_NS: Final = 10**10
 
 
 def log_sizes(sweep: Path) -> dict[Path, int]:
@@ -36,12 +37,7 @@ def store_attempt(
     result = AttemptChecker().check(history, {}, Budget())
     sentence, details = attempt_text(result, history, events)
     stored = with_fields(result, sentence=sentence, details=details)
-    schedule = tuple(
-        ScheduledFault(
-            time_ns=0, f=f"start-{step.fault}", parameters={"at": str(step.point)}, id=f"f{n}"
-        )
-        for n, step in enumerate(attempt.schedule.steps, 1)
-    )
+    schedule = tuple(_scheduled(attempt.schedule.steps))
     spec = msgspec.structs.replace(
         attempt.application.spec, workload=WORKLOAD, schedule=schedule, concurrency=1
     )
@@ -50,8 +46,8 @@ def store_attempt(
     with contextlib.closing(RunRecorder(directory)) as recorder:
         for op in history:
             recorder.op(op)
-            if op.f.startswith(("start-", "stop-")) and "proof" in op.value:
-                recorder.fault(_scheduled(op.time_ns, op.f, op.value))
+        for fault in _scheduled(attempt.faults.struck):
+            recorder.fault(fault)
         for event in events:
             recorder.event(event)
     write_result(directory, stored)
@@ -63,11 +59,13 @@ def store_attempt(
     return stored
 
 
-def _scheduled(time_ns: int, f: str, value: Mapping[str, Any]) -> ScheduledFault:
-    targets, parameters = tuple(value["targets"]), value["parameters"]
-    return ScheduledFault(
-        time_ns=time_ns, f=f, targets=targets, parameters=parameters, id=value["id"]
-    )
+def _scheduled(steps: Sequence[Step]) -> Iterator[ScheduledFault]:
+    """Express faults as a schedule that ordinary runs accept. Each waits from the start."""
+    for number, step in enumerate(steps, 1):
+        at = {"at": str(step.point)}
+        yield ScheduledFault(time_ns=0, f=f"start-{step.fault}", parameters=at, id=f"f{number}")
+    for number, step in enumerate(steps, 1):
+        yield ScheduledFault(time_ns=_STOP_NS, f=f"stop-{step.fault}", id=f"f{number}")
 
 
 def _event(call: Observed) -> dict[str, Any]:

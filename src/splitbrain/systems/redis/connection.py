@@ -12,6 +12,7 @@ import re
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
+from redis import VERSION
 from redis.asyncio import Connection, Redis, SSLConnection
 from redis.asyncio.sentinel import Sentinel
 from redis.exceptions import ConnectionError as NoConnection
@@ -66,6 +67,9 @@ _SENTINEL_TIMEOUT_S: Final = 0.5
 """If a sentinel does not respond within this time, the next one is queried."""
 
 
+_RESP2: Final[Mapping[str, Any]] = {"protocol": 2} if VERSION[0] >= 5 else {}  # type: ignore[operator]
+"""All servers support it. The application in a stack may pin a redis-py that has nothing else."""
+
 _SETTING_NAMES: Final = (
     "appendonly",
     "appendfsync",
@@ -91,7 +95,7 @@ def outcome(error: RedisError) -> Definite | Undetermined:
     """
     message = _SCRIPT_POSITION.sub("", " ".join(str(error).split()))
     # redis-py strips the code from the message for only some errors.
-    code = error.status_code or message.partition(" ")[0]
+    code = getattr(error, "status_code", None) or message.partition(" ")[0]
     if code in _DEFINITE:
         detail = message if message.startswith(code) else f"{code} {message}"
         return Definite(_DEFINITE[code], detail)
@@ -138,7 +142,7 @@ async def connected(
         username=username or None,
         password=password or None,
         db=database,
-        protocol=2,  # supported by all versions
+        **_RESP2,
         socket_timeout=None,  # callers set a timeout for the whole operation
         socket_connect_timeout=None,
         **(tls or {}),
