@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -17,6 +19,13 @@ def members(kind):
 
 def test_the_base_classes_stay_small():
     assert len(members(sb.SystemUnderTest)) + len(members(sb.Deployment)) <= 25
+
+
+def test_no_code_probes_a_system_for_an_attribute():
+    probe = re.compile(r"\b(?:get|has)attr\(\s*[^,\n]*(?:system|running|deployment)\b.*?,\s*\"")
+    source = Path(sb.__file__).parent
+    files = (path for path in source.rglob("*.py") if "_compat" not in path.parts)
+    assert [match for path in files for match in probe.findall(path.read_text())] == []
 
 
 class Memory:

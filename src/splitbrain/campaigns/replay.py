@@ -179,7 +179,7 @@ def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:
             f"--pdb requires a simulated run, but {original.path} ran on {spec.substrate}. "
             "Reproduce the failure with --on sim first."
         )
-    if not getattr(catalogs.make_system(spec, catalog), "simulated", False):
+    if not capabilities_of(catalogs.make_system(spec, catalog)).simulates_program:
         raise RequestError(
             f"--pdb requires nodes that run your own Python program, but {original.path} tested "
             f"{spec.system}, which runs inside splitbrain. Use python -m pdb -m splitbrain instead."
