@@ -6,9 +6,15 @@ from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 import splitbrain as sb
+from splitbrain.campaigns.hunt.draws import Draws, Hints
+from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
+from splitbrain.runner.catalog import builtin, make_system
+from splitbrain.runner.request import Request
 from tests.commands.conftest import network_namespaces  # noqa: F401
 
 APP = "{python} {config}/app.py"
@@ -102,6 +108,96 @@ def test_settings_that_do_not_fit_the_stack_are_rejected(run, settings, message)
         run(stack(job=sb.Service(command="x", faults=False)), nemesis="kill", **settings)
 
 
+def described(system, workload="queue", **settings):
+    """Return the resolved test, without starting it."""
+    given = {"workload": workload, "system": system, "on": "local", **settings}
+    return Request.from_python(given, DEFAULTS).test(1)
+
+
+class CacheOptions(sb.Options):
+    size: int = sb.option(1, "The number of entries.")
+
+
+class Cache(sb.SystemUnderTest):
+    client, options = Log, CacheOptions
+
+    def program(self, spec, node, links):
+        return sb.Program(name="cache", argv=("sleep", "600"))
+
+
+@pytest.mark.parametrize(
+    ("system", "given", "stored"),
+    [
+        (Cache, "cache.size", "cache.size"),
+        (lambda: Cache(), "cache.size", "cache.size"),
+        (Cache, "attempts", "tries"),
+        ("redis", "redis.failover-after-s", "failover-after-s"),
+    ],
+)
+def test_a_service_accepts_options_by_their_documented_names(system, given, stored):
+    services = {
+        "web": sb.Service(command="x {port}"),
+        "db": sb.Service(system, options={given: 5}),
+    }
+    shop = sb.Stack(services, client={"queue": Log}, entry="web")
+    spec = sb.TestSpec(workload="queue", system="shop")
+    made = make_system(spec, replace(builtin(), systems={**builtin().systems, "shop": shop}))
+    assert [each.spec.options for each in made.services(spec)] == [{}, {stored: 5}]
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [({"size": 5}, "did you mean cache.size"), ({"cache.size": "big"}, "cache.size.*integer")],
+)
+def test_an_invalid_option_of_a_plugins_service_is_rejected(options, message):
+    services = {"db": sb.Service(Cache, options=options)}
+    with pytest.raises(sb.RequestError, match=f"service 'db'.*{message}"):
+        described(sb.Stack(services, client={"queue": Log}))
+
+
+@pytest.mark.parametrize(
+    ("settings", "message"),
+    [
+        ({"options": {"shapes": "bridge"}}, "bridge splits a replicated service"),
+        ({"options": {"shapes": "one-way-in", "targets": "log"}}, "target log determines"),
+        ({"faults": [(0, 1, "partition", {"shape": "bridge"})]}, "shape has no effect"),
+        ({"faults": [(0, 1, "partition", "log", {"shape": "one-way-in"})]}, "target log"),
+        ({"faults": [(0, 1, "lost-reply", "web/log", {"share": 0.5})]}, "share has no effect"),
+        ({"faults": [(0, 1, "late-request", "log", {"share": 0.5})]}, "share has no effect"),
+    ],
+)
+def test_a_setting_that_cannot_apply_between_services_is_rejected(settings, message):
+    nemesis = {} if "faults" in settings else {"nemesis": "partition"}
+    with pytest.raises(sb.RequestError, match=message):
+        described(stack(), **settings, **nemesis)
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"nemesis": "partition", "options": {"shapes": "one-way-in,random-halves"}},
+        {"nemesis": "partition", "options": {"shapes": "one-way-in", "targets": "log,one"}},
+        {"faults": [(0, 1, "lost-reply", "web-1", {"share": 0.5})]},
+        {"faults": [(0, 1, "lost-reply", {"share": 0.5})]},
+    ],
+)
+def test_a_setting_that_applies_to_some_faults_is_accepted(settings):
+    described(stack(), **settings)
+
+
+def test_a_hunt_draws_only_shapes_that_apply_between_services():
+    catalog = replace(builtin(), systems={"shop": stack()})
+    scope = Scope(["queue"], {"on": "local", "system": "shop", "nemesis": "partition"}, catalog)
+    shapes = [Draws(scope).draw(seed, Hints()).options.get("shapes") for seed in range(20)]
+    assert set(shapes) == {None, "one-way-in,one-way-out"}
+
+
+def test_a_queues_level_requires_a_client_for_queues():
+    services = {"web": sb.Service(command="x {port}")}
+    with pytest.raises(sb.RequestError, match="applies only to queues"):
+        described(sb.Stack(services, client=Log, level="at-least-once"), "register")
+
+
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("ending", "message"), [("exit 3", "'job' exited with status 3"), ("wait", "'job' has not")]
@@ -171,6 +267,7 @@ def test_a_fault_between_services_reveals_a_blind_retry(run, tmp_path, fault, re
     system = stack(WriteOnlyLog, "exactly-once", env={"RETRY": "1"} if retries else {})
     result = run(system, faults=tmp_path / "faults.jsonl", time_limit=2)
     assert result.kinds == ({"duplicate-element"} if retries else set()), result
+    assert "share" not in started(result, fault)[0].parameters
     assert result.result.checkers["earned"].stats["services"] == {
         "log": [fault],
         "web": [fault],

@@ -400,7 +400,7 @@ def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
     if isinstance(made, Stack):
         from splitbrain.systems.stack.system import StackSystem
 
-        made = StackSystem(made, spec, partial(_make_service, catalog))
+        made = StackSystem(made, spec, partial(_make_service, catalog), catalog.stored_options)
     elif isinstance(made, ComposeStack):
         from splitbrain.systems.stack.compose import ComposeSystem
 
@@ -417,19 +417,25 @@ def _make_service(
     from splitbrain.runner.old_plugins import current_system
     from splitbrain.systems.stack.definition import ComposeStack, Stack
 
-    for name, value in options.items():
-        if name not in catalog.options:
-            raise UnknownName("option", name, catalog.options, loaded=spec.load)
-        catalog.options[name].check(name, value)
     if isinstance(
         catalog.systems.get(system) if isinstance(system, str) else system, Stack | ComposeStack
     ):
         raise RequestError("a stack cannot be a service. List its services instead")
-    if not isinstance(system, str):
-        return current_system(system() if callable(system) else system)
-    return make_system(
-        with_variant(msgspec.structs.replace(spec, system=system), catalog), catalog
-    )
+    if isinstance(system, str):
+        spec = with_variant(msgspec.structs.replace(spec, system=system), catalog)
+        made = make_system(spec, catalog)
+    else:
+        made = current_system(system() if callable(system) else system)
+    declared = with_system_options(catalog, [made]).options
+    for name, value in options.items():
+        if (key := catalog.option_key(name)) in declared:
+            declared[key].check(name, value)
+        elif (qualified := f"{made.name}.{name}") in declared:
+            raise RequestError(f"unknown option {name!r}; did you mean {qualified}?")
+        else:
+            known = [*map(catalog.option_name, declared)]
+            raise UnknownName("option", name, known, loaded=spec.load)
+    return made
 
 
 def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:

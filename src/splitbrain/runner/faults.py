@@ -14,11 +14,12 @@ from splitbrain.contracts.discovery import Table
 from splitbrain.contracts.fault import RESERVED_NAMES, Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Option
-from splitbrain.contracts.services import Composite
+from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import (
     HarnessError,
+    RequestError,
     UnknownName,
     Unsupported,
     describe_origin,
@@ -34,6 +35,7 @@ from splitbrain.nemesis.faults.partition import (
 )
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.stacks.unused import why_unused_shapes
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
 from splitbrain.runner.old_plugins import current_fault, uninitialized, why_missing
 
@@ -262,6 +264,14 @@ def reject_unsupported_faults(
         own_words = words & {*owner.roles, *owner.shapes}
         if own_words and (reason := owner.missing(spec, system)):
             raise Unsupported(f"{min(own_words)!r} {reason}")
+    shapes = PartitionOptions.of(spec).shapes
+    is_random = "partition" in spec.nemesis and not spec.schedule
+    if (
+        shapes
+        and is_random
+        and (why := why_unused_shapes(spec, services_of(system, spec), shapes))
+    ):
+        raise RequestError(f"option shapes has no effect, because {why}")
 
 
 def wants_one_way(spec: TestSpec) -> bool:

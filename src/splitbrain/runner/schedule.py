@@ -30,6 +30,7 @@ import msgspec
 import splitbrain
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
@@ -46,6 +47,7 @@ from splitbrain.history.foreign_json import entries
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
+from splitbrain.nemesis.stacks.unused import unused_parameter
 from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS, names_of
 from splitbrain.results.runs import is_run, read_spec
 from splitbrain.runner.catalog import Catalog
@@ -434,6 +436,8 @@ class _Checker:
         self._schedule, self._nodes, self._system = schedule, test.spec.nodes, test.system
         spec = msgspec.structs.replace(test.spec, schedule=schedule.faults)
         self._faults = faults_of(spec, test.system, catalog.families)
+        is_recorded = schedule.is_stored or schedule.ready_ns is not None
+        self._services = () if is_recorded else services_of(test.system, spec)
         self._plugin_faults = {
             name for each in catalog.families.values() for name in each.faults
         }
@@ -472,6 +476,8 @@ class _Checker:
                 if target not in roles:
                     yield str(UnknownName("node", target, [*nodes, *roles]))
             yield from self._parameter_problems(name, parameters)
+            if problem := unused_parameter(fault, self._services):
+                yield problem
         if fault.f.startswith("start-"):
             given = (each for each in injector.parameter_ranges if each in parameters)
             numbers = dict.fromkeys((*injector.required_parameters, *given))

@@ -39,6 +39,7 @@ from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, minority_kinds
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options
+from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import SystemUnderTest, draw_options, op_timeout_of
@@ -47,6 +48,7 @@ from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.events import DISK_CALL, RESTART
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.stacks.unused import why_unused_shapes
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.faults import bundled_faults
@@ -251,7 +253,11 @@ class Draws:
         options: dict[str, Scalar] = {}
         own_shapes = bundled_faults(instruments_of(system).faults_of).system.hunt_shapes(spec)
         shapes = choices.choice("shapes", (*values.shapes, *own_shapes))
-        if shapes and "partition" in spec.nemesis:
+        if (
+            shapes
+            and "partition" in spec.nemesis
+            and not why_unused_shapes(spec, services_of(system, spec), shapes.split(","))
+        ):
             options |= PartitionOptions.named(shapes=shapes)
         is_retrying = LOST_REPLY in spec.nemesis and DriverOptions.of(spec).driver_retries
         rotation = choices.choice(

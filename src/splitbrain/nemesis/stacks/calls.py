@@ -26,7 +26,7 @@ from splitbrain.nemesis.faults.partition import (
     undialled,
 )
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
+from splitbrain.nemesis.stacks.targets import StackTargets, calls_matching, narrowed
 from splitbrain.substrates.local.links import LocalNet
 from splitbrain.substrates.local.testbed import LocalOptions
 from splitbrain.substrates.proxy import TrapSpec
@@ -54,15 +54,15 @@ class _BetweenServices(FaultInjector):
         spec = self.run.spec
         services = self._targets.services(spec)
         nodes = {each.name: each.nodes for each in services}
-        named = {it.name for t in targets if "/" not in t and (it := service_of(t, services))}
+        callers = (each for each in self._targets.eligible(spec, fault) if not each.is_spared)
+        pairs = (
+            calls_matching(targets, services)
+            if targets
+            else [(caller.name, callee) for caller in callers for callee in caller.calls]
+        )
         calls = {
-            f"{caller.name}/{callee}": cut_between(caller.nodes, nodes[callee], both_ways=False)
-            for caller in (services if targets else self._targets.eligible(spec, fault))
-            for callee in caller.calls
-            if not caller.is_spared
-            if not targets
-            or f"{caller.name}/{callee}" in targets
-            or named & {caller.name, callee}
+            f"{caller}/{callee}": cut_between(nodes[caller], nodes[callee], both_ways=False)
+            for caller, callee in pairs
         }
         all_links = tuple(link for links in calls.values() for link in links)
         unused = set(await undialled(self.run.testbed.net, all_links))
@@ -225,6 +225,7 @@ class _CallFault(MessageFault, _BetweenServices):
     def _activate(self, injection: Injection) -> ActiveFault:
         if "/" not in "".join(injection.targets):
             return super()._activate(injection)
+        injection.parameters.pop("share", None)  # a recorded schedule must not claim one
         ends = (
             self._targets.named_nodes(self.run.spec, it)
             for it in injection.targets[0].split("/")

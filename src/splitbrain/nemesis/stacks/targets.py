@@ -73,6 +73,20 @@ def _require_inner_partitions(spec: TestSpec, service: ServiceView, target: str)
         raise Unsupported(f"cannot partition {target}: {reason}")
 
 
+def calls_matching(
+    targets: Collection[str], services: Sequence[ServiceView]
+) -> list[tuple[str, str]]:
+    """Return each caller and callee that a target names, alone or as ``caller/callee``."""
+    named = {it.name for t in targets if "/" not in t and (it := service_of(t, services))}
+    return [
+        (caller.name, callee)
+        for caller in services
+        for callee in caller.calls
+        if not caller.is_spared
+        if f"{caller.name}/{callee}" in targets or named & {caller.name, callee}
+    ]
+
+
 def narrowed(run: RunContext, service: ServiceView) -> RunContext:
     """Return the run as the faults and routine operations of one service see it."""
     if isinstance(stack := run.running, RunningComposite):  # not in Compose or a dry run

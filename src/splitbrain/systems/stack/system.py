@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Set as AbstractSet
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -20,7 +21,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import Composite, ServiceView, service_of
 from splitbrain.contracts.settings import DEFAULTS
-from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.variation import Variations
@@ -84,7 +85,18 @@ class ServiceSystem(Composite):
         self.clients = (
             client if isinstance(client, Mapping) else {"kv": client} if client else {}
         )
-        self.vocabularies = frozenset(self.clients)
+        self._offer(frozenset(self.clients))
+
+    def _offer(self, vocabularies: AbstractSet[str]) -> None:
+        """Set the vocabularies, and reject a ``level`` that none of their workloads would check."""
+        self.vocabularies = vocabularies
+        # The other workloads check linearizability anyway.
+        is_for_queues = self._level in PROMISES and self._level != "linearizable"
+        if is_for_queues and vocabularies and "queue" not in vocabularies:
+            raise RequestError(
+                f"level={self._level!r} applies only to queues, but the stack {self.name} has no "
+                'client for them. Remove it, or add client={"queue": ...}'
+            )
 
     def _name_targets(self, spec: TestSpec) -> None:
         names: list[str] = []
@@ -139,6 +151,7 @@ class StackSystem(ServiceSystem):
 
     Args:
         make: creates a service's system from its ``system`` argument, its own options and its spec.
+        stored_options: converts the names of options to the keys that specs store.
     """
 
     def __init__(
@@ -146,14 +159,17 @@ class StackSystem(ServiceSystem):
         stack: Stack,
         spec: TestSpec,
         make: Callable[[Any, Mapping[str, Any], TestSpec], SystemUnderTest],
+        stored_options: Callable[[Mapping[str, Scalar]], Mapping[str, Scalar]],
     ) -> None:
         super().__init__(spec, stack.client, stack.level)
         self._stack, self._entry = stack, entry_of(stack)
         self._calls = {name: calls_of(stack, name) for name in stack.services}
         self._nodes = tuple(node for name in stack.services for node in nodes_of(stack, name))
         systems: dict[str, SystemUnderTest] = {}
+        self._options: dict[str, Mapping[str, Scalar]] = {}
         for name, service in stack.services.items():
             with _naming(name):
+                self._options[name] = stored_options(service.options)
                 systems[name] = (
                     CommandSystem()
                     if service.command
@@ -183,11 +199,11 @@ class StackSystem(ServiceSystem):
         if not self.clients:
             self._client_service = self._stack.services[self._entry].proxy_for or self._entry
             system = self.systems[self._client_service]
-            self.vocabularies = system.vocabularies
+            self._offer(system.vocabularies)
             self.driver = replace(system.driver, sticky=False)
 
     def _narrowed(self, spec: TestSpec, name: str) -> TestSpec:
-        options = {**self._stack.services[name].options, **spec.options}
+        options = {**self._options[name], **spec.options}
         options.pop("client-program", None)
         if options.pop("targets", None) in ("follower", f"{name}:follower"):
             options["targets"] = "follower"  # some fault models depend on it
