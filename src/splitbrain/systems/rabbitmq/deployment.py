@@ -101,6 +101,13 @@ class RabbitMQDeployment(Deployment):
             self._check_version(node, session.version)
         return session is not None
 
+    async def leaders(self) -> Sequence[str]:
+        """Report none, because each queue has its own leader and AMQP does not reveal it.
+
+        Without this method, ``at=leader-change`` would be rejected. Stored runs have that option.
+        """
+        return ()
+
     async def server_version(self, node: str) -> str:
         session = await self._log_in(node)
         return f"RabbitMQ {session.release}" if session and session.release else ""
