@@ -42,7 +42,10 @@ def sequences(_context: click.Context, _parameter: click.Parameter, text: str) -
 
 def bugs(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
     """Complete the name of a seeded bug."""
-    return _matches((bug for make in _catalog().systems.values() for bug in make().bugs), text)
+    from splitbrain.contracts.instrumented import instruments_of
+
+    systems = (make() for make in _catalog().systems.values())
+    return _matches((bug for each in systems for bug in instruments_of(each).bugs), text)
 
 
 def levels(_context: click.Context, _parameter: click.Parameter, text: str) -> list[str]:
