@@ -119,8 +119,8 @@ def test_tables_point_to_current_modules_and_names() -> None:
     for old, new in table("names").items():
         module, _, name = new.partition(":")
         home = import_module(full(module))
-        # Public packages load their names on first use.
-        is_defined = name in vars(home) or name in vars(home).get("__all__", ())
+        # Public packages and some adapters load their names on first use.
+        is_defined = name in dir(home) or name in vars(home).get("__all__", ())
         if not is_current(module) or not (is_defined or is_current(f"{module}.{name}")):
             problems.append(f"{new} does not exist")
         elif resolve_name(full(old)) is not getattr(home, name):

@@ -76,10 +76,17 @@ _OWN_METHODS: Final[Mapping[str, Mapping[str, str]]] = {
 }
 """For each system, the methods that a plugin could override, with their old names."""
 
-__all__ = ["SqlSystem", *_SYSTEMS, *_OPTIONS]
+_TABLES: Final = {"MINITIKV_SYSTEMS": "minitikv", "TIKV_SYSTEMS": "tikv"}
 
 
+def __dir__() -> list[str]:
+    return [*globals(), *_SYSTEMS, *_OPTIONS, *_TABLES]
+
+
+@cache
 def __getattr__(name: str) -> Any:
+    if name in _TABLES:
+        return {_TABLES[name]: old_class(Table[Any]("SYSTEMS")[_TABLES[name]])}
     if name in _SYSTEMS:
         return old_class(Table[Any]("SYSTEMS")[_SYSTEMS[name]])
     if name in _OPTIONS:
@@ -88,6 +95,11 @@ def __getattr__(name: str) -> Any:
 
 
 class _ExtendedNamespaced(ExtendedProgram, NamespacedSystem):
+    def validate(self, spec: TestSpec) -> None:
+        super().validate(spec)
+        if spec.has_endpoints:
+            NamespacedSystem.validate(self, spec)  # requires ``drop_namespace``
+
     async def create_namespace(self, spec: TestSpec, address: str) -> None:
         await self._call("create_namespace")
 
