@@ -15,11 +15,18 @@ from click.testing import CliRunner
 
 import splitbrain
 from splitbrain.cli import main
+from splitbrain.contracts.declarations import Timeouts
 from splitbrain.contracts.option import Option, Options, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System, longest_op_timeout_s
+from splitbrain.contracts.system import (
+    System,
+    SystemUnderTest,
+    longest_op_timeout_s,
+    op_timeout_of,
+)
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin, builtin_options
+from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.plugins import FIRST
 
 SOURCE = Path(splitbrain.__file__).parent
@@ -138,8 +145,15 @@ def test_the_harness_waits_at_least_as_long_as_the_client(
             return default_s
 
     spec = TestSpec(workload="", options=options)
+
+    class NewStore(SystemUnderTest):
+        def timeouts(self, spec: TestSpec) -> Timeouts:
+            return Timeouts(election_s=1.0, operation_s=default_s)
+
     assert Store().op_timeout_s(spec) == client_s
-    assert longest_op_timeout_s(Store(), spec) == harness_s
+    for system in (current_system(Store()), NewStore()):
+        assert op_timeout_of(system, spec) == client_s
+        assert longest_op_timeout_s(system, spec) == harness_s
 
 
 def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
@@ -231,6 +245,7 @@ def test_no_option_is_read_by_string() -> None:
         f"{path.relative_to(SOURCE)}: {expression}"
         for path in sorted(SOURCE.rglob("*.py"))
         if "_compat" not in path.parts and "options" in path.read_text()
+        if path != SOURCE / "contracts/spec.py"  # the classes of options depend on this module
         for expression in reads_by_string(path.read_text(), names)
     ]
     assert not found, "read an attribute of an Options class instead:\n" + "\n".join(found)

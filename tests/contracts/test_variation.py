@@ -1,4 +1,4 @@
-"""The tables from which ``System.world_options`` draws."""
+"""The tables from which a hunt draws the options of a system."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import pytest
 import splitbrain as sb
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
+from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.runner.catalog import Catalog, builtin, load, make_system
@@ -46,8 +46,8 @@ def catalog(tmp_path: Path) -> Catalog:
     return load([str(path)], builtin())
 
 
-def draws(system: System, spec: TestSpec, count: int = 200) -> list[Mapping[str, Any]]:
-    return [system.world_options(spec, Choices(Random(seed))) for seed in range(count)]
+def draws(system: SystemUnderTest, spec: TestSpec, count: int = 200) -> list[Mapping[str, Any]]:
+    return [draw_options(system, spec, Choices(Random(seed))) for seed in range(count)]
 
 
 def store_draws(catalog: Catalog, **options: Any) -> list[Mapping[str, Any]]:

@@ -40,13 +40,12 @@ def test_only_in_memory_storage_loses_messages(tool, storage, nodes, verdict):
 
 
 def test_server_too_old_for_sync_always_is_rejected(monkeypatch):
-    monkeypatch.setattr(nats, "find_program", lambda name: name)
-    monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: name)
+    monkeypatch.setattr("splitbrain.systems.installation.find_program", lambda name: name)
     spec = TestSpec(workload="queue", substrate="local", options={"sync-interval": "always"})
     monkeypatch.setattr(nats, "_version", lambda program: (2, 10, 0))
-    nats.Nats().refuse_missing(spec)
+    nats.NatsSystem().validate(spec)
     monkeypatch.setattr(nats, "_version", lambda program: (2, 9, 10))
     with pytest.raises(
         NotInstalled, match=r"NATS 2\.10 or later, but this machine has 2\.9\.10"
     ):
-        nats.Nats().refuse_missing(spec)
+        nats.NatsSystem().validate(spec)

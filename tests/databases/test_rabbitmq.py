@@ -24,7 +24,7 @@ from splitbrain.substrates.tools.procfs import find_program
 
 aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
 
-from splitbrain.systems.endpoints import endpoints_of  # noqa: E402
+from splitbrain.systems.endpoints import Endpoint  # noqa: E402
 from splitbrain.systems.rabbitmq.deployment import PASSWORD  # noqa: E402
 from splitbrain.systems.rabbitmq.running import ExistingBrokers  # noqa: E402
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
@@ -176,7 +176,7 @@ def test_existing_brokers_are_left_unchanged(
     assert not [path for path in files if broker.password.encode() in path.read_bytes()]
 
     spec = TestSpec(workload="queue", nodes=("n1", "n2"), options={"endpoints": url})
-    endpoints = endpoints_of(spec, {"amqp": 5672})
+    endpoints = Endpoint.parse_all(spec, {"amqp": 5672})
 
     async def main() -> None:
         with pytest.raises(HostError, match=f"cannot log in.*{PASSWORD}"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.contracts.variation import OnlyIf, setting_text
+from splitbrain.contracts.variation import OnlyIf, setting_options, setting_text
 from splitbrain.runner.catalog import builtin
 from splitbrain.systems.read_back import Setting
 from tests.databases.test_launch import SHORT, installed, wrap
@@ -26,11 +26,11 @@ _SLOW = ("mariadb", "oracle-mysql", "mongodb", "rabbitmq", "zookeeper", "valkey"
 )
 def test_values_of_hunts_are_reported_as_applied(name, invoke, caplog, monkeypatch):
     system, compared, is_applied = builtin().systems[name], [], Setting.is_applied
-    installed(next(iter(system.needs)))
+    installed(next(iter(system.server.requires)))
     monkeypatch.setattr(Setting, "is_applied", lambda s: compared.append(s) or is_applied(s))
     flags = ["-o", "ready-seconds=100", "-o", "op-timeout=5"]
     for key, values in zip(
-        system.setting_options(), system.hunt_settings.values(), strict=True
+        setting_options(system.variations), system.variations.settings.values(), strict=True
     ):
         if "group-replication" not in key:
             first, *_ = values.values if isinstance(values, OnlyIf) else values

@@ -110,7 +110,7 @@ def test_existing_server_is_tested(row, tool, tmp_path, monkeypatch):
         test = resolve(make_spec(settings_of(row), builtin()), builtin())
     except NotInstalled as error:
         pytest.skip(str(error))
-    info = run_info(test.spec, tmp_path / "server", ports=tuple(test.system.ports))
+    info = run_info(test.spec, tmp_path / "server", ports=tuple(test.system.server.ports))
 
     async def main():
         setup = Setup(test, info, InMemoryRecorder())

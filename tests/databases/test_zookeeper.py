@@ -66,7 +66,7 @@ def test_an_isolated_leader_explains_only_stale_reads(fault, kind, is_explained)
 
 
 def test_missing_zookeeper_error_names_its_package(invoke, one_line, monkeypatch):
-    monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: None)
+    monkeypatch.setattr("splitbrain.systems.installation.find_program", lambda name: None)
     result = invoke("run", "register", "--system", "zookeeper", "--nodes", 3)
     assert result.exit_code == 4
     assert "apt install zookeeper" in one_line(result)

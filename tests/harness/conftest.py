@@ -7,7 +7,10 @@ from types import SimpleNamespace
 import msgspec
 import pytest
 
+from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.declarations import FaultModel
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import FaultPackage, Test
 from splitbrain.contracts.testbed import NodeCrash, NodeState
@@ -160,19 +163,16 @@ class ToyClient:
         await self.session.close()
 
 
-class ToySystem:
+class ToySystem(SelfManaged, RunningSystem):
     """Acts as both the system and the running system."""
 
     name = "toy"
-    vocabularies = frozenset({"kv"})
+    faults = FaultModel((Fault.KILL, Fault.PAUSE))
 
     def __init__(self, toy):
-        self.fault_model = {Fault.KILL: None, Fault.PAUSE: None}
         self.toy = toy
         self.stopped = False
-
-    def election_timeout_s(self, spec):
-        return 1.0
+        self.openers = {"kv": self.kv}
 
     async def start(self, spec, testbed, random, pacer):
         self.toy.testbed = testbed

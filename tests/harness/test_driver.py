@@ -115,7 +115,7 @@ def test_a_node_is_blamed_for_not_serving_only_if_the_faults_were_healed(toy, he
     async def serves(name):
         return run.testbed.node(name).incarnation == run.testbed.node("n2").incarnation
 
-    run.system.serves, run.checks_restarts = serves, True
+    run.system.accepts_clients, run.checks_restarts = serves, True
     run.nemesis.functions |= {"heal-all"}
     run.heals = [{"f": "heal-all", "value": {"targets": [] if heals else ["unknown"]}}]
     run.run()

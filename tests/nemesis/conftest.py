@@ -215,12 +215,12 @@ def on_stand(
                 testbed=make_inert(testbed) if inert else testbed,
                 running=running,
                 random=random.child("nemesis"),
-                faults=substrate.supports & frozenset(system.fault_model),
-                limits=system.fault_model,
+                faults=substrate.supports & frozenset(system.faults.kinds),
+                limits=system.faults.kinds,
                 interval_s=5.0,
-                election_s=system.election_timeout_s(spec),
+                election_s=system.timeouts(spec).election_s,
                 serving=system.client_nodes(spec),
-                data_files=system.data_files,
+                data_files=system.server.data_files,
             )
             stand = Stand(testbed, running, run)
             try:

@@ -6,7 +6,7 @@ import splitbrain as sb
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.errors import RequestError
 from splitbrain.history.op import NEMESIS
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 
 def completed_faults(nemesis, **options):
@@ -53,8 +53,8 @@ def test_a_chain_cannot_wait_for_trigger_points():
 
 @pytest.mark.parametrize("rotation", ["turns", "storm", "chains"])
 def test_random_kills_respect_a_limit_to_a_minority(rotation, monkeypatch):
-    model = {**Minitikv.fault_model, Fault.KILL: Limit(nodes="minority")}
-    monkeypatch.setattr(Minitikv, "fault_model", model)
+    model = {**MinitikvSystem.faults.kinds, Fault.KILL: Limit(nodes="minority")}
+    monkeypatch.setattr(MinitikvSystem.faults, "kinds", model)
     dead, most = {}, 0
     for op in completed_faults("kill", rotation=rotation):
         dead[op.value["id"]] = op.value["targets"] if op.f == "start-kill" else ()

@@ -20,6 +20,7 @@ from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import builtin, with_faults
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.resolve import inside_model
 from splitbrain.systems.etcd import Etcd
 from tests.databases.etcd.server import ETCD, MISSING
@@ -56,15 +57,17 @@ def test_all_includes_operations_only_for_the_system_that_promises_them():
     catalog = builtin()
     assert inside_model(SPEC, catalog)[-4:] == ROUTINES
     assert "change-members" not in inside_model(spec_with(nodes=NODES[:2]), catalog)
-    assert set(inside_model(SPEC, catalog, system=Undecorated())) <= set(ALL)
-    assert possible_faults(SPEC, catalog, Undecorated()).keys().isdisjoint(ROUTINES)
+    undecorated = current_system(Undecorated())
+    assert set(inside_model(SPEC, catalog, system=undecorated)) <= set(ALL)
+    assert possible_faults(SPEC, catalog, undecorated).keys().isdisjoint(ROUTINES)
     with_plugin = with_faults(catalog, {"defragment": custom_fault("defragment")})
     assert "defragment" not in inside_model(SPEC, with_plugin)
 
 
 def test_the_most_specific_fault_of_a_name_applies():
     def origin(system, name, plugins={}):  # noqa: B006
-        fault = faults_of(spec_with(nemesis=(name, "split")), system, plugins).injectors[name]
+        spec = spec_with(nemesis=(name, "split"))
+        fault = faults_of(spec, current_system(system), plugins).injectors[name]
         return "routine" if issubclass(fault, RoutineFault) else fault.__module__
 
     class Borrower(sb.System):
@@ -91,7 +94,8 @@ def test_the_most_specific_fault_of_a_name_applies():
 )
 def test_impossible_operations_are_rejected(system, name, changes, reason):
     spec = spec_with(nemesis=(name,), substrate="docker", **changes)
-    assert reason in faults_of(spec, system(), {}).nemeses[name].missing(spec, system())
+    made = current_system(system())
+    assert reason in faults_of(spec, made, {}).nemeses[name].missing(spec, made)
 
 
 def test_operations_are_rejected_on_existing_servers():
@@ -108,7 +112,7 @@ def test_decorators_reject_other_names_and_parameters():
     def kill(self, run, node):
         pass
 
-    with pytest.raises(TypeError, match=r"\(self, run, leader, to\)"):
+    with pytest.raises(TypeError, match=r"\(self, leader, to\)"):
         sb.operation(transfer_leader)
     with pytest.raises(TypeError, match="Use @maintenance"):
         sb.operation(kill)

@@ -122,7 +122,7 @@ def test_play_whose_fault_does_nothing_is_unknown(monkeypatch):
 
 def test_sequences_stay_within_a_minority(monkeypatch, script):
     model = {sb.Fault.KILL: sb.Limit(nodes="minority"), sb.Fault.PARTITION: sb.Limit()}
-    monkeypatch.setattr(minitikv.Minitikv, "fault_model", model)
+    monkeypatch.setattr(minitikv.MinitikvSystem, "faults", sb.FaultModel(model))
     with pytest.raises(Unsupported, match="stops a majority"):
         play("blackout")
     result = script("await play.crash(play.nodes)")
@@ -174,6 +174,6 @@ def test_crash_points_find_a_log_that_is_rewritten_in_place(tmp_path, on, bug):
 
 def test_a_fault_with_a_size_limit_is_not_used(monkeypatch):
     model = {sb.Fault.KILL: sb.Limit(), sb.Fault.CLOCK_JUMP: sb.Limit(size=0.1)}
-    monkeypatch.setattr(minitikv.Minitikv, "fault_model", model)
+    monkeypatch.setattr(minitikv.MinitikvSystem, "faults", sb.FaultModel(model))
     with pytest.raises(Unsupported, match="only up to a certain size"):
         play("clock-rollback")

@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain import Injection
+from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NodeState
 from splitbrain.env.random import Random
@@ -29,7 +30,7 @@ def fake_context(size: int = 5, seed: int = 1, stores: int | None = None) -> Any
         random=Random(seed),
         client_nodes=nodes[:stores],
         testbed=testbed,
-        running=None,
+        running=RunningSystem(),
     )
 
 

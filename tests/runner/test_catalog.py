@@ -15,6 +15,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.draws import with_draws
 from splitbrain.runner.evaluation import expectation
 from splitbrain.runner.faults import bundled_faults
+from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.plugins import FIRST
 from splitbrain.runner.resolve import resolve
 
@@ -29,7 +30,7 @@ def test_every_catalog_entry_can_be_created() -> None:
     for workload in CATALOG.workloads:
         for substrate in ("sim", "local", "docker"):  # ssh needs hosts
             for system in CATALOG.systems:
-                runs_anywhere = not getattr(CATALOG.systems[system], "takes_endpoints", False)
+                runs_anywhere = not takes_endpoints(CATALOG.systems[system])
                 runs_anywhere &= system not in (
                     "maelstrom",
                     "nats",

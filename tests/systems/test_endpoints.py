@@ -8,13 +8,15 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
-from splitbrain.systems.endpoints import addresses_of, endpoints_of, tls_of
+from splitbrain.systems.endpoints import Endpoint
 
 SCHEMES = {"redis": 6379, "rediss": 6380}
 
 
 def parse(text):
-    return endpoints_of(TestSpec(workload="register", options={"endpoints": text}), SCHEMES)
+    return Endpoint.parse_all(
+        TestSpec(workload="register", options={"endpoints": text}), SCHEMES
+    )
 
 
 def test_url_is_parsed_into_host_port_user_and_options():
@@ -27,7 +29,7 @@ def test_url_is_parsed_into_host_port_user_and_options():
     )
     assert (second.address, second.options) == ("[::1]:7000", {"cafile": "/ca.pem"})
     with pytest.raises(RequestError, match=r"/ca\.pem: No such file"):
-        tls_of(second)
+        second.tls_context()
 
 
 @pytest.mark.parametrize(
@@ -63,7 +65,7 @@ def test_password_with_any_character_is_rejected(user, password):
     if ("," in password and "://" in password) or (user == "me" and password.startswith("//")):
         password = f"x{password}"  # otherwise the text can be a valid list of URLs
     spec = TestSpec(workload="register", options={"endpoints": f"{user}:{password}@hidden:1/0"})
-    for check in (addresses_of, lambda spec: endpoints_of(spec, SCHEMES)):
+    for check in (Endpoint.addresses, lambda spec: Endpoint.parse_all(spec, SCHEMES)):
         with pytest.raises(RequestError, match="contains a password") as error:
             check(spec)
         assert "hidden" not in str(error.value)
@@ -80,7 +82,10 @@ def test_password_with_any_character_is_rejected(user, password):
     ],
 )
 def test_address_without_a_password_is_accepted(text):
-    assert ",".join(addresses_of(TestSpec(workload="set", options={"endpoints": text}))) == text
+    assert (
+        ",".join(Endpoint.addresses(TestSpec(workload="set", options={"endpoints": text})))
+        == text
+    )
 
 
 def test_password_is_rejected_even_if_the_system_ignores_the_address():

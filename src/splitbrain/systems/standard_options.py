@@ -29,6 +29,13 @@ class StandardOptions(ConsistencyOptions, DriverOptions, LeaseOptions):
         return LockOptions.of(self._values).locks
 
     @property
+    def sql_access(self) -> str | None:
+        """How SQL statements find their rows, if the user has selected a way."""
+        from splitbrain.systems.sql.variants import SqlOptions
+
+        return SqlOptions.given(self._values).sql_access
+
+    @property
     def image(self) -> str | None:
         """The container image that the user has selected."""
         from splitbrain.substrates.docker.options import DockerOptions

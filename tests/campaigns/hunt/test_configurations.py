@@ -89,7 +89,9 @@ def test_client_timeout_is_long_if_every_majority_includes_a_slow_store():
         draw_configuration(seed, CATALOG, workloads=("append",)) for seed in range(80)
     ]
     timeouts_t = {
-        round(configuration.options["op-timeout"] / system.election_timeout_s(configuration), 1)
+        round(
+            configuration.options["op-timeout"] / system.timeouts(configuration).election_s, 1
+        )
         for configuration in configurations
         for system in (catalogs.make_system(configuration, CATALOG),)
         if configuration.options["replicas"] < 3

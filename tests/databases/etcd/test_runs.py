@@ -124,7 +124,7 @@ def test_single_member_cluster_is_valid(invoke):
 
 
 def test_missing_etcd_error_names_its_package(invoke, one_line, monkeypatch):
-    monkeypatch.setattr("splitbrain.systems.program.find_program", lambda name: None)
+    monkeypatch.setattr("splitbrain.systems.installation.find_program", lambda name: None)
     result = invoke("run", "register", "--system", "etcd", "--nodes", 3)
     assert result.exit_code == 4
     assert "apt install etcd-server" in one_line(result)

@@ -30,9 +30,9 @@ from splitbrain.systems.mysql.endpoints import Server
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS
 from splitbrain.systems.mysql.replication import galera_settings as settings_of
+from splitbrain.systems.sql.database import SqlDatabase
+from splitbrain.systems.sql.dbapi import DbApiConnection
 from splitbrain.systems.sql.session import KvSession, TxnSession
-from splitbrain.systems.sql.sql_system import SqlSystem
-from splitbrain.systems.sql.sql_system import _Connection as OwnConnection
 from splitbrain.systems.sql.table import Table
 
 INSTALL_HINT = "pip install 'splitbrain[mysql]'"
@@ -342,7 +342,7 @@ def test_galera_deadlock_is_definite_only_while_membership_is_stable(
     asyncio.run(main())
 
 
-class Own(SqlSystem):
+class Own(SqlDatabase):
     """The same server, as a user would define it with only its driver."""
 
     name = "own"
@@ -354,15 +354,15 @@ class Own(SqlSystem):
             ssl_disabled=True,
         )  # fmt: skip
 
-    def refused(self, error: Exception) -> str:
-        return "deadlock" if error.args[0] == 1213 else super().refused(error)
+    def classify_error(self, error: Exception) -> str:
+        return "deadlock" if error.args[0] == 1213 else super().classify_error(error)
 
 
 @pytest.mark.processes
 @pytest.mark.parametrize("own", [False, True])
 def test_deadlocked_transaction_writes_nothing_afterwards(server: Running, own: bool) -> None:
     def connect() -> Awaitable[Connection]:
-        return OwnConnection.open(Own(), str(server.port), 5) if own else server.open()
+        return DbApiConnection.open(Own(), str(server.port), 5) if own else server.open()
 
     async def main() -> None:
         table = Table(session.DIALECT, f"deadlock_{own}")

@@ -167,7 +167,7 @@ def test_multi_primary_group_promises_only_read_committed_by_default() -> None:
         TestSpec(workload="predicate", vocabulary="txn", options=options | more)
         for more in ({}, {"isolation": "serializable"})
     )
-    assert OracleMySqlSystem().level(default) == "read-committed"
+    assert OracleMySqlSystem().consistency(default) == "read-committed"
     assert "gap locks" in OracleMySqlSystem().explain(strict, "G-single-predicate")
     for kind in ("lost-write", "G1a", "incompatible-order"):
         assert OracleMySqlSystem().explain(strict, kind) == ""

@@ -28,6 +28,7 @@ from splitbrain import (
     Program,
     Server,
     SqlDatabase,
+    StandardOptions,
     TestSpec,
     Timeouts,
     Unsupported,
@@ -250,7 +251,7 @@ class PostgresSystem(SqlDatabase):
             f"lock_timeout={round(500 * op_timeout_s(self, spec))}",
             f"max_connections={100 + 4 * spec.concurrency}",  # a paused server keeps old connections
         ]
-        if "sql-access" in spec.builtin_options:
+        if StandardOptions.of(spec).sql_access:
             settings.append("seq_page_cost=100")  # or the planner would scan such small tables
         settings += [
             f"{name}={value}" for name, value in self.variations.settings_for(spec).items()
