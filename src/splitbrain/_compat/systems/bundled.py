@@ -43,12 +43,13 @@ _SYSTEMS: Final = {
     "ClientProgramSystem": "client-program",
 }
 _OPTIONS: Final = {
-    f"{name.upper()}_OPTIONS": name
+    f"{name.upper().replace('-', '_')}_OPTIONS": name
     for name in (
         "etcd",
         "postgres",
         "mysql",
         "redis",
+        "redis-cluster",
         "rabbitmq",
         "tikv",
         "mongodb",
