@@ -29,8 +29,8 @@ class StandardOptions(ConsistencyOptions, DriverOptions, LeaseOptions):
         return LockOptions.of(self._values).locks
 
     @property
-    def sql_access(self) -> str | None:
-        """How SQL statements find their rows, if the user has selected a way."""
+    def sql_access(self) -> tuple[str, ...] | None:
+        """The ways in which SQL statements find their rows, if the user has selected any."""
         from splitbrain.systems.sql.variants import SqlOptions
 
         return SqlOptions.given(self._values).sql_access
