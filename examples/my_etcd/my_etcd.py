@@ -1,6 +1,5 @@
 """A plugin for etcd, written as an example of how to add a database to splitbrain."""
 
-import asyncio
 import json
 from base64 import b64decode, b64encode
 from contextlib import closing
@@ -45,14 +44,16 @@ def to_base64(text):
     return b64encode(text.encode()).decode()
 
 
-class MyEtcd(sb.ProgramSystem):
+class MyEtcd(sb.SystemUnderTest):
     """An etcd cluster with one member on each node."""
 
     name = "my-etcd"
     client = Client
-    needs = {"etcd": "etcd-server"}  # the required program, and its Debian package
-    ports = ("peer",)  # in addition to the client port
-    same_addresses = True  # each member has one peer address, which all others use
+    server = sb.Server(
+        requires={"etcd": "etcd-server"},  # the required program, and its Debian package
+        ports=("peer",),  # in addition to the client port
+        same_addresses=True,  # each member has one peer address, which all others use
+    )
 
     def program(self, spec, node, links):
         """Return a node's command. Files in ``node.data_dir`` survive a kill."""
@@ -66,12 +67,13 @@ class MyEtcd(sb.ProgramSystem):
         argv += ["--initial-cluster", cluster]
         return sb.Program(name="etcd", argv=tuple(argv))
 
-    async def serves(self, address):
-        """Wait until a read succeeds, because etcd opens its port before it has a leader."""
-        client = Client(address, timeout_s=1)
-        with closing(client.connection):
-            await asyncio.to_thread(client.get, "ready")  # an error means "not yet"
-        return True
+    class Deployment(sb.Deployment):
+        def is_ready(self, node):
+            """Try a read, because etcd opens its port before it has a leader."""
+            client = Client(self.address(node), timeout_s=1)
+            with closing(client.connection):
+                client.get("ready")  # an error means "not yet"
+            return True
 
 
 SYSTEMS = {"my-etcd": MyEtcd}

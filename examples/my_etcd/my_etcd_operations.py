@@ -1,6 +1,5 @@
 """Adds routine operations to the plugin in my_etcd.py, so that they can be used as faults."""
 
-import asyncio
 import json
 import re
 import sys
@@ -14,73 +13,68 @@ sys.path.append(str(Path(__file__).parent))
 from my_etcd import MyEtcd
 
 
-def call(run, node, path, body):
-    """Send one request to the JSON gateway of a node, and return the response."""
-    with closing(HTTPConnection(run.testbed.client_address(node), timeout=2)) as connection:
-        connection.request("POST", f"/v3/{path}", json.dumps(body))
-        response = json.load(connection.getresponse())
-    if "error" in response:
-        raise sb.Undetermined("error", response["error"])
-    return response
+class Operations(MyEtcd.Deployment):
+    """The running members of one test."""
 
+    def is_leader(self, node):
+        return "\netcd_server_is_leader 1" in self.send(node, "GET", "/metrics")
 
-def peer_url(run, node):
-    return f"http://{run.testbed.node(node).ports['peer']}"
+    def transfer_leader(self, leader, to):
+        target = self.member_ids(leader)[to]
+        self.call(leader, "maintenance/transfer-leadership", {"targetID": target})
 
+    def members(self, node):
+        self.call(node, "kv/range", {"key": "AA=="})  # waits until the node is up to date
+        return list(self.member_ids(node))
 
-def member_ids(run, via):
-    """Return the id of each node's member, as the node ``via`` reports them."""
-    members = call(run, via, "cluster/member/list", {})["members"]
-    ids = {member["peerURLs"][0]: member["ID"] for member in members}
-    return {
-        node: ids[peer_url(run, node)] for node in run.spec.nodes if peer_url(run, node) in ids
-    }
+    def remove_node(self, node, via):
+        self.call(via, "cluster/member/remove", {"ID": self.member_ids(via)[node]})
+
+    def add_node(self, node, via):
+        self.call(via, "cluster/member/add", {"peerURLs": [self.peer_url(node)]})
+
+    def joining_program(self, node, links):
+        argv = self.system.program(self.spec, node, links).argv
+        return sb.Program(name="etcd", argv=(*argv, "--initial-cluster-state", "existing"))
+
+    def defragmentations(self, node):
+        metrics = self.send(node, "GET", "/metrics")
+        return int(re.search(r"defrag_duration_seconds_count (\d+)", metrics)[1])
+
+    @sb.maintenance(probe=defragmentations)
+    def defragment(self, node):
+        self.call(node, "maintenance/defragment", {})
+
+    def member_ids(self, via):
+        """Return the id of each node's member, as the node ``via`` reports them."""
+        members = self.call(via, "cluster/member/list", {})["members"]
+        ids = {member["peerURLs"][0]: member["ID"] for member in members}
+        urls = {node: self.peer_url(node) for node in self.spec.nodes}
+        return {node: ids[url] for node, url in urls.items() if url in ids}
+
+    def peer_url(self, node):
+        return f"http://{self.testbed.node(node).ports['peer']}"
+
+    def call(self, node, path, body):
+        """Send one request to the JSON gateway of a node, and return the response."""
+        response = json.loads(self.send(node, "POST", f"/v3/{path}", json.dumps(body)))
+        if "error" in response:
+            raise sb.Undetermined("error", response["error"])
+        return response
+
+    def send(self, node, method, path, body=None):
+        connection = HTTPConnection(self.address(node), timeout=2)
+        with sb.outcome(sb.Undetermined), closing(connection):
+            connection.request(method, path, body)
+            return connection.getresponse().read().decode()
 
 
 class OperatedEtcd(MyEtcd):
     """An etcd cluster whose members and leader splitbrain can change."""
 
     name = "my-operated-etcd"
-    also_withstands = ("transfer", "change-members", "defragment")
-
-    async def leads(self, address):
-        reader, writer = await asyncio.open_connection(*address.rsplit(":", 1))
-        with closing(writer):
-            writer.write(b"GET /metrics HTTP/1.0\r\n\r\n")
-            return b"\netcd_server_is_leader 1" in await reader.read()
-
-    @sb.operation
-    def transfer_leader(self, run, leader, to):
-        target = member_ids(run, leader)[to]
-        call(run, leader, "maintenance/transfer-leadership", {"targetID": target})
-
-    @sb.operation
-    def members(self, run, node):
-        call(run, node, "kv/range", {"key": "AA=="})  # waits until the node is up to date
-        return list(member_ids(run, node))
-
-    @sb.operation
-    def remove_node(self, run, node, via):
-        call(run, via, "cluster/member/remove", {"ID": member_ids(run, via)[node]})
-
-    @sb.operation
-    def add_node(self, run, node, via):
-        call(run, via, "cluster/member/add", {"peerURLs": [peer_url(run, node)]})
-
-    @sb.operation
-    def joining_program(self, spec, node, links):
-        argv = self.program(spec, node, links).argv
-        return sb.Program(name="etcd", argv=(*argv, "--initial-cluster-state", "existing"))
-
-    def defragmentations(self, run, node):
-        with closing(HTTPConnection(run.testbed.client_address(node), timeout=2)) as connection:
-            connection.request("GET", "/metrics")
-            metrics = connection.getresponse().read().decode()
-        return int(re.search(r"defrag_duration_seconds_count (\d+)", metrics)[1])
-
-    @sb.maintenance(probe=defragmentations)
-    def defragment(self, run, node):
-        call(run, node, "maintenance/defragment", {})
+    faults = sb.FaultModel(also=["transfer", "change-members", "defragment"])
+    Deployment = Operations
 
 
 SYSTEMS = {"my-operated-etcd": OperatedEtcd}

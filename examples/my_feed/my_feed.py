@@ -32,12 +32,12 @@ class Client:
             time.sleep(0.02)
 
 
-class MyFeed(sb.EndpointSystem):
+class MyFeed(sb.SystemUnderTest):
     name = "my-feed"
     client = Client
     vocabularies = frozenset({"watch"})
 
-    def level(self, spec):
+    def consistency(self, spec):
         return "atomic"
 
 

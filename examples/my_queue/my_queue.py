@@ -41,12 +41,12 @@ class Client:
         return [json.loads(element) for element in elements]
 
 
-class MyQueue(sb.ProgramSystem):
+class MyQueue(sb.SystemUnderTest):
     """A single Redis server that fsyncs each change before it responds."""
 
     name = "my-queue"
     client = Client
-    needs = {"redis-server": "redis-server"}  # the required program, and its Debian package
+    server = sb.Server(requires={"redis-server": "redis-server"})  # program: Debian package
     vocabularies = frozenset({"kv", "queue"})
 
     def program(self, spec, node, links):

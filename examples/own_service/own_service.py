@@ -44,12 +44,12 @@ class Client:
         return payload.get("value")
 
 
-class OwnService(sb.ProgramSystem):
+class OwnService(sb.SystemUnderTest):
     """A key-value service whose first node is the primary."""
 
-    name = "own-service"
     client = Client
     election_s = 0.5  # the time scale of faults, in seconds
+    options = {"stale": "Serve reads from a cache that is refreshed once a second."}
 
     def program(self, spec, node, links):
         """Return a node's command. Peers connect through ``links``, which partitions cut."""
@@ -57,11 +57,12 @@ class OwnService(sb.ProgramSystem):
         argv = ["python3", f"{node.config_dir}/server.py", "--name", node.name]
         argv += ["--listen", node.address, "--data", node.data_dir]
         argv += ["--peers", peers, "--primary", spec.nodes[0]]
-        argv += ["--stale"] if spec.options.get("stale") else []
+        argv += ["--stale"] if spec.options.get("own-service.stale") else []
         return sb.Program(name="kv", argv=tuple(argv), files={"server.py": SERVER})
 
-    async def primaries(self, spec, testbed):
-        return spec.nodes[:1]  # faults target these nodes more often
+    class Deployment(sb.Deployment):
+        def leaders(self):
+            return self.spec.nodes[:1]  # faults target these nodes more often
 
 
 def own_kv(spec):
@@ -80,4 +81,3 @@ def own_kv(spec):
 
 SYSTEMS = {"own-service": OwnService}
 WORKLOADS = {"own-kv": own_kv}
-OPTIONS = {"stale": "own-service: serve reads from a cache that is refreshed once a second"}

@@ -37,12 +37,11 @@ class Client:
         return value
 
 
-class Library(sb.ProgramSystem):
+class Library(sb.SystemUnderTest):
     """Runs ``NAME_server.py``. Members identify each other by address."""
 
     client = Client
-    ports = ("raft",)
-    same_addresses = True
+    server = sb.Server(ports=("raft",), same_addresses=True)
 
     def program(self, spec, node, links):
         file = f"{self.name}_server.py"

@@ -56,13 +56,13 @@ class Client:
             self.stream = None
 
 
-class ReplicatedRegister(sb.ProgramSystem):
+class ReplicatedRegister(sb.SystemUnderTest):
     """A leaderless key-value service that tolerates power loss on any number of nodes."""
 
     name = "replicated-register"
     client = Client
     election_s = 0.5  # the time scale of faults, in seconds
-    fault_model = {**sb.ProgramSystem.fault_model, sb.Fault.POWER: sb.Limit()}
+    faults = sb.FaultModel([*sb.FaultModel.DEFAULT, sb.Fault.POWER])
 
     def program(self, spec, node, links):
         peers = ",".join(f"{name}={address}" for name, address in links.items())

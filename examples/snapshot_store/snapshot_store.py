@@ -32,20 +32,20 @@ class Client:
             return json.loads(responses.readline())
 
 
-class SnapshotStore(sb.ProgramSystem):
+class SnapshotStore(sb.SystemUnderTest):
     """A single-node store that replaces its snapshot before syncing the new one."""
 
     name = "snapshot-store"
     client = Client
     election_s = 0.3  # the time scale of faults, in seconds
-    data_files = ("snapshot", "log")
-    fault_model = {**sb.ProgramSystem.fault_model, sb.Fault.POWER: sb.Limit()}
+    server = sb.Server(data_files=("snapshot", "log"))
+    faults = sb.FaultModel([*sb.FaultModel.DEFAULT, sb.Fault.POWER])
+    options = {"fixed": "Sync each snapshot before renaming it."}
 
     def program(self, spec, node, links):
         argv = ["python3", f"{node.config_dir}/server.py", node.address, node.data_dir]
-        argv += ["--fixed"] if spec.options.get("fixed") else []
+        argv += ["--fixed"] if spec.options.get("snapshot-store.fixed") else []
         return sb.Program(name="store", argv=tuple(argv), files={"server.py": SERVER})
 
 
 SYSTEMS = {"snapshot-store": SnapshotStore}
-OPTIONS = {"fixed": "snapshot-store: sync each snapshot before renaming it"}

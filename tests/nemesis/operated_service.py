@@ -1,4 +1,7 @@
-"""The example service with a leader, members and a maintenance counter, which it stores as keys."""
+"""The example service with a leader, members and a maintenance counter, which it stores as keys.
+
+It uses the interface of earlier releases, so it also tests their adapter in the simulator.
+"""
 
 import runpy
 from pathlib import Path
@@ -12,12 +15,14 @@ def client(run, node):
     return EXAMPLE["Client"](run.testbed.client_address(node), run.election_s)
 
 
-class Operated(EXAMPLE["OwnService"]):
+class Operated(sb.ProgramSystem):
     name = "operated"
+    client = EXAMPLE["Client"]
+    election_s = EXAMPLE["OwnService"].election_s
     data_files = ("*.jsonl",)
 
     def program(self, spec, node, links):
-        program = super().program(spec, node, links)
+        program = EXAMPLE["OwnService"]().program(spec, node, links)
         server = program.files["server.py"]
         if spec.options.get("unsynced"):
             server = server.replace(b"os.fsync(self.log.fileno())", b"pass")

@@ -138,7 +138,7 @@ def power_at_disk_calls(tmp_path, **options):
 @pytest.mark.deep
 @pytest.mark.processes
 def test_power_loss_at_disk_calls_finds_the_early_rename_and_replays(tmp_path):
-    assert power_at_disk_calls(tmp_path, fixed=True).verdict == "valid"
+    assert power_at_disk_calls(tmp_path, **{"snapshot-store.fixed": True}).verdict == "valid"
     run = power_at_disk_calls(tmp_path)
     assert run.verdict == "invalid"
     again = replay(run.directory, stored_catalog(run.directory, ()), tmp_path)

@@ -56,7 +56,7 @@ def test_the_report_of_a_plugin_names_the_leader_and_the_next_commands(tmp_path)
     result = sb.run(
         "register", system="own-service", load=[OWN_SERVICE], on="sim", nodes=2, seed=1,
         time_limit=1.5, rate=40, faults=[(0, None, "clock-jump", "n2", {"delta_ms": 500})],
-        options={"stale": True, "min-response-fraction": 0.5}, results_dir=tmp_path,
+        options={"own-service.stale": True, "min-response-fraction": 0.5}, results_dir=tmp_path,
     )  # fmt: skip
     assert result.invalid
     assert "when n1 was the leader" in str(result)

@@ -31,7 +31,7 @@ expect = "invalid"
 
 def test_a_drill_simulates_two_versions_whose_plugins_have_the_same_file_name(tmp_path):
     plugin = (EXAMPLE / "own_service.py").read_text()
-    stale = plugin.replace('spec.options.get("stale")', "True")
+    stale = plugin.replace('spec.options.get("own-service.stale")', "True")
     for directory, text in {"old": plugin, "new": stale, "empty": ""}.items():
         shutil.copytree(EXAMPLE, tmp_path / directory)
         (tmp_path / directory / "own_service.py").write_text(text)

@@ -110,7 +110,8 @@ def machines(tmp_path):
 def test_failure_comes_back_although_its_first_worker_is_killed(machines):
     first = machines.worker("a")
     hunt = machines.hunt(
-        "--option stale=true --nemesis none --time-limit 2 --rate 100 --no-shrink --jobs 1"
+        "--option own-service.stale=true --nemesis none --time-limit 2 --rate 100 "
+        "--no-shrink --jobs 1"
     )
     wait_until(lambda: machines.servers("a"))
     first.kill()
@@ -177,7 +178,7 @@ def test_lone_run_gets_the_whole_machine_and_is_shrunk_on_a_worker(machines, mon
     settings = {"workload": "register", "system": "own-service", "on": "local", "nodes": 2}
     settings |= {"load": (PLUGIN,), "nemesis": "none", "time_limit": 2.0}
     correct = make_spec(settings, catalogs.of((PLUGIN,)))
-    stale = replace(correct, options={"stale": True})
+    stale = replace(correct, options={"own-service.stale": True})
     with DaskClusters(
         machines.address, (PLUGIN,), catalogs, jobs=2, complain=pytest.fail
     ) as workers:
@@ -200,7 +201,7 @@ def test_lone_run_gets_the_whole_machine_and_is_shrunk_on_a_worker(machines, mon
         for number, seconds in ((4, 0.0), (5, 25.0)):
             workers.start(
                 ShrinkConfiguration(
-                    number, replies[2], cause, seconds, "runs", frozenset({"stale"})
+                    number, replies[2], cause, seconds, "runs", frozenset({"own-service.stale"})
                 )
             )
             wait_until(lambda number=number: number in poll())

@@ -258,7 +258,8 @@ def test_only_an_unexplained_crash_ends_the_wait_for_recovery(is_excused, tmp_pa
 @pytest.mark.processes
 def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
     child = tool.start(
-        *("hunt", "--load", OWN_SERVICE, "--system", "own-service", "--option", "stale=true"),
+        *("hunt", "--load", OWN_SERVICE, "--system", "own-service"),
+        *("--option", "own-service.stale=true"),
         *("--on", "local", "--time-limit", 2, "--jobs", 2, "--seed", 1),
         *("--first", "--no-shrink", "--stop-on-anomaly", "--json"),
     )
@@ -266,7 +267,7 @@ def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
     row = json.loads(out)
     assert (child.returncode, row["substrate"]) == (1, "local"), err
     finding = row["findings"][0]
-    assert "--option stale=true" in finding["command"]
+    assert "--option own-service.stale=true" in finding["command"]
     assert (tool.directory / finding["directory"] / "report.html").exists()
     assert row["processor_seconds"] > 0
 
