@@ -152,7 +152,7 @@ class Unsupported(CannotError):
 class NotInstalled(Unsupported):
     """A program or package that a system needs is missing. The message shows how to install it.
 
-    If ``System.validate`` raises this, a drill skips the scenario and continues with the others.
+    If a system's ``validate`` raises this, a drill skips the scenario and continues with the others.
     """
 
 

@@ -212,7 +212,7 @@ def test_a_fault_outside_the_model_is_announced(invoke: Invoke, tmp_path: Path) 
     assert (
         "note    frail does not declare that it survives the fault partition, so an invalid "
         "verdict does not necessarily indicate a bug. "
-        "The system's fault_model attribute lists" in result.stdout
+        "The system's faults attribute lists" in result.stdout
     )
     report = (tmp_path / "store" / "latest" / "report.html").read_text()
     note = report.partition("Outside the fault model")[2].partition("</p>")[0]

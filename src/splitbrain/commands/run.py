@@ -194,7 +194,7 @@ def announce(spec: TestSpec, outside_model: Iterable[str], *, is_plugin: bool = 
     if names := sorted(outside_model):
         noun = "fault" if len(names) == 1 else "faults"
         advice = (
-            ". The system's fault_model attribute lists the faults that it must survive "
+            ". The system's faults attribute lists the faults that it must survive "
             "(in a stack, each service's faults argument)"
         )
         click.echo(

@@ -29,7 +29,7 @@ class Binaries(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         directory: the directory of the first version, or empty for the installed version.
         upgrade_directory: the directory of the second version, or empty if there is none.
-        programs: the file names of the programs in ``System.needs``.
+        programs: the file names of the programs in ``Server.requires``.
         successors: other names that the server may have in ``upgrade_directory``.
     """
 

@@ -34,8 +34,8 @@ SERVER_ADDRESS: Final = re.compile(
 class DriverOptions(Options, owner="clients"):
     """The options that configure the database driver of any system.
 
-    If your system sets ``retried_vocabularies``, read ``DriverOptions.of(spec).driver_retries`` in
-    its ``open_client`` method, and enable the driver's retries if it is true.
+    If your system sets ``Driver(retries=...)``, read ``DriverOptions.of(spec).driver_retries`` in
+    its deployment's ``open_client``, and enable the driver's retries if it is true.
     """
 
     driver_retries: bool = option(

@@ -147,7 +147,7 @@ def combined(shapes: Iterable[Shape]) -> Shape:
 
 
 class Limit(msgspec.Struct, frozen=True, kw_only=True):
-    """The limits within which a system tolerates a fault, as declared in its ``fault_model``.
+    """The limits within which a system tolerates a fault, as declared in its ``FaultModel``.
 
     Attributes:
         nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``.

@@ -182,7 +182,7 @@ class Links(dict[str, str]):
         )
 
     def at(self, port: str) -> Mapping[str, str]:
-        """Return the addresses of an additional port, given its name in ``System.ports``."""
+        """Return the addresses of an additional port, given its name in ``Server.ports``."""
         return self._further[port]
 
 
@@ -228,7 +228,7 @@ class Node(Protocol):
 
     @property
     def ports(self) -> Mapping[str, str]:
-        """The host:port of each additional port, by its name in ``System.ports``."""
+        """The host:port of each additional port, by its name in ``Server.ports``."""
 
     @property
     def data_dir(self) -> str:

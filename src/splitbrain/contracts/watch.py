@@ -81,7 +81,7 @@ class Watches(Protocol):
     deleted. A write may call ``report_revision`` with the revision of its events, which lets the
     checker decide more cases.
 
-    ``System.level`` names the guarantee of the feed. Each one includes those before it:
+    The system's ``consistency`` names the guarantee of the feed. Each one includes those before it:
 
     - ``ordered`` (the default): a watch delivers every change once, in revision order. Successive
       writes to one key have increasing revisions. Unrelated writes may share a revision.

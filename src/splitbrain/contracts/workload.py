@@ -198,7 +198,7 @@ class Queues(Protocol):
 
     A queue is created empty when it is first used. Elements are unique and JSON-serializable. Each
     method raises ``Definite`` if it certainly enqueued or dequeued nothing. Any other exception
-    means that the outcome is unknown. ``System.level`` names the guarantee of the queues, which
+    means that the outcome is unknown. ``consistency`` names the guarantee of a system's queues, which
     must be in ``checkers.queue.PROMISES``. The default is ``fifo``.
     """
 

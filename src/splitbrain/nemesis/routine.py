@@ -37,7 +37,7 @@ class Reply(msgspec.Struct, frozen=True):
 
 
 class RoutineFault(FaultInjector):
-    """A fault that calls decorated methods of the system. Calls that fail are not errors.
+    """A fault that calls routine operations of the system. Calls that fail are not errors.
 
     Attributes:
         methods: the names of the methods that the system must declare.

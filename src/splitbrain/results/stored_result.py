@@ -2,7 +2,7 @@
 
 A multi-site run records what clients observed at each site, and where the replicas and the leader
 of each shard were. A client belongs to the site of the node that it is bound to. The replicas come
-from ``System.replica_nodes``, and the leaders from the nodes' ``leader`` events.
+from ``Instrumented.replica_nodes``, and the leaders from the nodes' ``leader`` events.
 """
 
 from __future__ import annotations

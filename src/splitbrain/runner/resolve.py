@@ -458,7 +458,7 @@ def inside_model(
 
     Args:
         packages: the candidate nemeses with their fault kinds. By default, these are the faults in
-            ``ALL``, followed by the system's ``further_faults``.
+            ``ALL``, followed by those in the system's ``FaultModel.also``.
         system: the spec's system, if it has already been created.
     """
     system = system or make_system(spec, catalog)
@@ -475,7 +475,7 @@ def inside_model(
 def promised_faults(
     spec: TestSpec, catalog: Catalog, system: SystemUnderTest
 ) -> requirements.Faults:
-    """Return the system's ``further_faults`` that this test and its substrate support."""
+    """Return the faults in ``FaultModel.also`` that this test and its substrate support."""
     if not system.faults(spec).also:
         return {}
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)

@@ -80,7 +80,9 @@ class TriggerSupport:
         if event.name == LEADER_CHANGE and len(spec.nodes) < 2:
             return "the leader of a single node cannot change. Increase --nodes"
         if event.name == LEADER_CHANGE and not capabilities_of(self._system).has_leaders:
-            return f"{spec.system} does not report its leader. Define its method leads"
+            return (
+                f"{spec.system} does not report its leader. Define is_leader in its Deployment"
+            )
         if event.is_disk_call and not capabilities_of(self._system).is_external:
             return (
                 f"{spec.system} does not run on the file system that observes disk calls. Use "

@@ -32,8 +32,7 @@ class Versioned:
     Use this class if your store can make a write conditional on the key's version, such as an ETag,
     CouchDB's ``_rev`` or Consul's ``ModifyIndex``. Your subclass implements ``__init__(self,
     address, timeout_s)``, ``read`` and ``write``. From these, ``Versioned`` provides ``get``,
-    ``put``, ``delete`` and ``cas``, so the subclass can be the ``client`` of a ``ProgramSystem`` or
-    an ``EndpointSystem``.
+    ``put``, ``delete`` and ``cas``, so the subclass can be the ``client`` of a ``SystemUnderTest``.
 
     The store must never give a key the same version twice. Some stores start counting versions from
     the beginning when a key is deleted and created again. For such a store, ``write`` should store

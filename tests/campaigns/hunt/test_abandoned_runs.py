@@ -152,4 +152,4 @@ def test_ctrl_c_ends_a_hunt_whose_client_is_blocked(tool):
     out, err = child.communicate(timeout=200)
     assert child.returncode == 1, err
     assert "garbage-read" in json.loads(out)["findings"][0]["kinds"]
-    assert "not in the fault_model of own-service: power" in err
+    assert "not in the fault model of own-service: power" in err

@@ -29,7 +29,7 @@ def hunt(directory, first_line="", *flags):
     (directory / "server.py").write_text(f"{first_line}\n{(EXAMPLE / 'server.py').read_text()}")
     command = (
         "splitbrain hunt register --on sim --load own_service.py --system own-service "
-        "--option stale=true --first --no-shrink --seed 1 --jobs 1 --minutes 2"
+        "--option own-service.stale=true --first --no-shrink --seed 1 --jobs 1 --minutes 2"
     )
     argv = [sys.executable, "-m", *command.split(), *flags]
     done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
@@ -40,7 +40,7 @@ def test_a_hunt_finds_stale_reads_and_lists_unreached_code(tmp_path):
     code, output = hunt(tmp_path, "def unused():\n    return 'never_called'")
     assert code == 1, output
     assert "not deterministic" not in output
-    assert "not in the fault_model of own-service: power" in output
+    assert "not in the fault model of own-service: power" in output
     page = (tmp_path / "store/hunt/index.html").read_text()
     assert "never_called" in page
     tried = page.partition('id="tried"')[2].partition("</section>")[0]

@@ -65,7 +65,7 @@ def test_an_unknown_verdict_names_the_likely_cause(
     assert result.verdict == "unknown"
     assert hint in result.cause
     assert bool(result.cause) == bool(hint)
-    assert ("same_addresses = True" in result.cause) == (mode in ("strict", "deaf"))
+    assert ("same_addresses=True" in result.cause) == (mode in ("strict", "deaf"))
 
 
 async def has_quorum(self: Any, address: str) -> bool:

@@ -66,7 +66,7 @@ class Target:
 
     Attributes:
         real: the scope on real nodes, or None if the hunt is simulated.
-        simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
+        simulates_program: whether the simulator runs the system's own ``program``.
         given_options: the names of the options that the user specified.
 
     Raises:

@@ -137,7 +137,7 @@ class Hunt:
         chooser: chooses the runs. The default is ``Steering``.
         stopped: returns whether the user has requested a stop.
         fixed: the options that shrinking must keep.
-        simulates_program: whether the simulator runs the programs of a ``ProgramSystem``.
+        simulates_program: whether the simulator runs the system's own ``program``.
         step_of: returns the step of a fault sequence that the task with a number has reached.
 
     Raises:

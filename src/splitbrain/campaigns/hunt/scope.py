@@ -140,10 +140,10 @@ class Scope:
         ]
         undeclared = [kind for kind in kinds if kind not in (*model, *self.named_faults)]
         if undeclared and spec.system in self.catalog.plugin_systems:
-            guide = "stacks" if services_of(test.system, spec) else "add-a-database"
+            page = "guides/stacks" if services_of(test.system, spec) else "reference/systems"
             notes.append(
-                f"the hunt omits faults that are not in the fault_model of {spec.system}: "
-                f"{', '.join(undeclared)}. To add them, see docs/guides/{guide}.md"
+                f"the hunt omits faults that are not in the fault model of {spec.system}: "
+                f"{', '.join(undeclared)}. To add them, see docs/{page}.md"
             )
         return notes
 

@@ -1,6 +1,6 @@
 """Draws the configuration of a simulated run: a short run with frequent faults.
 
-The system contributes its own options (``System.world_options``) and its fault preferences
+The system contributes its own options (``draw_options``) and its fault preferences
 (``SystemFaults``).
 """
 

@@ -8,8 +8,8 @@ _STANDARD = """
     one-way-delay rate reordering restart stale-messages truncate
 """
 STANDARD = frozenset((*ALL, *_STANDARD.split()))
-"""The generic faults that a hunt selects by a system's ``fault_model`` alone.
+"""The generic faults that a hunt selects by the kinds in a system's ``FaultModel`` alone.
 
 Never add a name here or to ``ALL``, because the seeds of existing systems would get different
-schedules. A system opts in to any other fault by naming it in ``also_withstands``.
+schedules. A system opts in to any other fault by naming it in ``FaultModel(also=...)``.
 """

@@ -88,8 +88,8 @@ class _ClientFault(FaultInjector):
         if not system.driver.proxied:
             return (
                 f"needs a separate connection for each client, but the clients of {spec.system} "
-                "share their connections or choose their own addresses. Use a system that is "
-                "based on ProgramSystem, or --client-program"
+                "share their connections or choose their own addresses. Use a system that "
+                "declares Driver(proxied=True), or --client-program"
             )
         starts = (each for each in spec.schedule if each.f == f"start-{cls.name}")
         for start in starts:

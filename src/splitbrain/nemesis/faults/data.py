@@ -102,7 +102,8 @@ class _DataFault(FaultInjector):
         if not system.server.data_files:
             return (
                 f"needs to know which files hold a node's data, but {spec.system} does not "
-                "list any. Add them to the system's class, as in data_files = ('my.log',)"
+                "list any. Add them to the system's class, as in "
+                "server = Server(data_files=('my.log',))"
             )
         for file in system.server.data_files:
             if ".." in file.split("/"):

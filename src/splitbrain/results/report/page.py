@@ -73,7 +73,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
         merged_log: the lines of all logs that lead up to the first anomaly, in time order.
         answers: the error codes that are normal responses and not signs of unavailability, such as
             ``cas-mismatch``.
-        replica_nodes: ``System.replica_nodes`` of the tested system, for a multi-site run.
+        replica_nodes: ``Instrumented.replica_nodes`` of the tested system, for a multi-site run.
         notes: messages about data that was skipped while reading the run.
         legend: a description of each fault, keyed by a name such as ``partition`` or
             ``start-partition``.

@@ -17,8 +17,8 @@ from splitbrain.substrates.local.probes import socket_inodes
 _CLOSED_PER_LINK_MIN = 3
 """With this many closed connections per used link, the nodes are probably rejecting each other."""
 _SAME_ADDRESSES = (
-    "If all nodes must use the same address for a given peer, set same_addresses = True in the "
-    "system's class, and use --on netns for partitions"
+    "If all nodes must use the same address for a given peer, set Server(same_addresses=True) in "
+    "the system's class, and use --on netns for partitions"
 )
 
 

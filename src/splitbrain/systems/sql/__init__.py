@@ -7,9 +7,9 @@ upserts.py     the ways to insert or overwrite a row
 trial.py       tries a variant on the server before the run
 session.py     the interface to a driver, and the ``kv`` and ``txn`` sessions
 risks.py       checks that a test cannot stop the replication of an existing server
-running.py     running servers: single, replicated or existing
-guarantees.py  the fault model, and the anomalies that settings allow
-sql_system.py  ``SqlSystem``, the base class for plugins
+database.py    ``SqlDatabase``, the description of a SQL database
+deployment.py  ``SqlDeployment``, which creates the tables and opens the sessions of a run
+dbapi.py       the connection that wraps a PEP 249 driver
 """
 
 from splitbrain.systems.sql.variants import SqlOptions

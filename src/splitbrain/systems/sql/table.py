@@ -28,7 +28,7 @@ _ASSIGNMENT: Final = re.compile(r"\b(?:SET|UPDATE)\s+v\s*=\s*([^%]*%s[^%]*)$", r
 
 
 class Dialect(msgspec.Struct, frozen=True, kw_only=True):
-    """The SQL statements that differ between databases, for use in a ``SqlSystem``.
+    """The SQL statements that differ between databases, for use in a ``SqlDatabase``.
 
     The test uses one table with two text columns: the primary key ``k`` and the JSON value ``v``.
     The SQL in the attributes ``make``, ``drop``, ``put`` and ``append`` can contain two

@@ -86,7 +86,7 @@ class Stack:
     Args:
         services: the services by name.
         env: environment variables for all commands, such as ``{"DATABASE_URL": "{db}"}``.
-        client: the client, as in ``ProgramSystem``: a class for the ``kv`` vocabulary, or a mapping
+        client: the client, as in ``SystemUnderTest``: a class for the ``kv`` vocabulary, or a mapping
             such as ``{"queue": OrderClient}``. By default, the clients of the entry's system are used.
         entry: the service that clients connect to. It can be omitted if only one is plausible.
         level: the guarantee that the workload checks, such as ``"at-least-once"`` for ``queue``.

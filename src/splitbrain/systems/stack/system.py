@@ -1,4 +1,4 @@
-"""The ``System`` of a stack, which combines the declarations of its services' systems."""
+"""The description of a stack, which combines the declarations of its services' systems."""
 
 from __future__ import annotations
 
