@@ -28,6 +28,7 @@ from splitbrain.campaigns.shrink.pytest_file import python_test
 from splitbrain.contracts.binaries import LAUNCH_ID, Binaries
 from splitbrain.contracts.spec import ScriptedOperation
 from splitbrain.contracts.testbed import Links
+from splitbrain.contracts.variation import setting_options
 from splitbrain.runner.catalog import builtin, parts_of
 from splitbrain.runner.specify import rerun_command
 from splitbrain.skeletons.writer import write_system
@@ -178,9 +179,10 @@ def test_the_configuration_of_etcd_keeps_its_path(text):
 @pytest.mark.parametrize("text", ["1\nother 2", "1\rother=2", "1\\", "1\0"])
 def test_a_server_setting_cannot_change_other_lines(text):
     for system in builtin().systems.values():
-        for name in system.setting_options():
+        for name in setting_options(system.variations):
+            spec = sb.TestSpec(workload="set", options={name: text})
             with pytest.raises(sb.RequestError, match="one line"):
-                system().settings_for(sb.TestSpec(workload="set", options={name: text}))
+                system.variations.settings_for(spec)
 
 
 @few

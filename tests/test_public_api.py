@@ -31,6 +31,10 @@ PUBLIC = {
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome
         run stand_in
+        SystemUnderTest Deployment Server Driver Timeouts FaultModel Variations OnlyIf Setting
+        SqlDatabase SqlDeployment StandardOptions Node Links Testbed RunContext Installation
+        Endpoint split_address decode_value CallThread Grpc end_tasks Txn TxnOptions Footprint
+        HostError NotInstalled
     """,
     "splitbrain.generators": """
         Context Emit Generator PENDING Promise Random any_of cache clients concat

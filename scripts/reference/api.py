@@ -6,7 +6,7 @@ import inspect
 from collections.abc import Iterator
 from enum import Enum
 from functools import cached_property
-from typing import Any
+from typing import Any, Protocol
 
 import splitbrain
 import splitbrain.cluster
@@ -15,25 +15,32 @@ from scripts.reference.markdown import code_list, docstring, fenced, signature, 
 INTRODUCTION = """
 The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md) and
 `splitbrain.cluster`. All other modules are internal. For examples, see
-[Using splitbrain from Python](../guides/python.md) and [Plugins](../guides/plugins.md).
-`splitbrain.__version__` is the installed version.
+[Using splitbrain from Python](../guides/python.md), [Plugins](../guides/plugins.md) and
+[Systems](systems.md). `splitbrain.__version__` is the installed version.
 """
 TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
-    "Errors": "RequestError CannotError Unsupported HarnessError",
-    "Systems": "ProgramSystem Program together EndpointSystem NamespacedSystem SqlSystem Dialect "
-    "Stack Service System Fault Limit stand_in",
+    "Errors": "RequestError CannotError Unsupported NotInstalled HostError HarnessError",
+    "Systems": "SystemUnderTest Deployment Server Driver Timeouts FaultModel Fault Limit "
+    "Variations OnlyIf StandardOptions Setting stand_in",
+    "Nodes and servers": "Program together Node Links Testbed Installation Endpoint split_address",
+    "SQL databases": "SqlDatabase SqlDeployment Dialect",
+    "Stacks": "Stack Service",
     "Routine operations": "operation maintenance",
-    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied",
+    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied "
+    "decode_value CallThread Grpc end_tasks",
+    "Transactions": "Txn TxnOptions Footprint",
     "Assertions in simulated programs": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
     "Checkers": "Checker History Op Result Anomaly Step Observation Budget",
     "Models": "SequentialObject ANY LinearizableChecker",
-    "Faults": "fault FaultInjector Injection Proof Shape Harm Stream",
+    "Faults": "fault FaultInjector RunContext Injection Proof Shape Harm Stream",
     "Fault sequences": "sequence Play",
     "Simulation": "CoveragePoint Agreement",
 }
+UNLISTED = "__version__ System ProgramSystem EndpointSystem NamespacedSystem SqlSystem"
+"""The public names without a section. The classes exist only for the plugins of earlier releases."""
 
 
 def page() -> Iterator[str]:
@@ -42,7 +49,7 @@ def page() -> Iterator[str]:
         topic: {name: getattr(splitbrain, name) for name in names.split()}
         for topic, names in TOPICS.items()
     }
-    if missing := set(splitbrain.__all__).difference(["__version__"], *topics.values()):
+    if missing := set(splitbrain.__all__).difference(UNLISTED.split(), *topics.values()):
         raise ValueError(f"add these public names to TOPICS: {', '.join(sorted(missing))}")
     topics["The minitikv client"] = {
         f"cluster.{name}": getattr(splitbrain.cluster, name)
@@ -68,7 +75,7 @@ def page() -> Iterator[str]:
 def _has_constructor(value: Any) -> bool:
     """Return whether users call this class with arguments that its docstring may not list."""
     return (
-        inspect.isclass(value) and "__init__" in vars(value) and value is not splitbrain.Checker
+        inspect.isclass(value) and "__init__" in vars(value) and Protocol not in value.__bases__
     )
 
 

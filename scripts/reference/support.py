@@ -10,9 +10,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import NamedTuple
 
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog as catalogs
+from splitbrain.systems.requirements import impossible_faults
 
 ROOT = Path(__file__).parents[2]
 COLUMNS = {
@@ -34,14 +36,14 @@ class Row(NamedTuple):
         catalog = catalogs.load(self.load, catalogs.builtin())
         for substrate in ("local", "netns"):
             spec = TestSpec(workload="register", system=self.system, substrate=substrate)
-            if not catalogs.make_system(spec, catalog).impossible(spec).keys() & faults:
+            if not impossible_faults(catalogs.make_system(spec, catalog), spec).keys() & faults:
                 return substrate
         return None
 
     @property
     def takes_endpoints(self) -> bool:
         system = catalogs.load(self.load, catalogs.builtin()).systems[self.system]
-        return bool(getattr(system, "takes_endpoints", False))
+        return capabilities_of(system).takes_endpoints
 
 
 ROWS = (
