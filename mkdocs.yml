@@ -95,6 +95,7 @@ nav:
       - reference/anomalies.md
       - reference/models.md
       - reference/workload-models.md
+      - reference/systems.md
       - reference/api.md
       - reference/generators.md
       - reference/history-formats.md

@@ -59,8 +59,8 @@ def test_commands_use_only_existing_flags():
 
 
 def test_options_are_documented_under_their_standard_names():
-    placeholders_and_plugins = {"my-option", "max-latency", "stale", "my-store.snapshot-every"}
-    known = {entry.name for entry in entries(builtin())} | placeholders_and_plugins
+    plugins = {"my-option", "max-latency", "own-service.stale", "my-store.snapshot-every"}
+    known = {entry.name for entry in entries(builtin())} | plugins
     unknown = [
         (page, name)
         for page, text in PAGES.items()

@@ -10,11 +10,10 @@ from click.testing import CliRunner
 
 from splitbrain.cli import main
 from splitbrain.results.runs import StoredRun, read_run
-from splitbrain.runner.catalog import builtin, load
 
 GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
 TEXT = (GUIDES / "plugins.md").read_text() + (GUIDES / "custom-faults.md").read_text()
-SYSTEM, WORKLOAD, CHECKER, SETTINGS, MODEL, FAULT, FAULT_CLASS = re.findall(
+SYSTEM, WORKLOAD, CHECKER, MODEL, FAULT, FAULT_CLASS = re.findall(
     r"```python\n(.*?)```", TEXT, flags=re.DOTALL
 )
 COMMANDS = re.findall(r"^splitbrain (run .* --load my_.*)$", TEXT, re.MULTILINE)
@@ -102,9 +101,3 @@ def test_the_fault_class_is_proven_by_round_trip_times() -> None:
         assert proof["effective"] is True
         before, after = map(float, re.findall(r"([\d.]+) ms", str(proof["observed"])))
         assert after - before >= 99
-
-
-def test_the_settings_example_lists_its_options(tmp_path: Path) -> None:
-    (plugin := tmp_path / "store.py").write_text(SETTINGS)
-    options = load([str(plugin)], builtin()).options
-    assert options["my-store.snapshot-every"].description.endswith("Hunts try 1, 10, 100.")
