@@ -31,7 +31,7 @@ class StandardOptions(ConsistencyOptions, DriverOptions, LeaseOptions):
     @property
     def sql_access(self) -> tuple[str, ...] | None:
         """The ways in which SQL statements find their rows, if the user has selected any."""
-        from splitbrain.systems.sql.variants import SqlOptions
+        from splitbrain.systems.sql.options import SqlOptions
 
         return SqlOptions.given(self._values).sql_access
 

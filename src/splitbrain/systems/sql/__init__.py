@@ -12,6 +12,6 @@ deployment.py  ``SqlDeployment``, which creates the tables and opens the session
 dbapi.py       the connection that wraps a PEP 249 driver
 """
 
-from splitbrain.systems.sql.variants import SqlOptions
+from splitbrain.systems.sql.options import SqlOptions
 
 OPTIONS = SqlOptions.declarations()

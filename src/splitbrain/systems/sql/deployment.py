@@ -21,12 +21,13 @@ from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.sql.dbapi import DbApiConnection
 from splitbrain.systems.sql.layout import Layout
 from splitbrain.systems.sql.lock_waits import LockWaits
+from splitbrain.systems.sql.options import SqlOptions
 from splitbrain.systems.sql.read_write_split import ReadWriteSplit, TxnReadWriteSplit
 from splitbrain.systems.sql.risks import risk_of
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Dialect
 from splitbrain.systems.sql.trial import try_variant
-from splitbrain.systems.sql.variants import SqlOptions, Variant, variant_of
+from splitbrain.systems.sql.variants import Variant, variant_of
 
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0

@@ -11,8 +11,9 @@ from typing import Any, Final
 
 from splitbrain.env.random import Random
 from splitbrain.errors import Undecodable
+from splitbrain.systems.sql.options import ACCESSES
 from splitbrain.systems.sql.table import PRIMARY_KEY, Dialect, Table, with_integer_keys
-from splitbrain.systems.sql.variants import ACCESSES, Variant
+from splitbrain.systems.sql.variants import Variant
 
 _UNLIMITED: Final = 2**63 - 1
 _FIRST_SERIAL: Final = 10**9

@@ -9,7 +9,8 @@ from typing import Any, Final
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.sql_connection import Connection
-from splitbrain.systems.sql.variants import UPDATE_INSERT, Variant
+from splitbrain.systems.sql.options import UPDATE_INSERT
+from splitbrain.systems.sql.variants import Variant
 
 _Rows = Sequence[Sequence[Any]]
 _Query = Callable[[str], Awaitable[_Rows]]

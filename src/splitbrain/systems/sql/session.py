@@ -14,9 +14,9 @@ from splitbrain.systems.common.sql_connection import Answer, Connection
 from splitbrain.systems.sessions import decode_value
 from splitbrain.systems.sql.layout import Layout, layout_of
 from splitbrain.systems.sql.lock_waits import LockWaits
+from splitbrain.systems.sql.options import DELETE_INSERT
 from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.sql.upserts import Write, upsert
-from splitbrain.systems.sql.variants import DELETE_INSERT
 
 T = TypeVar("T")
 

@@ -21,9 +21,10 @@ from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.sql_connection import Connection
 from splitbrain.systems.common.sql_guarantees import isolation_of
 from splitbrain.systems.sql.layout import Layout
+from splitbrain.systems.sql.options import MIXED, SqlOptions
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import SECONDARY_INDEX
-from splitbrain.systems.sql.variants import MIXED, SqlOptions, Variant
+from splitbrain.systems.sql.variants import Variant
 
 Connect = Callable[[], Awaitable[Connection]]
 

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from splitbrain.errors import Definite, Undecodable
 from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.sessions import decode_value
-from splitbrain.systems.sql import variants
+from splitbrain.systems.sql import options
 from splitbrain.systems.sql.table import Table, text_of
 
 Ask = Callable[..., Awaitable[Answer]]
@@ -130,9 +130,9 @@ async def _unless_duplicate(statement: Awaitable[Answer]) -> bool:
 
 
 _FORMS = {
-    variants.ON_CONFLICT: _on_conflict,
-    variants.UPDATE_INSERT: _update_insert,
-    variants.MERGE: _merge,
-    variants.SELECT_FOR_UPDATE: _select_for_update,
-    variants.DELETE_INSERT: _delete_insert,
+    options.ON_CONFLICT: _on_conflict,
+    options.UPDATE_INSERT: _update_insert,
+    options.MERGE: _merge,
+    options.SELECT_FOR_UPDATE: _select_for_update,
+    options.DELETE_INSERT: _delete_insert,
 }

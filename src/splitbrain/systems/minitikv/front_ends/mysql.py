@@ -20,8 +20,9 @@ from splitbrain.systems.common.sql_connection import Answer
 from splitbrain.systems.minitikv.front_ends.base import FrontEndSession, Pipe
 from splitbrain.systems.mysql.session import IN_DATABASE, outcome
 from splitbrain.systems.sql.layout import Layout
+from splitbrain.systems.sql.options import DELETE_INSERT, ON_CONFLICT
 from splitbrain.systems.sql.session import TxnSession, _Txn
-from splitbrain.systems.sql.variants import DELETE_INSERT, ON_CONFLICT, Variant
+from splitbrain.systems.sql.variants import Variant
 
 T = TypeVar("T")
 
