@@ -18,6 +18,7 @@ nav:
   - Home: README.md
   - Getting started:
       - getting-started/first-test.md
+      - getting-started/sweep-your-application.md
       - getting-started/own-service.md
       - getting-started/simulate-your-service.md
   - Guides:
@@ -54,6 +55,7 @@ nav:
           - guides/drills.md
           - guides/ci.md
       - Search for bugs:
+          - guides/sweeps.md
           - guides/python-simulation.md
           - guides/hunting.md
           - guides/dask.md

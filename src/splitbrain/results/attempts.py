@@ -6,6 +6,7 @@ Besides its history, an attempt has an event of the kind ``call`` for each call 
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
@@ -70,9 +71,19 @@ def attempt_text(
     return headline, tuple(f"  {visible(shorten(line, _WIDTH))}" for line in lines)
 
 
+def faults_text(faults: Sequence[str]) -> str:
+    """Name the faults of an attempt.
+
+    >>> faults_text(["kill", "lost-reply", "kill"])
+    '2 kills and a lost reply'
+    """
+    nouns = ((FAULT_NOUNS[name], count) for name, count in Counter(faults).items())
+    return and_list([f"a {one}" if n == 1 else f"{n} {many}" for (one, many), n in nouns])
+
+
 def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
-    if faults := [FAULT_NOUNS[call["fault"]][0] for call in calls if call["fault"]]:
-        return "after " + and_list([f"a {noun}" for noun in faults])
+    if faults := [call["fault"] for call in calls if call["fault"]]:
+        return f"after {faults_text(faults)}"
     if is_invalid and any(call["actor"] for call in calls):
         return "in a race"
     return "without any fault"

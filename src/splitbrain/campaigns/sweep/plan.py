@@ -117,6 +117,7 @@ class Plan:
         if not schedule.steps or len(schedule.steps) >= self._settings.max_faults:
             return
         points = {step.point for step in schedule.steps}
+        follows_partition = schedule.steps[-1].fault == "partition"
         last = max(n for n, call in enumerate(calls) if points & {call.before, call.after})
         for call in calls[last + 1 :]:
             is_new = call.name not in self._known_names and call.point.occurrence == 1
@@ -125,7 +126,8 @@ class Plan:
                 continue
             self._known.add(call.point)
             for rank, step in self._add_call(call, is_recovery=True):
-                if rank <= _DROPS and step.fault != "partition":
+                # A partition is worth an attempt only during the recovery from another one.
+                if follows_partition if step.fault == "partition" else rank <= _DROPS:
                     rank = _RECOVERY if call.has_effect else _READS
                     self._push(
                         rank, Schedule((*schedule.steps, step)), _urgency(step.fault, call)

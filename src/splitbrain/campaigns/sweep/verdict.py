@@ -11,7 +11,7 @@ from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Schedule
 from splitbrain.campaigns.sweep.plan import REPEATED, Plan
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
-from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.results.attempts import FAULT_NOUNS, faults_text
 from splitbrain.results.sweeps import AttemptRecord, SweptCall
 from splitbrain.results.text import and_list, plural, visible
 
@@ -76,6 +76,8 @@ def conclude(
     others = [_line("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
     if more := len(reasons[1 + _EXAMPLES_MAX :]):
         others.append(_line("", f"and {more} more"))
+    if reasons[0][0] == "unconfirmed" and findings.has_programs and settings.preload:
+        others.append(_line("cause", "timing, or the preloading of libraries (preload)"))
     evidence = findings.shown.details if findings.shown else ()
     headline = f"UNKNOWN: {visible(reasons[0][1])}"
     return UNKNOWN, reasons[0][0], headline, [*evidence, *others, *lines]
@@ -102,8 +104,8 @@ def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
     if reason == "unconfirmed":
         return reason, f"{text}, but passed when the attempt was repeated"
     if reason == "test-error":
-        faults = [f"a {FAULT_NOUNS[step.fault][0]}" for step in attempt.schedule.steps]
-        when = f"after {and_list(faults)}" if faults else "without any fault"
+        faults = [step.fault for step in attempt.schedule.steps]
+        when = f"after {faults_text(faults)}" if faults else "without any fault"
         return reason, f"{when if not attempt.schedule.order else 'in a race'}, {text}"
     return reason, text
 
