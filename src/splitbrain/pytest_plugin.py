@@ -382,7 +382,8 @@ def _expected_verdict(item: pytest.Item) -> str | None:
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Run all attempts of a sweep. A project's own marker ``sweep`` has no stack, and is ignored."""
     kinds = (type(it) for marker in item.iter_markers("sweep") for it in marker.args)
-    if not any(
+    has_project = any("compose" in marker.kwargs for marker in item.iter_markers("sweep"))
+    if not has_project and not any(
         base.__module__.startswith("splitbrain.") for it in kinds for base in it.__mro__
     ):
         return None

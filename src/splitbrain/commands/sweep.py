@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.commands.flags import JSON, LOAD, POSITIVE, STORE
+from splitbrain.commands.flags import FILE, JSON, LOAD, POSITIVE, STORE
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
-from splitbrain.commands.output import LiveLine, exit_with
+from splitbrain.commands.output import LiveLine, exit_with, sweep_row
 from splitbrain.errors import RequestError, SplitbrainError, UnknownName
 
 if TYPE_CHECKING:
@@ -111,6 +111,27 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--system", metavar="NAME", help="The stack to test, if the plugins define several."
 )
+@click.option(
+    "--compose",
+    multiple=True,
+    type=click.Path(exists=True, dir_okay=False),
+    metavar="FILE",
+    help="Test a private copy of this Compose project instead of a stack. Repeat the flag for "
+    "override files.",
+)
+@click.option(
+    "--protect",
+    multiple=True,
+    metavar="SERVICE",
+    help="A Compose service whose calls get no faults, such as a mock. Repeatable.",
+)
+@click.option(
+    "--setup",
+    multiple=True,
+    metavar="SERVICE",
+    help="A Compose service that runs once and exits, such as a migration. Repeatable. This is "
+    "implied if another service depends on its completion.",
+)
 @_settings
 @click.option(
     "--preload/--no-preload",
@@ -125,6 +146,9 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     metavar="STEP",
     help="Make only this attempt, as printed by a failing sweep. Repeat the flag for each step.",
 )
+@click.option(
+    "--junit", type=FILE, help="Write the results to this file as JUnit XML. Default: no file."
+)
 @STORE
 @JSON
 @click.pass_context
@@ -135,7 +159,11 @@ def command(
     check: str,
     load: tuple[str, ...],
     system: str | None,
+    compose: tuple[str, ...],
+    protect: tuple[str, ...],
+    setup: tuple[str, ...],
     attempt: tuple[str, ...],
+    junit: Path | None,
     store: Path,
     as_json: bool,
     **settings: Any,
@@ -154,7 +182,7 @@ def command(
     test, live = CommandTest(actions, check), LiveLine(sys.stderr)
     sweeper = Sweeper(
         " | ".join(actions),
-        _application(load, system),
+        _application(load, system, compose, protect, setup),
         SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
         store=store,
         only=Schedule.parse(attempt) if attempt else None,
@@ -169,11 +197,29 @@ def command(
             raise
     finally:
         live.clear()
-    _print(sweeper, as_json=as_json)
+    _print(sweeper, junit, as_json=as_json)
     exit_with(EXIT_CODES[sweeper.record.verdict or "unknown"])
 
 
-def _application(load: Sequence[str], system: str | None) -> Application:
+def _application(
+    load: Sequence[str],
+    system: str | None,
+    compose: Sequence[str],
+    protect: Sequence[str],
+    setup: Sequence[str],
+) -> Application:
+    if not compose:
+        if protect or setup:
+            raise RequestError(f"{'--protect' if protect else '--setup'} requires --compose")
+        return _stack_application(load, system)
+    if load or system:
+        raise RequestError("--compose cannot be combined with --load or --system")
+    from splitbrain.campaigns.sweep.compose import ComposeApplication
+
+    return ComposeApplication(compose, protect=protect, setup=setup)
+
+
+def _stack_application(load: Sequence[str], system: str | None) -> Application:
     from splitbrain.campaigns.sweep.stack import StackApplication
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack
@@ -187,7 +233,7 @@ def _application(load: Sequence[str], system: str | None) -> Application:
     if not stacks:
         raise RequestError(
             'no stack was found. Define SYSTEMS = {"shop": splitbrain.Stack(...)} in a file, and '
-            "pass it with --load"
+            "pass it with --load, or pass a Compose file with --compose"
         )
     if system is None and len(stacks) > 1:
         raise RequestError(f"choose a stack with --system: {', '.join(stacks)}")
@@ -220,12 +266,14 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
     return shlex.join([*words, *(word for text in texts for word in ("--attempt", text))])
 
 
-def _print(sweeper: Sweeper, *, as_json: bool) -> None:
+def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
+    from splitbrain.results.sweep_junit import write_junit
     from splitbrain.results.sweeps import sweep_text
 
     assert sweeper.directory is not None
     if as_json:
-        row = {**msgspec.to_builtins(sweeper.record), "directory": str(sweeper.directory)}
-        click.echo(msgspec.json.encode(row))
+        click.echo(msgspec.json.encode(sweep_row(sweeper.record, sweeper.directory)))
     else:
         click.echo(sweep_text(sweeper.record, sweeper.directory))
+    if junit is not None:
+        write_junit(junit, sweeper.record, sweeper.directory)

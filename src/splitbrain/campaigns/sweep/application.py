@@ -5,16 +5,28 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Journal, Node
+from splitbrain.contracts.testbed import Journal, NodeState, Observation
 from splitbrain.substrates.proxy.client import Proxies
 
 _BUSY_SAMPLES: Final = 3
 _SAMPLE_S: Final = 0.004
+
+
+class Process(Protocol):
+    """The part of ``contracts.testbed.Node`` that a sweep uses."""
+
+    def state(self) -> NodeState: ...
+    async def restart(self) -> None: ...
+    async def kill(self) -> None: ...
+    async def pause(self) -> None: ...
+    async def resume(self) -> None: ...
+    async def observe(self) -> Observation: ...
+    async def log_tail(self, lines: int = 20) -> Sequence[str]: ...
 
 
 class Application(Protocol):
@@ -52,7 +64,7 @@ class Application(Protocol):
     async def close(self) -> None:
         """Remove everything. This is also called if ``open`` has failed."""
 
-    def node(self, name: str) -> Node:
+    def node(self, name: str) -> Process:
         """Return a node, to kill, pause, restart or observe it."""
 
     async def is_listening(self, node: str) -> bool | None:

@@ -12,10 +12,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import Application, Process
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
-from splitbrain.contracts.testbed import Node
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
 
@@ -31,7 +30,7 @@ _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
 
 
-async def _restart(node: Node) -> None:
+async def _restart(node: Process) -> None:
     with contextlib.suppress(NodeFailed):
         await node.restart()
 
@@ -91,8 +90,8 @@ class Programs:
         listens, silent_s = await application.is_listening(node), began_s
         while application.node(node).state().status != "exited":
             now_s = time.monotonic()
-            if listens is False:
-                listens, silent_s = await application.is_listening(node), now_s
+            if not listens and (listens := await application.is_listening(node)) is not None:
+                silent_s = now_s  # a container may reveal its port only by listening
             silent_s = max(silent_s, *seen.values(), 0)
             has_signs = bool(listens or seen)
             if has_signs and expected is not None and expected <= seen.keys():

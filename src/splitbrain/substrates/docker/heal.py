@@ -32,7 +32,7 @@ _FAILURES = (docker.errors.DockerException, requests.exceptions.RequestException
 
 
 def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[str, ...]]:
-    """Remove all containers, networks and volumes with the label, including running containers.
+    """Remove all containers, networks, volumes and images with the label, even running ones.
 
     Args:
         label: the run's label.
@@ -77,6 +77,9 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
                 entry["Name"],
                 partial(client.remove_volume, entry["Name"], force=True),
             )
+        for entry in client.images(filters=filters):  # the newest, which has no children, is first
+            for name in set(entry["RepoTags"] or ()) - {"<none>:<none>"} or [entry["Id"]]:
+                remove("image", name, partial(client.remove_image, name))
     except _FAILURES as error:
         left.append(f"cannot list the Docker objects of run {label}: {reason(error)}")
     finally:

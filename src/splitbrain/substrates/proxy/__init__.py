@@ -57,13 +57,29 @@ class LinkState(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     reset: bool = False
 
 
+class Redirection(msgspec.Struct, frozen=True, kw_only=True):
+    """Where a link accepts the connections that a firewall has redirected.
+
+    Attributes:
+        sockets: the path of a Unix socket that hands out TCP sockets of the firewall's namespace.
+        port: the port to which the firewall redirects them.
+    """
+
+    sockets: str
+    port: int
+
+
 class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
-    """The name and destination of a link to open, and whether it recognizes calls."""
+    """The name and destination of a link to open, and whether it recognizes calls.
+
+    With a ``redirection``, each connection keeps its original port, and ``port`` is ignored.
+    """
 
     name: str
     port: int
     host: str = "127.0.0.1"
     parses: bool = False
+    redirection: Redirection | None = None
 
 
 class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

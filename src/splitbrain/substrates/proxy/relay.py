@@ -20,6 +20,7 @@ from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.gates import Gate, ParsedConnection, Watch
 from splitbrain.substrates.proxy.pipe import END, RESET, Ending, Item, Pipe, Wire
+from splitbrain.substrates.proxy.redirection import bound_socket, original_port
 from splitbrain.substrates.proxy.traps import Trap
 
 BUFFER_BYTES_MAX = 1 << 20
@@ -286,10 +287,12 @@ class _Relay:
             self._connecting = self.loop.create_task(self._connect())
 
     async def _connect(self) -> None:
+        spec, client = self._link.spec, self._client_end.transport
         try:
-            await self.loop.create_connection(
-                lambda: self._server_end, self._link.spec.host, self._link.spec.port
-            )
+            port = spec.port
+            if spec.redirection and client:
+                port = original_port(client.get_extra_info("socket"))
+            await self.loop.create_connection(lambda: self._server_end, spec.host, port)
         except OSError:
             self._client_end.reset()  # as the server's kernel would for a closed port
 
@@ -327,10 +330,13 @@ class Link:
         self._connections = self._forward_bytes = self._backward_bytes = self._resets = 0
 
     async def listen(self) -> int:
-        """Listen on a free loopback port, and return it."""
+        """Listen on a free loopback port, or at the link's redirection, and return the port."""
         factory: Callable[[], asyncio.Protocol] = lambda: _Relay(self).accept()  # noqa: E731
         loop = asyncio.get_running_loop()
-        self._server = await loop.create_server(factory, "127.0.0.1", 0, backlog=128)
+        if redirection := self.spec.redirection:
+            self._server = await loop.create_server(factory, sock=bound_socket(redirection))
+        else:
+            self._server = await loop.create_server(factory, "127.0.0.1", 0, backlog=128)
         port: int = self._server.sockets[0].getsockname()[1]
         return port
 

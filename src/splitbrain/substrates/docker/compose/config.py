@@ -1,0 +1,224 @@
+"""Reads a Compose project, and derives a file that shares nothing with its other copies."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+from splitbrain.errors import NotInstalled, RequestError
+
+_UNSUPPORTED: Final = {
+    "network_mode": "its traffic would bypass the proxy",
+    "external_links": "it would call containers outside the project",
+    "volumes_from": "its volumes cannot be copied",
+    "use_api_socket": "it could change containers outside the copy",
+    "provider": "it is not a container",
+    "models": "the models are outside the project",
+    "pre_start": "the hook would not run",
+    "post_start": "the hook would not run",
+}
+_REPLACED: Final = frozenset(
+    {"container_name", "depends_on", "deploy", "develop", "links", "logging", "mac_address"}
+    | {"networks", "ports", "profiles", "pull_policy", "restart", "scale", "volumes"}
+)
+"""The keys of a service that the copy omits, or implements by itself."""
+
+
+@dataclass(frozen=True)
+class Mount:
+    """A volume or a bind mount. An anonymous volume has no source."""
+
+    kind: str
+    source: str
+    target: str
+    is_read_only: bool = False
+
+
+@dataclass(frozen=True)
+class Service:
+    """What a service's container does not show.
+
+    Attributes:
+        image: the name of its image, or "" if the project builds it.
+        ports: the TCP ports in its ``ports`` and ``expose``.
+        depends_on: the condition for each service that must start first.
+        aliases: its host names in each of its networks.
+        links: the service behind each additional host name that it uses.
+    """
+
+    image: str
+    replicas: int
+    ports: tuple[int, ...]
+    depends_on: Mapping[str, str]
+    aliases: Mapping[str, tuple[str, ...]]
+    links: Mapping[str, str]
+    mounts: tuple[Mount, ...]
+
+
+class Project:
+    """A project with its variables, includes and overrides resolved.
+
+    Raises:
+        NotInstalled: Compose is missing.
+        RequestError: the project is invalid, or cannot be copied.
+    """
+
+    def __init__(self, files: Sequence[str | Path]) -> None:
+        self.command, is_v1 = _find_compose()
+        self._config = config = _resolve(self.command, files, is_v1=is_v1)
+        self._entries: dict[str, dict[str, Any]] = config.get("services") or {}
+        self._built = {
+            entry["image"]: name
+            for name, entry in self._entries.items()
+            if "build" in entry and "image" in entry
+        }
+        for name, entry in self._entries.items():
+            for problem in self._problems(entry):
+                raise RequestError(
+                    f"cannot copy the service {name!r}, because it uses {problem}. Change the "
+                    "service in an override file, and pass both files"
+                )
+        services = {name: self._service(name, entry) for name, entry in self._entries.items()}
+        self.services = {name: each for name, each in services.items() if each.replicas}
+        if not self.services:
+            raise RequestError(f"{files[0]} has no services")
+
+    def _problems(self, entry: Mapping[str, Any]) -> Iterator[str]:
+        for key in _UNSUPPORTED.keys() & entry.keys():
+            yield f"{key}, so {_UNSUPPORTED[key]}"
+        for key in ("pid", "ipc"):
+            if str(entry.get(key)).startswith(("host", "service:", "container:")):
+                yield f"{key}: {entry[key]}, so it would not be isolated"
+        for kind in ("secrets", "configs"):
+            for used in entry.get(kind, ()):
+                name = used if isinstance(used, str) else used["source"]
+                if "file" not in self._config.get(kind, {}).get(name, {}):
+                    yield f"{name!r} in {kind}, which is not a file"
+        for volume in entry.get("volumes", ()):
+            mount = _mount(volume)
+            if mount.kind not in ("bind", "volume", "tmpfs"):
+                yield f"a mount of type {mount.kind}, which cannot be copied"
+            elif isinstance(volume, dict) and volume.get("volume", {}).get("subpath"):
+                yield f"a subpath of the volume {mount.source}, which cannot be copied"
+            elif mount.kind == "bind" and Path(mount.source).is_socket():
+                yield f"the socket {mount.source}, which leads outside the copy"
+
+    def _service(self, name: str, entry: Mapping[str, Any]) -> Service:
+        own = (name, *(entry[key] for key in ("container_name", "hostname") if key in entry))
+        ports = (*entry.get("ports", ()), *entry.get("expose", ()))
+        links = (link.partition(":") for link in entry.get("links", ()))
+        mounts = map(_mount, entry.get("volumes", ()))
+        return Service(
+            image="" if self._builder(name) else entry["image"],
+            replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
+            ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
+            depends_on={k: v["condition"] for k, v in entry.get("depends_on", {}).items()},
+            aliases={
+                network: (*own, *(settings or {}).get("aliases", ()))
+                for network, settings in (entry.get("networks") or {"default": None}).items()
+            },
+            links={alias or service: service for service, _, alias in links},
+            mounts=tuple(mount for mount in mounts if mount.kind != "tmpfs"),
+        )
+
+    def _builder(self, name: str) -> str | None:
+        """Return the service whose build produces this service's image."""
+        entry = self._entries[name]
+        return name if "build" in entry else self._built.get(entry["image"])
+
+    def templates(self, prefix: str, labels: Mapping[str, str]) -> dict[str, Any]:
+        """Return a Compose file for containers named PREFIX-SERVICE, without networks or volumes."""
+        services = {}
+        tags = {name: f"{prefix}:{number}" for number, name in enumerate(self._entries)}
+        for name in self.services:
+            old = self._entries[name]
+            services[name] = new = {k: v for k, v in old.items() if k not in _REPLACED}
+            new |= {"container_name": f"{prefix}-{name}", "network_mode": "none"}
+            new["labels"] = {**old.get("labels", {}), **labels}
+            new["volumes"] = [it for it in old.get("volumes", ()) if _mount(it).kind == "tmpfs"]
+            if resources := old.get("deploy", {}).get("resources"):
+                new["deploy"] = {"resources": resources}
+            if builder := self._builder(name):
+                new["image"] = tags[builder]
+            if "build" in old:
+                new["build"] = {**old["build"], "labels": dict(labels)}
+                new["build"].pop("tags", None)
+        shared: dict[str, Any] = {
+            k: self._config[k] for k in ("secrets", "configs") if k in self._config
+        }
+        return {"services": services, **shared}
+
+
+def tcp_port(entry: str | int | Mapping[str, Any]) -> int | None:
+    """Return the container's port in an entry of ``ports`` or ``expose``, unless it is not TCP.
+
+    >>> tcp_port("127.0.0.1:80:8000/tcp"), tcp_port({"target": 53, "protocol": "udp"})
+    (8000, None)
+    """
+    if isinstance(entry, Mapping):
+        entry = f"{entry['target']}/{entry.get('protocol', 'tcp')}"
+    ports, _, protocol = str(entry).rpartition(":")[2].partition("/")
+    return int(ports.partition("-")[0]) if protocol in ("", "tcp") else None
+
+
+def _mount(entry: str | Mapping[str, Any]) -> Mount:
+    if isinstance(entry, str):  # Compose 1 keeps the short syntax
+        source, target, *modes = entry.split(":") if ":" in entry else ("", entry)
+        entry = {
+            "type": "bind" if source.startswith("/") else "volume",
+            "source": source,
+            "target": target,
+            "read_only": "ro" in ",".join(modes).split(","),
+        }
+    source, target = (entry.get(key, "").replace("$$", "$") for key in ("source", "target"))
+    return Mount(entry["type"], source, os.path.normpath(target), entry.get("read_only", False))
+
+
+def _find_compose() -> tuple[tuple[str, ...], bool]:
+    """Return the command, and whether it is version 1."""
+    for command in (("docker", "compose"), ("docker-compose",)):
+        try:
+            result = _run((*command, "version", "--short"))
+        except OSError:
+            continue
+        if result.returncode == 0:
+            return command, result.stdout.startswith("1.")
+    raise NotInstalled(
+        "Docker Compose is not installed. See https://docs.docker.com/compose/install/"
+    )
+
+
+def _resolve(
+    command: Sequence[str], files: Sequence[str | Path], *, is_v1: bool
+) -> dict[str, Any]:
+    flags = [f"--file={file}" for file in files]
+    result = _run((*command, *flags, "config", *(() if is_v1 else ("--format=json",))))
+    if result.returncode:
+        raise RequestError(f"Compose rejected {files[0]}: {result.stderr.strip()}")
+    if not is_v1:
+        return dict(json.loads(result.stdout))
+    try:
+        import yaml
+    except ImportError:
+        raise NotInstalled(
+            "Docker Compose 1 requires the Python package pyyaml. Install that, or Compose 2"
+        ) from None
+    config: dict[str, Any] = yaml.safe_load(result.stdout)
+    active = set(os.environ.get("COMPOSE_PROFILES", "").split(","))
+    config["services"] = {
+        name: entry
+        for name, entry in config["services"].items()
+        if "profiles" not in entry or active.intersection(entry["profiles"])
+    }
+    return config
+
+
+def _run(argv: Sequence[str]) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        argv, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )

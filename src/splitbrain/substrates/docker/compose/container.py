@@ -1,0 +1,150 @@
+"""A container that is created anew, from the same configuration, whenever its state is reset."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from splitbrain.contracts.testbed import NodeState, Observation
+from splitbrain.errors import HostError, NodeFailed
+from splitbrain.substrates.docker.engine import Engine
+from splitbrain.substrates.docker.node import pid_mismatch
+from splitbrain.substrates.tools import procfs
+
+_POLL_S: Final = 0.04
+_HEALTH_TIMEOUT_S: Final = 30.0
+_SHUTDOWN_S: Final = 30
+
+
+class Container:
+    """A node of a copied project, or one of splitbrain's own containers.
+
+    Args:
+        docker_name: the container's name in Docker.
+        config: the body of Docker's request to create it.
+        log: the file to which its output is appended when it is removed.
+
+    Attributes:
+        pid: its first process on this machine, or 0 if that has already exited.
+    """
+
+    def __init__(
+        self, engine: Engine, name: str, docker_name: str, config: Mapping[str, Any], log: Path
+    ) -> None:
+        self.name, self._engine, self._docker_name, self._log = name, engine, docker_name, log
+        # Periodic health checks would add calls to the test, and their interval would delay it.
+        self._health: Mapping[str, Any] = config.get("Healthcheck") or {}
+        self.config = {**config, "Healthcheck": {"Test": ["NONE"]}}
+        self._status, self._exists = "new", False
+        self.pid = self._started = self._incarnation = 0
+
+    def state(self) -> NodeState:
+        if self._status == "running" and not procfs.is_running(self.pid, self._started):
+            self._status = "exited"
+        return NodeState(status=self._status, incarnation=self._incarnation)
+
+    async def create(self) -> None:
+        self._status, self._exists = "new", True
+        await self._engine.call("create_container_from_config", self.config, self._docker_name)
+
+    async def restart(self) -> None:
+        """Start the container, unless it is running."""
+        if self.state().status in ("running", "paused"):
+            return
+        if self._status == "exited":
+            await self.exit_code()  # Docker may not have noticed yet
+        self._status = "starting"
+        try:
+            await self._call("start")
+        except (HostError, FileNotFoundError) as error:
+            self._status = "exited"
+            raise NodeFailed(self.name, str(error)) from error
+        details = await self._call("inspect_container")
+        self.pid = details["State"]["Pid"]
+        process = procfs.read_process(self.pid)
+        if process and process.alive and (problem := pid_mismatch(details["Id"], self.pid)):
+            raise HostError(problem)
+        self._status, self._started = "running", process.start if process else -1
+        self._incarnation += 1
+
+    async def kill(self) -> None:
+        previous, self._status = self._status, "killed"
+        if previous in ("new", "killed"):
+            return
+        try:
+            await self._call("kill")
+        except HostError:
+            if procfs.is_running(self.pid, self._started):
+                raise
+        await self.exit_code()
+
+    async def shut_down(self) -> None:
+        """Send the container's stop signal, and wait until it has exited."""
+        self._status = "killed"
+        await self._call("stop", timeout=self.config.get("StopTimeout") or _SHUTDOWN_S)
+
+    async def pause(self) -> None:
+        if self.state().status == "running":
+            self._status = "paused"
+            await self._call("pause")
+
+    async def resume(self) -> None:
+        if self._status == "paused":
+            self._status = "running"
+            await self._call("unpause")
+
+    async def observe(self) -> Observation:
+        state = (await self._call("inspect_container"))["State"]
+        process = "stopped" if state["Paused"] else "running" if state["Running"] else "absent"
+        return Observation(process=process)
+
+    async def exit_code(self) -> int:
+        """Wait until the container has exited, and return its exit code."""
+        return int((await self._call("wait"))["StatusCode"])
+
+    async def log_tail(self, lines: int = 20) -> Sequence[str]:
+        output: bytes = await self._call("logs", tail=lines)
+        return output.decode(errors="replace").splitlines()
+
+    async def execute(self, argv: Sequence[str], timeout_s: float) -> bool:
+        """Run a command in the container, and return whether it succeeded in time."""
+        call, deadline_s = self._engine.call, time.monotonic() + timeout_s
+        with contextlib.suppress(HostError, FileNotFoundError):  # the container has exited
+            execution = await self._call("exec_create", list(argv))
+            await call("exec_start", execution, detach=True)
+            while time.monotonic() < deadline_s:
+                await asyncio.sleep(_POLL_S)
+                if (code := (await call("exec_inspect", execution))["ExitCode"]) is not None:
+                    return bool(code == 0)
+        return False
+
+    async def is_healthy(self) -> bool | None:
+        """Run the health check, or return None if there is none."""
+        kind, *argv = self._health.get("Test") or ["NONE"]
+        if kind == "NONE":
+            return None
+        shell = (self.config.get("Shell") or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
+        timeout_s = self._health.get("Timeout", 0) / 1e9 or _HEALTH_TIMEOUT_S
+        return await self.execute([*shell, *argv], timeout_s)
+
+    async def keep_files(self) -> None:
+        """Make the present files the starting point of later containers."""
+        self.config["Image"] = (await self._call("commit"))["Id"]
+
+    async def remove(self) -> None:
+        """Kill the container, save its output, and discard its writable layer."""
+        if self._exists:
+            with contextlib.suppress(FileNotFoundError):
+                await self.kill()
+                output = await self._call("logs")
+                with self._log.open("ab") as file:
+                    file.write(output)
+                await self._call("remove_container", force=True, v=True)
+            self._exists = False
+
+    async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
+        return await self._engine.call(method, self._docker_name, *args, **kwargs)
