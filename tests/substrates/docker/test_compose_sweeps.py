@@ -160,7 +160,7 @@ def objects(tool):
 
 def test_a_killed_worker_charges_twice(shop):
     step = "kill at after-request(worker->bank POST /charges => data)#1"
-    result = shop.call(*SHOP, "--attempt", step)
+    result = shop.call(*SHOP, "--attempt", step, timeout_s=250)
     assert (result.returncode, "2 charges" in result.stdout) == (1, True), result
     (log,) = shop.store.glob("sweep/2*/logs/worker-1.log")
     assert log.read_text().count("charged order 1") == 3
