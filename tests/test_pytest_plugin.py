@@ -403,6 +403,7 @@ def test_runs_are_recorded_as_junit_properties(pytester):
 @pytest.mark.integration
 def test_documented_examples_pass(pytester):
     blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), flags=re.DOTALL)
+    blocks = [block for block in blocks if "etcd" not in block]  # a deep test runs that one
     assert len(blocks) == 5
     pytester.makepyfile("\n".join(blocks))
     run(pytester, "--splitbrain-base-seed", "1").assert_outcomes(passed=6)

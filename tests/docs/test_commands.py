@@ -80,9 +80,10 @@ def test_simulations_print_the_documented_output(command, output, tmp_path, monk
 @pytest.mark.processes
 @pytest.mark.skipif(shutil.which("etcd") is None, reason="apt install etcd-server")
 @pytest.mark.deep
-def test_the_pytest_example_of_the_readme_passes(tmp_path):
-    (code,) = re.findall(r"```python\n(.*?)```", PAGES["README.md"], flags=re.DOTALL)
-    (tmp_path / "test_readme.py").write_text(code)
+def test_the_pytest_example_with_etcd_passes(tmp_path):
+    blocks = re.findall(r"```python\n(.*?)```", PAGES["docs/guides/pytest.md"], flags=re.DOTALL)
+    (code,) = (block for block in blocks if "etcd" in block)
+    (tmp_path / "test_etcd.py").write_text(code)
     command = [sys.executable, "-m", "pytest", "--splitbrain-seed", "1"]
     run = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert "1 passed" in run.stdout, run.stdout

@@ -34,7 +34,9 @@ class SavedKeys:
     async def restore(self, connection: ReconnectingConnection) -> None:
         await connection.ask_all(_INTERRUPT)
         await _execute(connection, _DISCONNECT)
-        current = await _configuration(connection)
+        current, used = self.configuration, await connection.ask("INFO", "commandstats")
+        if b"cmdstat_config:" in used or b"cmdstat_config|set:" in used:  # reading it is slow
+            current = await _configuration(connection)
         settings: list[Command] = [
             ("CONFIG", "SET", name, value)
             for name, value in self.configuration.items()
