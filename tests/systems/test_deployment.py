@@ -6,11 +6,14 @@ import asyncio
 import re
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 import splitbrain as sb
 from splitbrain.runner.catalog import builtin, with_system_options
+from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.written_keys import ALL_WRITES, TrackedSession
 
 
 def members(kind):
@@ -48,9 +51,9 @@ class Memory:
         self.data.pop(key, None)
 
 
-def run(system, directory, **settings):
+def run(system, directory, workload="register", **settings):
     defaults = {"on": "local", "nemesis": "none", "time_limit": 1}
-    return sb.run("register", system=system, results_dir=directory, **defaults | settings)
+    return sb.run(workload, system=system, results_dir=directory, **defaults | settings)
 
 
 def traced(calls, *, failing=""):
@@ -118,6 +121,75 @@ def test_existing_data_is_neither_read_nor_changed(tmp_path):
 
     assert run(Shared, tmp_path, endpoints="a:1").valid
     assert data == dict.fromkeys(map(str, range(100)), "theirs")
+
+
+@pytest.mark.parametrize(
+    ("methods", "client", "advice"),
+    [
+        (("create_namespace", "drop_namespace"), Memory, "Define open_client"),
+        ((), type("Bare", (), {"get": Memory.get, "put": Memory.put}), r"define delete\(key\)"),
+    ],
+)
+def test_a_client_that_would_harm_existing_servers_is_rejected(
+    methods, client, advice, tmp_path
+):
+    kind = type("Servers", (sb.Deployment,), dict.fromkeys(methods, lambda self: None))
+    system = type("Store", (sb.SystemUnderTest,), {"client": client, "Deployment": kind})
+    with pytest.raises(sb.RequestError, match=advice):
+        run(system, tmp_path, endpoints="a:1")
+
+
+class Queues:
+    def __init__(self, data):
+        self.data = data
+
+    async def enqueue(self, queue, element):
+        self.data.setdefault(queue, []).append(element)
+
+    async def dequeue(self, queue):
+        if not self.data.setdefault(queue, []):
+            raise sb.Definite("empty")
+        return self.data[queue].pop(0)
+
+    async def drain(self, queue):
+        elements, self.data[queue] = self.data.get(queue, []), []
+        return elements
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("can_delete", [True, False])
+def test_queues_are_deleted_or_named_in_a_warning(can_delete, tmp_path, caplog):
+    data = {"queue-0": ["theirs"]}
+    kind = type("Client", (Queues,), {"delete": Memory.delete} if can_delete else {})
+    clients = {"queue": lambda address, timeout_s: kind(data)}
+    system = type("Broker", (sb.SystemUnderTest,), {"client": clients})
+    assert run(system, tmp_path, "queue", endpoints="a:1").valid
+    assert (data == {"queue-0": ["theirs"]}) is can_delete
+    assert ("Delete the queues that begin with splitbrain:" in caplog.text) is not can_delete
+
+
+@pytest.mark.parametrize("error", [RuntimeError, sb.HostError, asyncio.CancelledError])
+def test_a_failed_cleanup_names_the_namespace(error, caplog):
+    class Servers(sb.Deployment):
+        def create_namespace(self):
+            pass
+
+        async def drop_namespace(self):
+            raise error("refused")
+
+    spec = sb.TestSpec(workload="register", substrate="local", options={"endpoints": "a:1"})
+    cluster = Cluster(sb.SystemUnderTest(), spec, None, Servers)
+    asyncio.run(cluster.ready())
+    with pytest.raises((sb.HostError, asyncio.CancelledError)) as caught:
+        asyncio.run(cluster.stop())
+    assert f"Delete {cluster.deployment.namespace} yourself" in f"{caught.value}{caplog.text}"
+
+
+def test_the_keys_of_a_batch_are_recorded_for_deletion():
+    keys = set()
+    client = SimpleNamespace(write_many=lambda prefix, changes: None)
+    TrackedSession(client, keys, ALL_WRITES).write_many("feed/", {"a": 1, "b": None})
+    assert keys == {"feed/a", "feed/b"}
 
 
 def test_a_systems_option_is_separate_from_a_built_in_one_of_the_same_name(tmp_path):

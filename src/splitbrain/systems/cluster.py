@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
@@ -43,10 +44,18 @@ from splitbrain.systems.deployment_calls import DeploymentCalls
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.programs import program_on, start_programs
 from splitbrain.systems.read_back import verify_settings
-from splitbrain.systems.written_keys import TrackedSession, TrackedTransactions, delete_keys
+from splitbrain.systems.written_keys import (
+    ALL_WRITES,
+    KEY_WRITES,
+    TrackedSession,
+    TrackedTransactions,
+    delete_keys,
+)
 
 if TYPE_CHECKING:
     from splitbrain.systems.simulated.client_process import ClientProcess
+
+_logger = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.05
 _SERVER_ERRORS: Final = (Definite, Undetermined, OSError)
@@ -62,6 +71,9 @@ class Cluster(RunningSystem):
         client_process: in a simulation of programs, the process that can reach the nodes. It has
             its own copy of the deployment.
     """
+
+    _is_old_plugin = False
+    """Old plugins keep their queues, and only their ``kv`` clients need a ``delete`` method."""
 
     def __init__(
         self,
@@ -210,9 +222,10 @@ class Cluster(RunningSystem):
             return session
         if vocabulary != "txn":
             is_tracked = self._spec.has_endpoints and not isinstance(deployment, Cleanup)
-            return Prefixed(
-                TrackedSession(session, self._written_keys) if is_tracked else session, prefix
-            )
+            if is_tracked:
+                writes = KEY_WRITES if self._is_old_plugin else ALL_WRITES
+                session = TrackedSession(session, self._written_keys, writes)
+            return Prefixed(session, prefix)
         if prefixes_transactions(type(deployment)):
             return session
         return TrackedTransactions(session, prefix, self._written_keys)
@@ -269,29 +282,35 @@ class Cluster(RunningSystem):
                 await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
 
     async def _remove_data(self) -> None:
-        deployment, node, vocabulary = (
-            self.deployment,
-            self._spec.nodes[0],
-            self._spec.vocabulary,
-        )
+        deployment, node = self.deployment, self._spec.nodes[0]
+        vocabulary, namespace = self._spec.vocabulary, deployment.namespace
+        if isinstance(deployment, Namespace):
+            noun, data = "data", namespace
+        else:
+            noun = "queues" if vocabulary == "queue" else "keys"
+            data = f"the {noun} that begin with {namespace}"
+        problem = f"could not delete the test's {noun} from {deployment.address(node)}"
         try:
             if isinstance(deployment, Cleanup):
                 await self._calls.method("drop_namespace")
             elif self._written_keys:
                 await delete_keys(
-                    await self._calls.session(vocabulary, node), self._written_keys, vocabulary
+                    await self._calls.session(vocabulary, node),
+                    self._written_keys,
+                    is_required=vocabulary == "kv" or not self._is_old_plugin,
                 )
-        except (*_SERVER_ERRORS, CannotError) as error:
-            if not isinstance(deployment, Namespace):
-                noun, data = "keys", f"the keys that begin with {deployment.namespace}"
-            elif isinstance(error, CannotError):
+        except asyncio.CancelledError:
+            if not self._is_old_plugin:
+                _logger.warning(
+                    "splitbrain: warning: %s in time. Delete %s yourself.", problem, data
+                )
+            raise
+        except Exception as error:
+            is_ours = isinstance(error, CannotError)
+            if is_ours and isinstance(deployment, Namespace) and namespace in str(error):
                 raise
-            else:
-                noun, data = "data", deployment.namespace
-            raise HostError(
-                f"could not delete the test's {noun} from {deployment.address(node)}: {error}. "
-                f"Delete {data} yourself."
-            ) from error
+            cause = str(error) if is_ours or isinstance(error, _SERVER_ERRORS) else repr(error)
+            raise HostError(f"{problem}: {cause}. Delete {data} yourself.") from error
 
 
 def _namespace(kind: type[Deployment], spec: TestSpec, testbed: Testbed) -> str:

@@ -12,7 +12,13 @@ from typing import Final
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.clients import SERVER_ADDRESS
 from splitbrain.contracts.declarations import Server
-from splitbrain.contracts.deployment import Cleanup, Namespace, Sessions, client_factory
+from splitbrain.contracts.deployment import (
+    Cleanup,
+    Deployment,
+    Namespace,
+    Sessions,
+    client_factory,
+)
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.services import Composite
 from splitbrain.contracts.spec import TestSpec
@@ -82,6 +88,34 @@ def _validate_endpoints(
     if not issubclass(kind, Sessions):
         reject_unproxied(spec, addresses)
     reject_faults(spec)
+    if not issubclass(kind, Sessions) and kind.open_client is Deployment.open_client:
+        _validate_plain_client(system, spec)
+
+
+def _validate_plain_client(system: SystemUnderTest, spec: TestSpec) -> None:
+    """Reject a ``client`` that would overwrite existing data, or could not delete the test's."""
+    kind, client = system.Deployment, client_factory(system, spec.vocabulary)
+    if client is None:  # a client program replaces it
+        return
+    if issubclass(kind, Namespace):
+        raise RequestError(
+            f"system {system.name!r} could overwrite data on existing servers, because its "
+            "Deployment defines create_namespace but does not pass the namespace to the clients. "
+            "Define open_client(self, address, vocabulary) and use self.namespace in it, or "
+            "remove create_namespace, so that splitbrain adds a prefix to all keys."
+        )
+    if (
+        not issubclass(kind, Cleanup)
+        and spec.vocabulary != "lock"
+        and inspect.isclass(client)
+        and {"delete", "__getattr__"}.isdisjoint(dir(client))
+    ):
+        raise RequestError(
+            f"system {system.name!r} could not delete the test's data from existing servers, "
+            f"because {describe_origin(client)} does not define delete(key). Define it, or "
+            "drop_namespace(self) in the system's Deployment. To keep the data, define a "
+            "drop_namespace that does nothing."
+        )
 
 
 def impossible_faults(system: SystemUnderTest, spec: TestSpec) -> Mapping[Fault, str]:

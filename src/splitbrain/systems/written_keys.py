@@ -2,33 +2,39 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final
 
 from splitbrain.errors import HostError
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.sessions import WholeTransactions
 
-_WRITE_METHODS: Final = frozenset({"put", "cas"})
+KEY_WRITES: Final = frozenset({"put", "cas"})
+ALL_WRITES: Final = KEY_WRITES | {"write_many", "enqueue", "dequeue", "drain"}
+"""The methods that can create a key or a queue. Some brokers create a queue when it is read."""
 
 
 class TrackedSession:
     """A session that records the keys that it changes."""
 
-    def __init__(self, session: Any, changed: set[str]) -> None:
+    def __init__(
+        self, session: Any, changed: set[str], writes: Collection[str] = KEY_WRITES
+    ) -> None:
         self._session = session
         self._changed = changed
+        self._writes = writes
 
     async def close(self) -> None:
         await Prefixed(self._session, "").close()
 
     def __getattr__(self, name: str) -> Any:
         method = getattr(self._session, name)
-        if name not in _WRITE_METHODS:
+        if name not in self._writes:
             return method
 
         def call(key: str, *arguments: Any) -> Any:
-            self._changed.add(key)
+            suffixes = arguments[0] if name == "write_many" else ("",)
+            self._changed.update(key + suffix for suffix in suffixes)
             return method(key, *arguments)
 
         return call
@@ -52,13 +58,17 @@ class TrackedTransactions(WholeTransactions):
         await Prefixed(self._session, "").close()
 
 
-async def delete_keys(session: Any, keys: Iterable[str], vocabulary: str) -> None:
-    """Delete the keys and close the session. Only a ``kv`` client must have a ``delete`` method."""
+async def delete_keys(session: Any, keys: Iterable[str], *, is_required: bool = True) -> None:
+    """Delete the keys and close the session.
+
+    Raises:
+        HostError: the client has no ``delete`` method, and ``is_required`` is true.
+    """
     try:
         for key in sorted(keys):
             await session.delete(key)
     except AttributeError:
-        if vocabulary == "kv":
+        if is_required:
             raise HostError(
                 "the plugin's client class does not define the method delete(key), which "
                 "splitbrain needs to remove the test's keys"

@@ -72,6 +72,8 @@ class ExistingBrokers(Cluster):
 
 
 class TrackedSystem(Cluster):
+    _is_old_plugin = True
+
     def __init__(
         self, spec: TestSpec, connect: Callable[[str], Awaitable[Any]], system: Any = None
     ) -> None:

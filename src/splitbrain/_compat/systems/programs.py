@@ -265,6 +265,8 @@ class NamespacedCalls(ProgramCalls):
 class Running(Cluster):
     """A ``ProgramSystem`` whose nodes have been launched."""
 
+    _is_old_plugin = True
+
     def __init__(
         self,
         system: Any,

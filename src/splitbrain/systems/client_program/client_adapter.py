@@ -69,7 +69,7 @@ class ProgramDeployment(Deployment):
     async def drop_namespace(self) -> None:
         if self._written_keys:
             session = KvSession(*await self._open(self.spec.nodes[0]))
-            await delete_keys(session, self._written_keys, "kv")
+            await delete_keys(session, self._written_keys)
 
 
 class AnyServers(SystemUnderTest):
