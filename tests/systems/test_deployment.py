@@ -5,13 +5,17 @@ from __future__ import annotations
 import asyncio
 import re
 import sys
+from collections import ChainMap
 from pathlib import Path
-from types import SimpleNamespace
+from types import MappingProxyType, SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 import splitbrain as sb
 from splitbrain.runner.catalog import builtin, with_system_options
+from splitbrain.runner.resolve import resolve
+from splitbrain.runner.specify import make_spec
 from splitbrain.systems.cluster import Cluster
 from splitbrain.systems.written_keys import ALL_WRITES, TrackedSession
 
@@ -212,6 +216,65 @@ def test_a_systems_option_is_separate_from_a_built_in_one_of_the_same_name(tmp_p
     for options in ({"op-timeout": 3}, {"my-store.op-timeout": "soon"}):
         assert run(MyStore, tmp_path, on="sim", options=options).valid
     assert seen == [("never", 3), ("soon", 2)]
+
+
+class Plain(sb.SystemUnderTest):
+    client = Memory
+
+    def program(self, spec, node, links):
+        return sb.Program(name="idle", argv=("true",))
+
+
+class Lossy(Plain):
+    options = MappingProxyType({"lose": "Lose writes."})
+
+
+def resolved(system, **options):
+    catalog = builtin()
+    systems = ChainMap({"store": system}, catalog.systems)
+    catalog = with_system_options(replace(catalog, systems=systems), [system, Lossy])
+    settings = {"workload": "register", "system": "store", "on": "local", "options": options}
+    return resolve(make_spec(settings, catalog), catalog)
+
+
+def test_an_unknown_guarantee_is_rejected_for_a_workload_that_ignores_it():
+    def promising(level):
+        return type("Store", (Plain,), {"consistency": lambda self, spec: level})
+
+    for level in ("", "eventual", "fifo", "Snapshot Isolation"):
+        resolved(promising(level))
+    with pytest.raises(sb.RequestError, match="returned 'linearisable-ish'"):
+        resolved(promising("linearisable-ish"))
+
+
+def stack_of(system, **options):
+    return sb.Stack({"db": sb.Service(system, options=options)}, client=Memory, entry="db")
+
+
+@pytest.mark.parametrize(
+    ("system", "options"),
+    [
+        (Plain, {"lossy.lose": True}),
+        (Plain, {"postgres.fsync": "off"}),
+        (stack_of(Plain), {"lossy.lose": True}),
+        (stack_of(Plain, **{"lossy.lose": True}), {}),
+    ],
+)
+def test_another_systems_option_is_rejected(system, options):
+    with pytest.raises(sb.RequestError, match="has no effect on"):
+        resolved(system, **options)
+
+
+@pytest.mark.parametrize(
+    ("system", "options"),
+    [
+        (type("Child", (Lossy,), {}), {"lossy.lose": True}),
+        (stack_of(Lossy), {"lossy.lose": True}),
+        (Plain, {"postgres.wal_level": "logical"}),
+    ],
+)
+def test_inherited_options_and_released_settings_are_accepted(system, options):
+    assert resolved(system, **options).spec.options.keys() >= options.keys()
 
 
 @pytest.mark.parametrize(

@@ -156,6 +156,9 @@ def command(
     from splitbrain.campaigns.hunt.execution import run_hunt
     from splitbrain.campaigns.hunt.request import Request
     from splitbrain.campaigns.hunt.tasks import command_of, why_slow
+    from splitbrain.contracts.settings import DEFAULTS
+    from splitbrain.contracts.spec import TestSpec
+    from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
     from splitbrain.runner.evaluation import worst_exit
     from splitbrain.runner.specify import options_of
 
@@ -167,7 +170,14 @@ def command(
     }
     catalog = catalogs.of(arguments["load"])
     if "options" in settings:
-        settings["options"] = catalog.stored_options(options_of(settings["options"]))
+        given = options_of(settings["options"])
+        settings["options"] = stored = catalog.stored_options(given)
+        if renamed := [name for name in given if "." in name and name not in stored]:
+            system = settings.get("system", DEFAULTS["system"])
+            spec = TestSpec(workload="", system=system, options=stored, load=catalog.loaded)
+            reject_foreign_options(
+                renamed, make_system(with_variant(spec, catalog), catalog), catalog
+            )
     target = Target(workloads, settings, catalog)
     request = Request(
         directory=directory or store / "hunt",

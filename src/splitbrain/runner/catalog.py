@@ -435,7 +435,39 @@ def _make_service(
         else:
             known = [*map(catalog.option_name, declared)]
             raise UnknownName("option", name, known, loaded=spec.load)
+    reject_foreign_options(options, made, catalog)
     return made
+
+
+def reject_foreign_options(
+    names: Iterable[str], system: SystemUnderTest, catalog: Catalog
+) -> None:
+    """Raise RequestError for a ``SYSTEM.OPTION`` that neither the system nor its services declare.
+
+    Earlier releases accepted the options of ``OPTIONS`` tables for any system, such as the server
+    setting ``postgres.wal_level``, so those are exempt under the names that the tables give them.
+    """
+    for name in names:
+        if "." not in name or name in catalog.plugin_options:
+            continue
+        key = catalog.option_key(name)
+        if _declares(system, key) or key not in catalog.options or name in builtin_options():
+            continue
+        raise RequestError(
+            f"option {name} belongs to the system {name.partition('.')[0]}, so it has no effect "
+            f"on {system.name}. Remove the option, or set it only for that system"
+        )
+
+
+def _declares(system: SystemUnderTest, key: str) -> bool:
+    from splitbrain.contracts.capabilities import SelfManaged
+    from splitbrain.contracts.services import Composite
+    from splitbrain.contracts.system import declared_options
+
+    parts = [*system.systems.values()] if isinstance(system, Composite) else []
+    if isinstance(system, SelfManaged) and system.extends is not None:
+        parts.append(system.extends)
+    return key in declared_options(type(system)) or any(_declares(each, key) for each in parts)
 
 
 def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from functools import partial
+from typing import get_args
 
 import msgspec
 
 from splitbrain.checkers.log_failures import LogFailures
-from splitbrain.contracts.capabilities import capabilities_of, client_nodes_of
+from splitbrain.contracts.capabilities import SelfManaged, capabilities_of, client_nodes_of
 from splitbrain.contracts.fault import (
     BETWEEN_NODES,
     CLOCK_FAULTS,
@@ -31,12 +32,14 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
 from splitbrain.contracts.workload import Workload
+from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import (
     NotInstalled,
     RequestError,
     SplitbrainError,
     UnknownName,
     Unsupported,
+    describe_origin,
 )
 from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.events import DISK_CALL
@@ -51,7 +54,9 @@ from splitbrain.runner.catalog import (
     make_substrate,
     make_system,
     make_workload,
+    reject_foreign_options,
 )
+from splitbrain.runner.check_options import Guarantee
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
@@ -82,12 +87,13 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             inject a fault, or the cluster is too small for a fault.
     """
     check_numbers(spec)
-    spec = catalog.scoped(spec)
+    spec, option_names = catalog.scoped(spec), spec.options.keys()
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)
     _check_options(spec, catalog)
     _check_topology(spec)
     system = make_system(spec, catalog)
+    reject_foreign_options(option_names, system, catalog)
     faults = requirements.faults_of(spec, system, catalog.families)
     requirements.check_target_options(spec, faults)
     # A workload with its own vocabulary, such as a queue. A recorded run whose locks were made of
@@ -103,6 +109,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
     _require_operations(spec, system, workload, catalog)
     _reject_unused_options(spec, workload, consistency)
+    if spec.workload not in catalog.plugin_workloads:  # those may define their own guarantees
+        _check_guarantee(spec, system)
     for check in RunOptions.of(spec).check:
         if check != NO_CHECK and check not in instruments_of(system).checks:
             raise Unsupported(
@@ -291,6 +299,25 @@ def _with_level(spec: TestSpec, system: SystemUnderTest, given: ConsistencyOptio
         )
     timestamps = system.driver.timestamps or "txn" not in system.vocabularies
     return msgspec.structs.replace(spec, level=level, timestamps=timestamps)
+
+
+def _check_guarantee(spec: TestSpec, system: SystemUnderTest) -> None:
+    """Raise RequestError if a plugin declares an unknown guarantee, even if this test ignores it."""
+    if isinstance(system, SelfManaged) or is_bundled(type(system).consistency):
+        return
+    promised, others = system.consistency(spec), (*get_args(Guarantee), "eventual")
+    if not promised or promised in others:
+        return
+    from splitbrain.checkers.isolation.levels import level_of  # loads numpy
+
+    try:
+        level_of(str(promised))
+    except UnknownName:
+        raise RequestError(
+            f"the consistency method of {describe_origin(type(system))} returned {promised!r}, "
+            "which is not a known guarantee. Return an isolation level from "
+            f'docs/concepts/isolation.md, one of {", ".join(others)}, or "" for the default'
+        ) from None
 
 
 def _reject_unused_options(

@@ -21,7 +21,7 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
-from splitbrain.runner.catalog import Catalog, make_system, with_variant
+from splitbrain.runner.catalog import Catalog, make_system, reject_foreign_options, with_variant
 from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
@@ -51,7 +51,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
                 "remove --system"
             )
         values["system"] = "client-program"
-    options = catalog.stored_options(options_of(values["options"]))
+    given_options = options_of(values["options"])
+    options = catalog.stored_options(given_options)
     options |= _location_options(values, catalog)
     flags = {
         "client-program": values["client_program"],
@@ -85,6 +86,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     spec, system = _with_system(
         spec, catalog, values["concurrency"], exists=bool(existing_nodes)
     )
+    reject_foreign_options(given_options, system, catalog)
     spec = with_checks(spec, system)
     if values["operations"] is None:
         spec = _with_simulator_version(spec, system, catalog)
