@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 import splitbrain as sb
 from splitbrain.runner.catalog import builtin, with_system_options
-from splitbrain.runner.resolve import resolve
+from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.specify import make_spec
 from splitbrain.systems.cluster import Cluster
 from splitbrain.systems.written_keys import ALL_WRITES, TrackedSession
@@ -245,6 +245,13 @@ def test_an_unknown_guarantee_is_rejected_for_a_workload_that_ignores_it():
         resolved(promising(level))
     with pytest.raises(sb.RequestError, match="returned 'linearisable-ish'"):
         resolved(promising("linearisable-ish"))
+
+
+def test_a_fault_that_is_limited_to_a_minority_applies_to_a_single_node():
+    model = sb.FaultModel({sb.Fault.KILL: sb.Limit(nodes="minority")})
+    system = type("Store", (Plain,), {"faults": model})()
+    spec = sb.TestSpec(workload="register", substrate="local", nodes=("n1",))
+    assert "kill" in inside_model(spec, builtin(), system=system)
 
 
 def stack_of(system, **options):

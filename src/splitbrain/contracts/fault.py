@@ -150,7 +150,8 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
     """The limits within which a system tolerates a fault, as declared in its ``FaultModel``.
 
     Attributes:
-        nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``.
+        nodes: how many nodes the fault may affect at the same time: ``any`` or ``minority``. A
+            minority is at least one node, even in a cluster of one or two.
         size: the largest tolerated magnitude, such as a rate of 0.1 for clock drift. None means no
             limit. Only random clock drift adapts to it. Sequences omit any fault that has a size.
     """
