@@ -17,6 +17,7 @@ from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.runner.catalog import Catalog, builtin, load, make_system
+from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, options_of
 
@@ -108,8 +109,13 @@ def test_the_election_timeout_follows_its_setting() -> None:
     assert sb.bundled("system", "etcd")().election_timeout_s(spec) == 0.2
 
 
+def test_an_old_plugin_accepts_the_settings_of_a_bundled_system(catalog: Catalog) -> None:
+    settings = {"workload": "register", "system": "store", "on": "local", "nemesis": "none"}
+    resolve(make_spec({**settings, "options": ["etcd.pre-vote=true"]}, catalog), catalog)
+
+
 def test_a_requested_level_is_not_weakened() -> None:
-    mongodb = sb.bundled("system", "mongodb")()
+    mongodb = sb.bundled("database", "mongodb")()
     spec = TestSpec(workload="append", vocabulary="txn", nodes=("n1", "n2", "n3"))
     assert {"shards", "read-concern"} <= set().union(*draws(mongodb, spec))
     spec = msgspec.structs.replace(spec, options={"level": "strong-snapshot-isolation"})
@@ -118,7 +124,7 @@ def test_a_requested_level_is_not_weakened() -> None:
 
 def test_a_plugin_does_not_inherit_the_tables_of_a_bundled_system() -> None:
     fork = type("Fork", (sb.bundled("system", "etcd"),), {"__module__": __name__})
-    assert not any(draws(fork(), TestSpec(workload="register"), 20))
+    assert not any(draws(current_system(fork()), TestSpec(workload="register"), 20))
 
 
 @pytest.mark.parametrize(

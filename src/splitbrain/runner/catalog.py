@@ -467,7 +467,9 @@ def _declares(system: SystemUnderTest, key: str) -> bool:
     parts = [*system.systems.values()] if isinstance(system, Composite) else []
     if isinstance(system, SelfManaged) and system.extends is not None:
         parts.append(system.extends)
-    return key in declared_options(type(system)) or any(_declares(each, key) for each in parts)
+    # The class that adapts an old plugin declares nothing itself.
+    own = declared_options(type(system)) if type(system).variations is not None else {}
+    return key in own or any(_declares(each, key) for each in parts)
 
 
 def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:
