@@ -3,8 +3,8 @@
     python benchmarks/sweeps.py
 
 The test makes 20 calls to Redis, each of which gets a lost reply and a dropped request. In the second
-case, the stack also has a small Python program, which starts again in every attempt. The time is that of
-pytest and all of its descendants except Redis, between the first and the last attempt with a fault.
+case, the stack also has a small Python program, which starts again in every attempt. The time is that
+of pytest and all of its descendants except Redis, between the first and the last attempt with a fault.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ TOPICS = {
     "Variations OnlyIf StandardOptions Setting stand_in",
     "Nodes and servers": "Program together Node Links Testbed Installation Endpoint split_address",
     "SQL databases": "SqlDatabase SqlDeployment Dialect",
-    "Stacks": "Stack Service",
+    "Stacks": "Stack Sweep Service",
     "Routine operations": "operation maintenance",
     "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied "
     "decode_value CallThread Grpc end_tasks",

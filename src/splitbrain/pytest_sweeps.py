@@ -11,7 +11,7 @@ import shlex
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any, Literal, NoReturn
+from typing import Any, NoReturn
 
 import pytest
 from _pytest.runner import runtestprotocol  # pytest has no public way to repeat a test
@@ -110,8 +110,16 @@ class SweptTest:
         except _ENDS_SESSION:
             raise
         except _EndedByPytest as ending:
-            if not all(report.passed for report in ending.reports):
+            problems = [report for report in ending.reports if not report.passed]
+            if problems and not sweeper.record.attempts:
                 return ending.reports
+            for report in problems:
+                action = (
+                    "fail"
+                    if report.failed
+                    else self._item.config.getoption("--splitbrain-unknown")
+                )
+                self._end(action, f"{self._text()}\n\n{report.longreprtext}")
             self._end(
                 "fail", "splitbrain: add the argument sweep to the test, and call sweep.act"
             )
@@ -212,7 +220,7 @@ class SweptTest:
         return [*reports[:1], report]
 
     @staticmethod
-    def _end(action: Literal["fail", "skip"], text: str) -> NoReturn:
+    def _end(action: str, text: str) -> NoReturn:
         __tracebackhide__ = True
         if action == "skip":
             raise pytest.skip.Exception(text) from None
@@ -221,7 +229,7 @@ class SweptTest:
 
 class _EndedByPytest(Exception):
     def __init__(self, reports: list[pytest.TestReport]) -> None:
-        super().__init__("pytest skipped the test, or one of its fixtures failed")
+        super().__init__("the test skipped itself, or one of its fixtures failed")
         self.reports = reports
 
 

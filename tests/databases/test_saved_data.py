@@ -32,7 +32,7 @@ def with_service(tmp_path):
         names = tuple(f"db-{number + 1}" for number in range(nodes))
         spec = sb.TestSpec(workload="register", system="stack", substrate="local", nodes=names)
         made = (builtin().systems[system] if isinstance(system, str) else system)()
-        composite = StackSystem(stack, spec, lambda *_: made)
+        composite = StackSystem(stack, spec, lambda *_: made, dict)
         try:
             composite.validate(spec)
         except NotInstalled as error:

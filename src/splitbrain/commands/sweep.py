@@ -27,21 +27,25 @@ _SETTINGS = (
         "--faults",
         str,
         "NAMES",
-        "Comma-separated faults to inject, or none. Default: lost-reply, kill, dropped-request, "
-        "late-request, pause and partition.",
+        (
+            "Comma-separated faults to inject, or none. Default: lost-reply, kill, dropped-request, "
+            "late-request, pause and partition."
+        ),
     ),
     (
         "--minutes",
         POSITIVE,
         "MINUTES",
-        "Time limit. If attempts remain, the verdict is unknown. Default: 10.",
+        "Time limit. If attempts remain, the verdict is unknown. Default: 30.",
     ),
     (
         "--recovery-s",
         POSITIVE,
         "SECONDS",
-        "Time that the application needs to recover from a fault. A check fails only "
-        "after four times as long. Default: 5.",
+        (
+            "Time that the application needs to recover from a fault. A check fails only "
+            "after four times as long. Default: 5."
+        ),
     ),
     (
         "--quiet-s",
@@ -87,8 +91,10 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
     examples=(
-        "splitbrain sweep --load stack.py --act 'curl -fX PUT {web}/orders/1' "
-        "--check './check.sh {bank}'",
+        (
+            "splitbrain sweep --load stack.py --act 'curl -fX PUT {web}/orders/1' "
+            "--check './check.sh {bank}'"
+        ),
     ),
 )
 @click.option(

@@ -109,6 +109,23 @@ def test_slow_recovery(sweep, cache):
     sweep.eventually(lambda: time.monotonic() >= recovered_s)
 
 
+@pytest.mark.sweep(REDIS)
+def test_false_condition(sweep, cache):
+    sweep.act(lambda: cache.incr("a"))
+    sweep.eventually(lambda: cache.exists("b"))
+
+
+@pytest.mark.sweep(REDIS)
+def test_skips_after_a_fault(sweep, cache):
+    if not sweep.act(lambda: cache.incr("a")).ok:
+        pytest.skip()
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_fails_before_acting(sweep):
+    pytest.fail("such as an async test without its plugin")
+
+
 @pytest.mark.skip
 @pytest.mark.sweep(sb.Stack({"broken": sb.Service(command="false {port}")}))
 def test_skipped(sweep):
@@ -146,6 +163,13 @@ def race_requests(sweep):
     assert request(sweep.url("web")) == 2
 
 
+@pytest.fixture
+def cleanup(sweep):
+    yield
+    request(sweep.url("web"))
+
+
+@pytest.mark.usefixtures("cleanup")
 @pytest.mark.sweep(shop("no-mutex", "web"), faults=[])
 def test_no_mutex(sweep):
     race_requests(sweep)

@@ -67,6 +67,9 @@ def test_each_kind_of_verdict_under_xdist(project):
         "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
         "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
         "slow_recovery": "VALID: .*skipped +the faults kill, ",
+        "false_condition": "failure INVALID: .*the check returned 0",
+        "skips_after_a_fault": "failure UNKNOWN: .*the test skipped itself",
+        "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
         "skipped": "skipped",
         "broken_service": "failure splitbrain: .*broken-1",
     }

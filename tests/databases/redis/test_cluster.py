@@ -101,11 +101,11 @@ def test_nemesis_all_omits_migrations_with_known_anomalies(
 INTERRUPTED = """
 import asyncio
 import itertools
-from splitbrain.systems.redis_cluster import running
+from splitbrain.systems.redis_cluster import admin
 
 STEPS = itertools.cycle({steps})
 
-class Interrupted(running.Admin):
+class Interrupted(admin.Admin):
     # Kills or pauses a server just before one step of each migration.
     step = target = None
 
@@ -128,7 +128,7 @@ class Interrupted(running.Admin):
         await node.resume()
         await node.restart()
 
-running.Admin = Interrupted
+admin.Admin = Interrupted
 """
 
 

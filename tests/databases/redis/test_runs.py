@@ -72,12 +72,12 @@ INTERRUPTED = """
 import asyncio
 import itertools
 import splitbrain as sb
-from splitbrain.systems.redis import running
+from splitbrain.systems.redis import switchover
 
 STEPS = itertools.cycle({steps})
 TASKS = []
 
-class Interrupted(running.Switchover):
+class Interrupted(switchover.Switchover):
     # Kills or pauses one of the two servers just before the n-th command of a failover.
 
     async def run(self):
@@ -101,7 +101,7 @@ class Interrupted(running.Switchover):
         finally:
             await asyncio.gather(*TASKS)
 
-running.Switchover = Interrupted
+switchover.Switchover = Interrupted
 """
 
 

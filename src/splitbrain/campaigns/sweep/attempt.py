@@ -260,8 +260,10 @@ class Attempt:
         """End the attempt, given how the test's own statements have failed, if they have."""
         try:
             if failure is not None:
+                # Before the first action, a failure says nothing about the application.
+                kind = failure[0] if self.traffic.is_armed else "info"
                 self.record(0, "invoke", CHECK, {"name": ""})
-                self.record(0, failure[0], CHECK, {"name": ""}, failure[1])
+                self.record(0, kind, CHECK, {"name": ""}, failure[1])
             elif self._is_first and self.traffic.is_armed and not self._is_checked:
                 await self._look_for_trailing_calls()
             self.programs.supervise()
@@ -271,7 +273,7 @@ class Attempt:
             for text in self._misses():
                 self.record(NEMESIS, "info", MISSED, {"text": text})
         finally:
-            await self.stop()
+            await self._disarm()  # the programs keep running for the teardown of fixtures
 
     def _misses(self) -> Iterator[str]:
         for step in self.faults.waiting:
@@ -288,12 +290,15 @@ class Attempt:
         )
         calls[:] = (call for call in calls if call.sent_ns <= ended_ns)
 
-    async def stop(self) -> None:
-        """Heal all faults, and kill the programs. Later calls have no effect."""
+    async def _disarm(self) -> None:
         if not self._is_over:
             self._is_over = True
-            try:
-                await end_tasks(self._supervisor)
-                await self.faults.close()
-            finally:
-                await self.programs.stop()
+            await end_tasks(self._supervisor)
+            await self.faults.close()
+
+    async def stop(self) -> None:
+        """Heal all faults, and kill the programs."""
+        try:
+            await self._disarm()
+        finally:
+            await self.programs.stop()

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import CLIENT, Schedule
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed, Schedule
 from splitbrain.campaigns.sweep.handle import Sweep, failure_of
 from splitbrain.campaigns.sweep.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.plan import Plan
@@ -34,7 +34,7 @@ from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.storage import log_sizes, store_attempt
 from splitbrain.campaigns.sweep.traffic import Habits
 from splitbrain.campaigns.sweep.verdict import Findings, Finished, conclude
-from splitbrain.checkers.attempts import CHECK, NO_EFFECT, TEST_ERROR
+from splitbrain.checkers.attempts import ACT, CHECK, NO_EFFECT, TEST_ERROR
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NodeFailed
@@ -132,6 +132,9 @@ class Sweeper:
 
     def advance(self) -> bool:
         """Choose the next attempt, and return False if there is none."""
+        if self._current is not None:
+            self._loop.run(self._current[0].stop())
+            self._current = None
         try:
             self._next = self._search.send(self._tried) if self._tried else next(self._search)
         except StopIteration:
@@ -183,7 +186,7 @@ class Sweeper:
         (attempt, sweep, log_offsets), (schedule, purpose) = self._current, self._next
         is_new = error is not None and error is not sweep._reported
         self._loop.run(attempt.finish(failure_of(error) if error and is_new else None))
-        self._current, number = None, len(self._attempts) + 1
+        number = len(self._attempts) + 1
         result = store_attempt(attempt, attempt_directory(self.directory, number), log_offsets)
         outcome: AttemptResult = "missed" if result.reason == NO_EFFECT else "error"
         if result.verdict in (VALID, INVALID):
@@ -257,7 +260,9 @@ class Sweeper:
                 findings.obstacle = obstacle
                 return False
         calls = [each.traffic.calls for each in recordings[1:] or recordings]
-        self._habits.writes = [call for call in calls[-1] if call.has_effect]
+        self._habits.writes = [call for call in calls[-1] if _may_write(call)]
+        traffic = recordings[-1].traffic
+        findings.is_inspected = bool(traffic.stage or traffic.is_inspected)
         findings.has_race = recordings[-1].has_raced
         self._plan.add_recordings(calls, queues=self._only is None)
         if self._only is None:
@@ -285,6 +290,10 @@ class Sweeper:
                 tried = yield _Next(schedule, "retry")
         if tried.result == "passed":
             findings.passed += [schedule] * (schedule != Schedule())
+            findings.swallowed += any(
+                op.f == ACT and (op.error or "").startswith("AssertionError")
+                for op in tried.attempt.ops
+            )
             findings.unsettled += not tried.attempt.is_settled
             return tried.attempt
         if tried.result == "failed":
@@ -332,6 +341,12 @@ class Sweeper:
         self._save()
         if self.directory is not None:
             write_sweep_page(self.directory)
+
+
+def _may_write(call: Observed) -> bool:
+    """A program's GET request can have an effect, although it should not."""
+    is_foreign = call.protocol == "http" and call.name.caller != CLIENT
+    return call.has_effect or (is_foreign and call.outcome == "data" and not call.is_idle)
 
 
 def _differ(recordings: Sequence[Attempt]) -> bool:

@@ -140,7 +140,8 @@ class Sweep:
         """Require that a check passes once the faults have ended and the application is quiet.
 
         The check is repeated until then, and its own calls get no faults. It fails by raising
-        ``AssertionError``. Use the method as a decorator to check immediately.
+        ``AssertionError``, or by returning a false value other than None. Use the method as a
+        decorator to check immediately.
         """
         __tracebackhide__ = True
         _require_functions("eventually", check)
@@ -193,10 +194,10 @@ def _name_of(function: object, default: str) -> str:
 
 
 def _checked(check: Callable[[], Any]) -> Any:
-    """Call a check. One that returns False instead of asserting must not pass."""
+    """Call a check. One that returns a false condition instead of asserting must not pass."""
     __tracebackhide__ = True
-    if (value := _completed(check())) is False:
-        raise AssertionError("the check returned False")
+    if (value := _completed(check())) is not None and not value:
+        raise AssertionError(f"the check returned {reprlib.repr(value)}")
     return value
 
 

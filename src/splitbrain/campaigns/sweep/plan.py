@@ -33,7 +33,7 @@ _WRITES, _DROPS, _DELAYS, _RECOVERY, _READS, _REPETITIONS, _IDLE = range(7)
 _EARLY_OCCURRENCES: Final = 2
 _WRITE_RANKS: Final = {"lost-reply": _WRITES, "kill": _WRITES, "partition": _RECOVERY}
 
-PROTECTED: Final = "whose caller has faults=False"
+PROTECTED: Final = "whose caller is protected"
 UNSTABLE: Final = "seen in only one recording"
 REPEATED: Final = "repeating an earlier call"
 

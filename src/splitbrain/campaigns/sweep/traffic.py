@@ -32,7 +32,7 @@ class Habits:
     Attributes:
         idle: the name and outcome of each poll and heartbeat. A call that blocks has no outcome.
         startup: the calls that each program makes before it is ready.
-        writes: the calls with an effect that the test causes.
+        writes: the calls of the test that have, or may have, an effect.
     """
 
     idle: set[tuple[Name, str]] = field(default_factory=set)
@@ -53,6 +53,7 @@ class Traffic:
         first_requests: for each node, when it first made each request since it was started.
         is_armed: whether the first action has begun.
         actions: the number of actions in progress.
+        is_inspected: whether the test has made a call since its latest action.
         stage: the number of ``eventually`` checks that have passed.
         active_s: the monotonic time of the latest call that was not idle.
         novel_s: the time of the latest such call that was the first of its kind.
@@ -66,7 +67,7 @@ class Traffic:
         self.calls: list[Observed] = []
         self.pending: dict[int, Observed] = {}
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
-        self.is_armed = self.learns_idle = False
+        self.is_armed = self.is_inspected = self.learns_idle = False
         self.actions = self.stage = 0
         self.active_s = self.novel_s = 0.0
         self._counts = Counter[tuple[str, Name, str]]()
@@ -80,6 +81,7 @@ class Traffic:
             self.first_requests[call.node].setdefault(call.name, time.monotonic())
             call.is_idle = call.is_poll = self._habits.is_idle_request(call.name)
             call.is_observer = self._is_observer(call)
+            self.is_inspected |= call.is_observer
             if self.is_armed and not call.is_observer:
                 call.before = self._count(BEFORE, call)
             return call, call.before
@@ -136,6 +138,7 @@ class Traffic:
 
     def end_action(self) -> None:
         self.actions -= 1
+        self.is_inspected = False
         self.active_s = self.novel_s = time.monotonic()
 
     def is_waiting(self) -> bool:

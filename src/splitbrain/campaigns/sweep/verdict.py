@@ -43,6 +43,8 @@ class Findings:
         obstacle: a reason and a text, if the sweep could not begin or continue.
         unrepeated: how many further faults were dropped, because their call did not recur.
         unsettled: in how many attempts the application never became quiet.
+        swallowed: in how many attempts an assertion failed inside an action.
+        is_inspected: whether the test has a check, or makes a call after its last action.
     """
 
     failure: Finished | None = None
@@ -55,6 +57,8 @@ class Findings:
     is_single: bool = False
     unrepeated: int = 0
     unsettled: int = 0
+    swallowed: int = 0
+    is_inspected: bool = True
 
     @property
     def shown(self) -> Finished | None:
@@ -148,6 +152,11 @@ def _coverage(
         further = sum(len(schedule.steps) > 1 for schedule in findings.passed)
         suffix = f"; {further} of them followed another fault" if further else ""
         yield "faults", and_list(list(nouns)) + suffix
+    if findings.swallowed:
+        attempts = plural(findings.swallowed, "attempt")
+        yield "ignored", f"an assertion inside an action, which failed in {attempts}"
+    if not findings.is_inspected:
+        yield "warning", "the test has no check, and made no call after its last action"
     if findings.is_single or not plan.calls:
         return
     for protocol, name in _UNPARSED.items():

@@ -77,7 +77,9 @@ def remove_labelled(label: str, url: str = "") -> tuple[tuple[str, ...], tuple[s
                 entry["Name"],
                 partial(client.remove_volume, entry["Name"], force=True),
             )
-        for entry in client.images(filters=filters):  # the newest, which has no children, is first
+        for entry in client.images(
+            filters=filters
+        ):  # the newest, which has no children, is first
             for name in set(entry["RepoTags"] or ()) - {"<none>:<none>"} or [entry["Id"]]:
                 remove("image", name, partial(client.remove_image, name))
     except _FAILURES as error:

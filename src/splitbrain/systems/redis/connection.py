@@ -67,7 +67,7 @@ _SENTINEL_TIMEOUT_S: Final = 0.5
 """If a sentinel does not respond within this time, the next one is queried."""
 
 
-_RESP2: Final[Mapping[str, Any]] = {"protocol": 2} if VERSION[0] >= 5 else {}  # type: ignore[operator]
+_RESP2: Final[Mapping[str, Any]] = {"protocol": 2} if VERSION[0] >= 5 else {}
 """All servers support it. The application in a stack may pin a redis-py that has nothing else."""
 
 _SETTING_NAMES: Final = (
