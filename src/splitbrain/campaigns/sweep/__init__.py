@@ -11,7 +11,8 @@ traffic.py      counts the calls of an attempt, and recognizes when only idle on
 faults.py       injects the faults
 programs.py     waits for the application's processes to start, and restarts them
 race.py         runs concurrent requests one call at a time
-application.py  what a sweep needs from the application, which ``stack.py`` provides
+application.py  what a sweep needs from the application; see ``stack.py`` and ``compose.py``
+roles.py        finds the programs, jobs and servers (``servers.py``) of a Compose project
 commands.py     a test that consists of commands
 
 The test runs in the caller's thread. Everything else runs on an event loop in another thread

@@ -44,7 +44,7 @@ class CommandTest:
 
     @property
     def has_one_action(self) -> bool:
-        """Whether faults can kill and pause the action. Racing ones cannot be told apart."""
+        """Whether faults can kill and pause the action. Racing ones are indistinguishable."""
         return len(self._actions) == 1
 
     def __call__(self, sweep: Sweep) -> None:

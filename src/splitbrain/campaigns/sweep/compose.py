@@ -74,7 +74,7 @@ class ComposeApplication:
             for name, service in project.services.items()
             for number in range(service.replicas)
         }
-        # The calls of a service with this name could not be told from the test's own.
+        # The calls of a service with this name would be indistinguishable from the test's own.
         self.services: Mapping[str, tuple[str, ...]] = {
             f"{name}-service" if name == CLIENT else name: self._nodes_of([name])
             for name in project.services

@@ -38,7 +38,9 @@ def connect(port: int, **options):
     )
 
 
-@pytest.fixture(scope="module", params=["mariadb", "mysql"])
+@pytest.fixture(
+    scope="module", params=["mariadb", pytest.param("mysql", marks=pytest.mark.deep)]
+)
 def port(request, tmp_path_factory):
     port, directory = free_port(), tmp_path_factory.mktemp(request.param)
     settings = [f"--port={port}", "--bind-address=127.0.0.1", "--max-allowed-packet=64M"]

@@ -1,4 +1,4 @@
-"""A container that is created anew, from the same configuration, whenever its state is reset."""
+"""A container that is created again, from the same configuration, whenever its state is reset."""
 
 from __future__ import annotations
 
