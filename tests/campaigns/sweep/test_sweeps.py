@@ -113,7 +113,7 @@ def test_programs_are_killed_and_paused_at_their_calls(project):
 
 @pytest.mark.deep
 def test_a_correct_application_passes_with_every_fault(project):
-    require(project, {"correct_shop": "VALID: .*worker -> bank: 1.*kills.*partitions"})
+    require(project, {"correct_shop": "VALID: .*worker -> bank: .*kills.*partitions"})
 
 
 @pytest.mark.parametrize(

@@ -283,9 +283,7 @@ class Sweeper:
         ):  # preloading may have broken the application
             self._may_preload = False
             tried = yield _Next(schedule, purpose)
-        for _ in range(
-            {"missed": _TRIES - 1, "error": purpose != "recording"}.get(tried.result or "", 0)
-        ):
+        for _ in range(_retries(tried.result, schedule, purpose)):
             if tried.result not in ("passed", "failed"):
                 tried = yield _Next(schedule, "retry")
         if tried.result == "passed":
@@ -341,6 +339,13 @@ class Sweeper:
         self._save()
         if self.directory is not None:
             write_sweep_page(self.directory)
+
+
+def _retries(result: AttemptResult | None, schedule: Schedule, purpose: Purpose) -> int:
+    """The call of a second fault has been seen only once, so it gets fewer chances to recur."""
+    if result == "missed":
+        return _TRIES - 1 if len(schedule.steps) < 2 else 1
+    return int(result == "error" and purpose != "recording")
 
 
 def _may_write(call: Observed) -> bool:
