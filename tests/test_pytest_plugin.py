@@ -279,9 +279,9 @@ def test_unsupported_test_is_skipped(pytester, bad):
     store = pytester.path / "store.py"
     store.write_text(
         store.read_text().replace(
-            "    async def start(",
+            "    class Deployment(",
             "    def validate(self, spec):\n        from splitbrain.errors import Unsupported\n"
-            "        raise Unsupported('it needs a tape drive')\n\n    async def start(",
+            "        raise Unsupported('it needs a tape drive')\n\n    class Deployment(",
         )
     )
     result = run(pytester, "-rs")

@@ -85,16 +85,20 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     "sweep",
     cls=Command,
     short_help="Test an application with a fault at each of its calls.",
+    groups={
+        "Test": ("--act", "--check", "--attempt"),
+        "Application": ("--load", "--system", "--compose", "--protect", "--setup", "--preload"),
+        "Search": tuple(flag for flag, *_ in _SETTINGS),
+        "Output": ("--junit", "--results-dir", "--json"),
+    },
     exit_codes={
         **VERDICT_EXIT_CODES,
         0: "Valid: the check passed in every attempt.",
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
     examples=(
-        (
-            "splitbrain sweep --load stack.py --act 'curl -fX PUT {web}/orders/1' "
-            "--check './check.sh {bank}'"
-        ),
+        "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
+        "splitbrain sweep --compose app.yaml --act './buy {web}' --check './ok {db}'",
     ),
 )
 @click.option(
@@ -115,7 +119,9 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
 )
 @LOAD
 @click.option(
-    "--system", metavar="NAME", help="The stack to test, if the plugins define several."
+    "--system",
+    metavar="NAME",
+    help="The stack to test. Default: the only one that the plugins define.",
 )
 @click.option(
     "--compose",

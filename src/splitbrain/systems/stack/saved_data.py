@@ -24,6 +24,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
+from splitbrain.systems.cluster import Cluster
 from splitbrain.systems.common.sessions import closing
 
 _POLL_S: Final = 0.05
@@ -44,10 +45,11 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
         Unsupported: splitbrain did not start the servers, or cannot restore their data.
         HostError: a server or the file system reported an error.
     """
-    deployment, run = getattr(running, "deployment", None), getattr(testbed, "run", None)
-    specs = [getattr(each, "spec", None) for each in (deployment, run)]
+    deployment = running.deployment if isinstance(running, Cluster) else None
+    run = getattr(testbed, "run", None)
+    specs = [each.spec for each in (deployment, run) if each is not None]
     # isinstance(testbed, Inhabited) would not see through the testbed of a service.
-    if hasattr(testbed, "key_prefix") or any(spec and spec.has_endpoints for spec in specs):
+    if hasattr(testbed, "key_prefix") or any(spec.has_endpoints for spec in specs):
         raise Unsupported(
             "cannot reset the data of existing servers, because splitbrain never erases a server "
             "that it did not start. Let splitbrain start them"
@@ -92,8 +94,8 @@ class _Service:
             probes[f"{name} is not ready"] = partial(running.accepts_clients, name)
             probes[f"{name} does not report its version"] = partial(running.version_on, name)
         probes["there is no leader"] = running.primaries
-        system = getattr(getattr(running, "deployment", None), "system", None)
-        if "kv" in getattr(system, "vocabularies", running.openers):
+        system = running.deployment.system if isinstance(running, Cluster) else None
+        if "kv" in (running.openers if system is None else system.vocabularies):
             for name in self._testbed.nodes:
                 probes[f"{name} does not serve reads"] = partial(self._serves_reads, name)
         self._probes = {text: probe for text, probe in probes.items() if await _passes(probe)}
