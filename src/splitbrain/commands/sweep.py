@@ -96,10 +96,7 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
         0: "Valid: the check passed in every attempt.",
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
-    examples=(
-        "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
-        "splitbrain sweep --compose app.yaml --act './buy {web}' --check './ok {db}'",
-    ),
+    examples=("splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",),
 )
 @click.option(
     "--act",
