@@ -139,6 +139,7 @@ def test_faults_that_wait_together_each_affect_one_call(run):
 
 
 @pytest.mark.processes
+@pytest.mark.deep
 @pytest.mark.parametrize("fault", ["pause", "late-request"])
 def test_a_held_request_arrives_after_later_ones(run, fault):
     result = run(
@@ -153,6 +154,7 @@ def test_a_held_request_arrives_after_later_ones(run, fault):
 
 
 @pytest.mark.processes
+@pytest.mark.deep
 def test_probes_trigger_nothing_and_a_missed_call_is_unknown(run):
     slow = {"rate_kbps": 800}
     result = run(

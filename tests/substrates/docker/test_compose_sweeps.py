@@ -158,6 +158,7 @@ def objects(tool):
     return [it for it in found if it["Labels"][RUN].startswith(prefixes)]
 
 
+@pytest.mark.deep
 def test_a_killed_worker_charges_twice(shop):
     step = "kill at after-request(worker->bank POST /charges => data)#1"
     result = shop.call(*SHOP, "--attempt", step, timeout_s=250)
