@@ -105,7 +105,8 @@ def assert_invalid(directory: Path, command: str) -> None:
     code, stdout, _ = run(directory, command)
     assert code == 1, stdout
     # Occasionally no read returns the newer value, which is then reported as a lost write.
-    assert re.search(STALE_READ, stdout), stdout
+    # A stale read can also make a later, correct result look like an overwritten value.
+    assert re.search(f"{STALE_READ}|INVALID: overwritten value reappeared", stdout), stdout
     report = (directory / "store" / "latest" / "report.html").read_text()
     assert stdout.splitlines()[1].removeprefix("INVALID: ")[:60] in report
 
