@@ -42,7 +42,9 @@ def lead_s(result):
 
 @pytest.mark.processes
 def test_a_kill_that_is_due_during_startup_still_follows_writes(run):
-    result = run(2, [(1.5, 3, "kill", "n1")], on="local")
+    # Some keys must be retired before the kill. All others may be overwritten before they are read.
+    options = {"ops-per-key-min": 5, "ops-per-key-max": 10}
+    result = run(2, [(1.5, 3, "kill", "n1")], on="local", options=options)
     assert lead_s(result) >= 1.5
     assert result.invalid, str(result)
 
