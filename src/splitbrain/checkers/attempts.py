@@ -7,7 +7,7 @@ was planned, and the programs that exited.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
@@ -17,7 +17,9 @@ from splitbrain.history.op import NEMESIS, Op
 
 ACT, CHECK = "act", "check"
 EXITED, UNHEALTHY, MISSED = "program-exit", "program-unhealthy", "missed"
-HUNG: Final = "hung-call"
+HUNG, UNPREPARED = "hung-call", "failed-preparation"
+DURING_STARTUP: Final = " during startup"
+"""Ends the trigger point of a fault that precedes the test."""
 FAILED_CHECK: Final = "failed-check"
 NO_EFFECT, TEST_ERROR = "no-effect", "test-error"
 
@@ -31,6 +33,11 @@ class AttemptChecker:
     """Checks one attempt of a sweep."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
+        if unprepared := next((op for op in history if op.f == UNPREPARED), None):
+            call = unprepared.value["call"]
+            return _unknown(
+                TEST_ERROR, f"the call {call} failed before the test's first action"
+            )
         checks = [op for op in history if op.f == CHECK and op.type in ("fail", "info")]
         for op in checks:
             if op.type == "fail":
@@ -39,18 +46,8 @@ class AttemptChecker:
                     kind=FAILED_CHECK, explanation=f"{summary}: {op.error}", ops=(op.index,)
                 )
                 return Result(verdict=INVALID, summary=summary, anomalies=(anomaly,))
-        has_fault = False
-        for op in history:
-            has_fault |= op.f.startswith("start-")
-            if op.f == UNHEALTHY:
-                return _unknown(TEST_ERROR, f"{op.value['node']} did not become ready again")
-            if op.f == HUNG:
-                call, waited_s = op.value["call"], op.value["waited_s"]
-                return _unknown(TEST_ERROR, f"the call {call} got no reply in {waited_s:g} s")
-            if op.f == EXITED and not has_fault:
-                return _unknown(TEST_ERROR, f"{op.value['node']} exited without a fault")
-        for op in checks:
-            return _unknown(TEST_ERROR, f"{name_of(op)} raised {op.error}")
+        if error := next(_errors(history, checks), None):
+            return _unknown(TEST_ERROR, error)
         for op in history:
             if op.f == MISSED:
                 return _unknown(NO_EFFECT, op.value["text"])
@@ -58,6 +55,25 @@ class AttemptChecker:
             if not all(proof.get("effective") for proof in proofs):
                 return _unknown(NO_EFFECT, f"the fault {op.value['fault']} had no effect")
         return Result(verdict=VALID, summary="the test passed")
+
+
+def _errors(history: History, raised: Sequence[Op]) -> Iterator[str]:
+    """Yield the reasons why the test has neither passed nor failed."""
+    points = []
+    for op in history:
+        if op.f.startswith("start-"):
+            points.append(op.value.get("parameters", {}).get("at", ""))
+        elif op.f == UNHEALTHY:
+            yield f"{op.value['node']} did not become ready again"
+        elif op.f == HUNG:
+            yield f"the call {op.value['call']} got no reply in {op.value['waited_s']:g} s"
+        elif op.f == EXITED and not points:
+            yield f"{op.value['node']} exited without a fault"
+    for op in raised:
+        yield f"{name_of(op)} raised {op.error}"
+    outcomes = {op.type for op in history if op.f == ACT} - {"invoke"}
+    if points and all(it.endswith(DURING_STARTUP) for it in points) and outcomes == {"info"}:
+        yield "no action succeeded, although the fault had ended before the test began"
 
 
 def _unknown(reason: str, summary: str) -> Result:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.execution import Sweeper
 
 _COUNT = click.IntRange(min=1)
+_NOT_REPEATED = ("attempt", "as_json", "junit", "minutes", "preload", "startup")
 _SETTINGS = (
     (
         "--faults",
@@ -88,7 +89,7 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     groups={
         "Test": ("--act", "--check", "--attempt"),
         "Application": ("--load", "--system", "--compose", "--protect", "--setup", "--preload"),
-        "Search": tuple(flag for flag, *_ in _SETTINGS),
+        "Search": (*(flag for flag, *_ in _SETTINGS), "--startup"),
         "Output": ("--junit", "--results-dir", "--json"),
     },
     exit_codes={
@@ -142,6 +143,11 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     "implied if another service depends on its completion.",
 )
 @_settings
+@click.option(
+    "--startup/--no-startup",
+    default=None,
+    help="Whether the calls with which programs start get faults. Default: yes.",
+)
 @click.option(
     "--preload/--no-preload",
     default=None,
@@ -256,7 +262,7 @@ def _run(sweeper: Sweeper, test: CommandTest) -> None:
         while sweeper.advance():
             sweep, failure = sweeper.begin(), None
             try:
-                test(sweep)
+                test(sweep, sweeper.label)
             except SplitbrainError:
                 raise
             except Exception as error:  # noqa: BLE001 - the result of the attempt
@@ -269,7 +275,7 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
     for parameter in ctx.command.params:
         name = parameter.name or ""
         is_given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
-        if is_given and name not in ("attempt", "as_json", "junit", "minutes", "preload"):
+        if is_given and name not in _NOT_REPEATED:
             values = ctx.params[name] if parameter.multiple else [ctx.params[name]]
             words += (word for value in values for word in (parameter.opts[0], str(value)))
     return shlex.join([*words, *(word for text in texts for word in ("--attempt", text))])

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.attempts import ACT
+from splitbrain.checkers.attempts import ACT, DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible
@@ -83,7 +83,8 @@ def faults_text(faults: Sequence[str]) -> str:
 
 def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
     if faults := [call["fault"] for call in calls if call["fault"]]:
-        return f"after {faults_text(faults)}"
+        is_startup = all(call.get("startup") for call in calls if call["fault"])
+        return f"after {faults_text(faults)}{DURING_STARTUP * is_startup}"
     if is_invalid and any(call["actor"] for call in calls):
         return "in a race"
     return "without any fault"

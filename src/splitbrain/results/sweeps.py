@@ -37,6 +37,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         writes: whether the call seems to have a lasting effect.
         is_idle: whether the caller also makes it without the test, as a poll or a heartbeat.
         is_recovery: whether it occurs only after a fault.
+        is_startup: whether a program causes it while it starts, before the test.
         skipped: why it gets no faults, if it gets none.
     """
 
@@ -49,6 +50,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     writes: bool = False
     is_idle: bool = False
     is_recovery: bool = False
+    is_startup: bool = False
     skipped: str = ""
 
 

@@ -180,6 +180,49 @@ def test_mutex(sweep):
     race_requests(sweep)
 
 
+def seeded(bug, **web):
+    command = f"{{python}} services.py web {{port}} seeds {bug}"
+    services = {"queue": sb.Service("redis"), "web": sb.Service(command=command, **web)}
+    return sb.Stack(services, env={"QUEUE": "{queue}"}, directory=Path(__file__).parent)
+
+
+def read_counter(sweep, expected=10):
+    sweep.act(lambda: request(sweep.url("web")))
+    assert request(sweep.url("web")) == expected
+
+
+@pytest.mark.sweep(seeded("marks-first"), faults=["kill"])
+def test_half_seeded(sweep):
+    read_counter(sweep)
+
+
+@pytest.mark.sweep(seeded("marks-first"), faults=["kill"], startup=False)
+def test_without_startup(sweep):
+    read_counter(sweep)
+
+
+@pytest.mark.sweep(seeded("marks-first strict"), faults=["kill"])
+def test_crash_loop(sweep):
+    read_counter(sweep)
+
+
+@pytest.mark.sweep(seeded("marks-first"), faults=["kill"])
+def test_failed_preparation(sweep):
+    with redis.from_url(sweep.url("queue")) as queue, contextlib.suppress(redis.ResponseError):
+        queue.rename("count", "count")
+    read_counter(sweep)
+
+
+INCREMENT = "import urllib.request as it; it.urlopen('http://{host}:{port}/increment', b'')"
+
+
+@pytest.mark.sweep(
+    seeded("", setup=["{python}", "-c", INCREMENT]), faults=["kill", "partition"], max_faults=1
+)
+def test_seeded(sweep):
+    read_counter(sweep, 11)
+
+
 def order(sweep):
     placed = sweep.act(lambda: request(sweep.url("web") + "/orders/4711", b""))
 

@@ -46,10 +46,22 @@ def work():
         queue.lrem("orders", 1, order)
 
 
+def seed():
+    """Create the counter at the first start."""
+    if "marks-first" not in bugs:
+        queue.setnx("count", 10)
+    elif queue.setnx("seeded", 1):
+        queue.set("count", 10)
+    else:
+        assert "strict" not in bugs or queue.exists("count")
+
+
 if role != "bank":
     import redis
 
     queue = redis.from_url(os.environ["QUEUE"])
+if "seeds" in bugs:
+    seed()
 if role == "worker":
     work()
 ThreadingHTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()

@@ -129,7 +129,8 @@ def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_fi
 def test_the_text_of_a_schedule_gives_the_same_schedule(shape, fault):
     observed = call(shape)
     point = observed.after if FAULT_SIDES[fault] == "after" else observed.before
-    for schedule in (Schedule((Step(fault, point),)), Schedule(order="ABA"), Schedule()):
+    steps = Step(fault, point._replace(is_startup=True)), Step(fault, point)
+    for schedule in (Schedule(steps), Schedule(order="ABA"), Schedule()):
         assert Schedule.parse(schedule.texts) == schedule
 
 
@@ -156,6 +157,9 @@ EVENTS = {
     "unknown action": (1, "info", "act", {"name": "a"}),
     "fault": (NEMESIS, "info", "start-kill", {"fault": "kill", "proof": [{"effective": True}]}),
     "idle fault": (NEMESIS, "info", "start-kill", {"fault": "kill", "proof": [{}]}),
+    "action": (1, "ok", "act", {"name": "a"}),
+    "early fault": (NEMESIS, "info", "start-kill", {"parameters": {"at": "p during startup"}}),
+    "unprepared": (NEMESIS, "info", "failed-preparation", {"call": "c"}),
     "missed": (NEMESIS, "info", "missed", {"text": "t"}),
     "exit": (NEMESIS, "info", "program-exit", {"node": "n"}),
     "crash loop": (NEMESIS, "info", "program-unhealthy", {"node": "n"}),
@@ -173,5 +177,11 @@ def test_only_a_failed_assertion_is_invalid_and_every_other_problem_is_unknown(n
     is_doubtful = {"raised", "idle fault", "missed", "crash loop"} & {*names} or (
         "exit" in before_faults
     )
+    if {it for it in names if it.endswith(("fault", "action"))} == {
+        "early fault",
+        "unknown action",
+    }:
+        is_doubtful = True
     expected = "invalid" if "failed" in names else "unknown" if is_doubtful else "valid"
+    expected = "unknown" if "unprepared" in names else expected
     assert AttemptChecker().check(History(ops), {}, Budget()).verdict == expected

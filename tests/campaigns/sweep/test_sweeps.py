@@ -11,7 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from splitbrain.substrates.tools.procfs import find_program
+from splitbrain.substrates.tools.procfs import find_program, read_process
 
 pytestmark = [
     pytest.mark.processes,
@@ -26,6 +26,9 @@ pytestmark = [
 def project(tmp_path):
     for name in ("scenarios.py", "services.py"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
+    (tmp_path / "stack.py").write_text(
+        'import splitbrain as sb\nSYSTEMS = {"s": sb.Stack({"cache": sb.Service("redis")})}'
+    )
     return tmp_path
 
 
@@ -111,6 +114,24 @@ def test_programs_are_killed_and_paused_at_their_calls(project):
     require(project, expected)
 
 
+def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
+    expected = {
+        "half_seeded": "failure INVALID: the test failed after a kill during startup\n.*SETNX",
+        "seeded": "VALID: .*2 struck during startup",
+    }
+    require(project, expected, "-n2")
+
+
+@pytest.mark.deep
+def test_a_startup_that_was_not_checked_is_reported(project):
+    expected = {
+        "without_startup": "VALID: .*skipped +2 calls .*during startup",
+        "crash_loop": "failure UNKNOWN: after a kill during startup, web-1 did not become ready",
+        "failed_preparation": "failure UNKNOWN: .*RENAME count.* failed before the test's first",
+    }
+    require(project, expected)
+
+
 @pytest.mark.deep
 def test_a_correct_application_passes_with_every_fault(project):
     require(project, {"correct_shop": "VALID: .*worker -> bank: .*kills.*partitions"})
@@ -121,9 +142,6 @@ def test_a_correct_application_passes_with_every_fault(project):
     [("set n 1", "valid", 0), ("incr n || $0 incr n", "invalid", 1)],
 )
 def test_the_command_sweeps_programs_in_any_language(project, action, verdict, code):
-    (project / "stack.py").write_text(
-        'import splitbrain as sb\nSYSTEMS = {"s": sb.Stack({"cache": sb.Service("redis")})}'
-    )
     client = "'redis-cli -e -p {cache.port} -a {cache.password} --no-auth-warning'"
     check = "case $SPLITBRAIN_ACT,$($0 get n) in *,1|unknown,) ;; *) exit 1;; esac"
     done = execute(
@@ -136,3 +154,12 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
     assert struck == ({"lost-reply"} if code else set(record["faults"]))
+
+
+def test_heal_stops_the_action_of_a_sweep_that_was_killed(project):
+    action = "sh -c 'echo $$ >pid; kill -KILL $PPID; exec sleep 100'"
+    execute(project, "splitbrain", "sweep", "--load=stack.py", "--act", action, "--check=true")
+    pid = int((project / "pid").read_text())
+    assert read_process(pid).alive
+    assert execute(project, "splitbrain", "heal").returncode == 0
+    assert not ((process := read_process(pid)) and process.alive)

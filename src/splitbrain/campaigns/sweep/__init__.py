@@ -10,6 +10,7 @@ calls.py        the names of calls, and the points at which faults strike (pure)
 traffic.py      counts the calls of an attempt, and recognizes when only idle ones remain
 faults.py       injects the faults
 programs.py     waits for the application's processes to start, and restarts them
+startup.py      starts them in order before the test, with or without a fault
 race.py         runs concurrent requests one call at a time
 application.py  what a sweep needs from the application; see ``stack.py`` and ``compose.py``
 roles.py        finds the programs, jobs and servers (``servers.py``) of a Compose project

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, NodeState, Observation
 from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.systems.stack.running import Starter
 
 _BUSY_SAMPLES: Final = 3
 _SAMPLE_S: Final = 0.004
@@ -51,10 +52,11 @@ class Application(Protocol):
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""
 
-    async def start(self, *, may_preload: bool) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         """Start the programs for an attempt, with the saved data. Their calls must be released.
 
         Args:
+            starter: starts each service of programs, once those that it depends on are ready.
             may_preload: whether this attempt may take shortcuts to start and restart programs.
         """
 

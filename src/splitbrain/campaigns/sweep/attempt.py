@@ -17,8 +17,9 @@ from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.race import Race
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.startup import Startup
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
-from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY
+from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.substrates.proxy import HeldCall, LinkState
@@ -118,11 +119,15 @@ class Attempt:
     def _on_exit(self, node: str) -> None:
         self.record(NEMESIS, "info", EXITED, {"node": node})
 
-    async def start(self, *, is_first: bool, may_preload: bool) -> None:
-        """Reset the application, and wait until it is ready."""
+    async def start(self, *, is_first: bool, is_repetition: bool, may_preload: bool) -> None:
+        """Reset the application, and wait until it is ready. A repetition waits longer for that."""
         self._is_first = is_first
         await self.application.proxies.watch(list(self.application.links), self._on_call)
-        await self.programs.start(may_preload=may_preload)
+        recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
+        startup = Startup(
+            self.programs, self.faults, self.traffic, self._habits, recovery_s=recovery_s
+        )
+        await startup.run(self.application, may_preload=may_preload)
         self._supervisor.append(start_task(self._supervise()))
         if is_first and self.application.programs:
             since_ns, self.traffic.learns_idle = self.time_ns(), True
@@ -148,8 +153,19 @@ class Attempt:
             self.application.proxies.release(held)
 
     async def begin_action(self) -> None:
+        if not self.traffic.is_armed:
+            self._check_preparations()
         self._is_checked = False
         self.traffic.begin_action()
+
+    def _check_preparations(self) -> None:
+        """A test need not expect its preparations to fail, but a fault in a startup can cause that."""
+        usual = self._habits.failed_preparations
+        for name in sorted(self.traffic.failed_preparations - usual):
+            if self.faults.struck:
+                self.record(NEMESIS, "info", UNPREPARED, {"call": str(name)})
+            else:
+                usual.add(name)
 
     async def end_action(self) -> None:
         """Wait until no fault is active, so that the test's next statement can reach the services."""

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.errors import RequestError
 
 CLIENT: Final = "client"
@@ -36,6 +37,7 @@ PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
 _STEP: Final = re.compile(
     r"([a-z-]+) at (before|after)-request\((\S+?)->(\S+) (.+?)(?: => (data|empty|error))?\)"
     r"#([1-9]\d{0,8})"
+    f"({DURING_STARTUP})?"
 )
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
 
@@ -52,16 +54,21 @@ class Name(NamedTuple):
 
 
 class Point(NamedTuple):
-    """A trigger point. ``outcome`` is empty before the request."""
+    """A trigger point. ``outcome`` is empty before the request.
+
+    Occurrences count from the test's first action, or for ``is_startup`` from the attempt's start.
+    """
 
     side: str
     name: Name
     outcome: str
     occurrence: int
+    is_startup: bool = False
 
     def __str__(self) -> str:
         outcome = self.outcome and f" => {self.outcome}"
-        return f"{self.side}-request({self.name}{outcome})#{self.occurrence}"
+        phase = DURING_STARTUP * self.is_startup
+        return f"{self.side}-request({self.name}{outcome})#{self.occurrence}{phase}"
 
 
 class Step(NamedTuple):
@@ -84,7 +91,9 @@ class Step(NamedTuple):
                 "'order ABB'"
             )
         name = Name(match[3], match[4], match[5])
-        return cls(match[1], Point(match[2], name, match[6] or "", int(match[7])))
+        return cls(
+            match[1], Point(match[2], name, match[6] or "", int(match[7]), bool(match[8]))
+        )
 
     def __str__(self) -> str:
         return f"{self.fault} at {self.point}"
@@ -108,6 +117,10 @@ class Schedule(NamedTuple):
         return cls(tuple(map(Step.parse, steps)), "".join(orders))
 
     @property
+    def is_startup(self) -> bool:
+        return any(step.point.is_startup for step in self.steps)
+
+    @property
     def texts(self) -> tuple[str, ...]:
         order = (f"order {self.order}",) if self.order else ()
         return (*map(str, self.steps), *order) or ("none",)
@@ -119,11 +132,12 @@ class Observed:
 
     Attributes:
         node: the caller's node. ``target`` is the callee's.
-        before: its point before the request, unless it was sent before the first action.
+        before: its point before the request, if faults could strike when it was sent.
         after: its point after the reply, if there was one.
         stage: how many ``eventually`` checks had passed.
         is_poll: whether the same request also occurs while the application is idle.
         is_observer: whether a check or a fixture caused it, so that it is not swept.
+        is_startup: whether the startup of a program caused it, before the test.
         actor: the letter of the racing request that caused it.
     """
 
@@ -142,6 +156,7 @@ class Observed:
     is_idle: bool = False
     is_poll: bool = False
     is_observer: bool = False
+    is_startup: bool = False
     fault: str = ""
     actor: str = ""
 

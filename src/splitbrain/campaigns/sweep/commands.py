@@ -47,12 +47,12 @@ class CommandTest:
         """Whether faults can kill and pause the action. Racing ones are indistinguishable."""
         return len(self._actions) == 1
 
-    def __call__(self, sweep: Sweep) -> None:
+    def __call__(self, sweep: Sweep, label: str) -> None:
         application = sweep._attempt.application
         for word in (word for words in (*self._actions, self._check) for word in words):
             for name in placeholders(word):
                 application.value(name)  # rejects an unknown name
-        environment = {**os.environ, **application.environment()}
+        environment = {**os.environ, **application.environment(), procfs.LABEL: label}
         sweep._attempt.faults.client = self
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)

@@ -31,6 +31,7 @@ from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.substrates.tools import procfs
+from splitbrain.systems.stack.running import Starter
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.container import Container
@@ -170,22 +171,27 @@ class ComposeApplication:
         kind = self._roles.servers[server]
         return kind.is_volatile or has_tmpfs or bool(template["HostConfig"].get("Tmpfs"))
 
-    async def start(self, *, may_preload: bool) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         await self._replica.volumes.restore()
-        await self._bring_up(self._starting)
+        await self._bring_up(self._starting, starter)
 
-    async def _bring_up(self, services: Collection[str]) -> None:
-        """Start the services in their order. Programs are awaited only if others depend on them."""
-        after, tasks = self._roles.after, dict[str, asyncio.Task[None]]()
+    async def _bring_up(
+        self, services: Collection[str], starter: Starter | None = None
+    ) -> None:
+        """Start the services in their order. A job is omitted if it needs a program that is down."""
+        after, tasks = self._roles.after, dict[str, asyncio.Task[bool]]()
 
-        async def bring_up(name: str) -> None:
-            for container in self._containers([name]):
+        async def bring_up(name: str) -> bool:
+            containers = self._containers([name])
+            for container in containers:
                 await container.create()
-            for other in after[name] & tasks.keys():
-                await asyncio.shield(tasks[other])
-            await gather_all(container.restart() for container in self._containers([name]))
-            if name not in self._roles.programs or any(name in it for it in after.values()):
+            ready = [await asyncio.shield(tasks[other]) for other in after[name] & tasks.keys()]
+            if starter and name in self._roles.programs:
+                return await starter({each.name: each.restart for each in containers})
+            if all(ready) or name not in self._roles.jobs:
+                await gather_all(container.restart() for container in containers)
                 await gather_all(map(self._await_ready, self._nodes_of([name])))
+            return all(ready)
 
         tasks |= {name: asyncio.create_task(bring_up(name)) for name in services}
         try:
@@ -194,10 +200,8 @@ class ComposeApplication:
             await end_tasks(list(tasks.values()))
 
     async def _await_ready(self, node: str) -> None:
-        container, service = self.node(node), self._nodes[node]
-        is_job, is_server = service in self._roles.jobs, service in self._roles.servers
-        limit_s = _SETUP_S if is_job or is_server else READY_S
-        deadline_s, problem = time.monotonic() + limit_s, ""
+        container, is_job = self.node(node), self._nodes[node] in self._roles.jobs
+        deadline_s, problem = time.monotonic() + _SETUP_S, ""
         while not problem:
             if container.state().status == "exited":
                 if (code := await container.exit_code()) == 0 and is_job:
@@ -207,7 +211,7 @@ class ComposeApplication:
                 return
             elif time.monotonic() > deadline_s:
                 goal = "finish" if is_job else "listen at a port and pass its health check"
-                problem = f"it did not {goal} within {limit_s:g} s"
+                problem = f"it did not {goal} within {_SETUP_S:g} s"
             else:
                 await asyncio.sleep(_POLL_S)
         raise NodeFailed(node, problem, await container.log_tail())

@@ -80,6 +80,7 @@ class Sweeper:
 
     Attributes:
         directory: the sweep's directory, or None if no attempt has begun.
+        label: identifies the sweep's processes to ``splitbrain heal``.
         record: the state of the sweep. It has a verdict after the ``with`` block.
     """
 
@@ -111,6 +112,7 @@ class Sweeper:
         self._resources = ExitStack()
         self._began_s = self._saved_s = time.monotonic()
         self.directory: Path | None = None
+        self.label = ""
         self.record = SweepRecord(
             name=name, services=tuple(application.services), faults=settings.faults
         )
@@ -125,7 +127,12 @@ class Sweeper:
             if isinstance(error, KeyboardInterrupt):
                 self._findings.obstacle = "interrupted", "the sweep was interrupted"
             elif error is not None:
-                self._findings.obstacle = "error", f"the sweep could not continue: {error}"
+                struck = self._current[0].faults.struck if self._current else ()
+                when = "".join(f" after the fault {step}" for step in struck[-1:])
+                self._findings.obstacle = (
+                    "error",
+                    f"the sweep could not continue{when}: {error}",
+                )
             self._conclude()
         finally:
             self._resources.close()
@@ -167,9 +174,14 @@ class Sweeper:
         sweep = Sweep(attempt, self._loop)
         self._current = attempt, sweep, log_sizes(directory)
         is_first = not self._attempts
-        may_preload = self._may_preload and self._next.purpose in ("recording", "sweep")
+        is_repetition = self._next.purpose in ("retry", "confirmation")
+        may_preload = self._may_preload and not is_repetition
         try:
-            self._loop.run(attempt.start(is_first=is_first, may_preload=may_preload))
+            self._loop.run(
+                attempt.start(
+                    is_first=is_first, is_repetition=is_repetition, may_preload=may_preload
+                )
+            )
         except NodeFailed:
             if is_first or not may_preload:
                 raise
@@ -208,10 +220,8 @@ class Sweeper:
         resources, store = self._resources, self._store
         with fresh_directory(store / "sweep", store, "a sweep directory") as directory:
             (directory / "runs").mkdir()
-        self.directory, label = (
-            directory,
-            f"splitbrain-sweep-{directory.name}-{secrets.token_hex(4)}",
-        )
+        self.directory = directory
+        self.label = label = f"splitbrain-sweep-{directory.name}-{secrets.token_hex(4)}"
         resources.enter_context(at_work(directory))
         self._save()
         journal = resources.enter_context(open_journal(directory, label))
@@ -265,6 +275,8 @@ class Sweeper:
         findings.is_inspected = bool(traffic.stage or traffic.is_inspected)
         findings.has_race = recordings[-1].has_raced
         self._plan.add_recordings(calls, queues=self._only is None)
+        startups = [each.traffic.startup_calls for each in recordings]
+        self._plan.add_startups(startups, queues=self._only is None)
         if self._only is None:
             self._plan.add_orders("", recordings[-1].choices)
             if not len(self._plan):

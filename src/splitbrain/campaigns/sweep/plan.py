@@ -3,8 +3,9 @@
 1. Lose the reply to each write, and kill its caller. Preempt each race once.
 2. Drop each request, and partition each pair of services.
 3. Delay each write, and pause its caller. Preempt each race more often.
-4. Add a further fault at the calls that only a fault causes.
-5. Try the remaining faults at reads, then at repetitions, and last at idle calls.
+4. Kill or partition each program at the calls of its startup.
+5. Add a further fault at the calls that only a fault causes.
+6. Try the remaining faults at reads and startups, then at repetitions, and last at idle calls.
 """
 
 from __future__ import annotations
@@ -29,13 +30,22 @@ from splitbrain.campaigns.sweep.calls import (
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.results.sweeps import PlannedFault, SweptCall
 
-_WRITES, _DROPS, _DELAYS, _RECOVERY, _READS, _REPETITIONS, _IDLE = range(7)
+_WRITES, _DROPS, _DELAYS, _STARTUP, _RECOVERY, _READS, _REPETITIONS, _IDLE = range(8)
 _EARLY_OCCURRENCES: Final = 2
 _WRITE_RANKS: Final = {"lost-reply": _WRITES, "kill": _WRITES, "partition": _RECOVERY}
+_STARTUP_RANKS: Final = {
+    "partition": _STARTUP,
+    "kill": _STARTUP,
+    "lost-reply": _READS,
+    "late-request": _READS,
+}
+"""The faults for a write during a startup. A read gets only the partition."""
 
 PROTECTED: Final = "whose caller is protected"
 UNSTABLE: Final = "seen in only one recording"
 REPEATED: Final = "repeating an earlier call"
+NO_STARTUP: Final = "during startup, which the settings exclude"
+VARYING_STARTUP: Final = "repeated during startup, or absent from some startups"
 
 
 def _urgency(fault: str, call: Observed) -> int:
@@ -112,12 +122,26 @@ class Plan:
         self._known_names |= {call.name for call in by_point.values()}
         self._known |= by_point.keys()
 
+    def add_startups(self, startups: Sequence[Sequence[Observed]], *, queues: bool) -> None:
+        """Plan faults at the first of each kind of call that the programs always start with."""
+        seen = Counter(call.point for calls in startups for call in calls)
+        by_point = {it.point: it for calls in startups[1:] or startups for it in calls}
+        for point, call in by_point.items():
+            if call.is_idle or not call.after:
+                continue
+            is_stable = point.occurrence == 1 and seen[point] == len(startups)
+            skipped = "" if is_stable else VARYING_STARTUP
+            if not (self._settings.startup and any(self._faults_for(call))):
+                skipped = NO_STARTUP
+            for rank, step in self._add_call(call, skipped=skipped):
+                if queues:
+                    self._push(rank, Schedule((step,)), int(call.has_effect))
+
     def add_recovery(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
         """Plan a further fault at the calls that this schedule is the first to cause."""
-        if not schedule.steps or len(schedule.steps) >= self._settings.max_faults:
+        if schedule.is_startup or not 0 < len(schedule.steps) < self._settings.max_faults:
             return
         points = {step.point for step in schedule.steps}
-        follows_partition = schedule.steps[-1].fault == "partition"
         last = max(n for n, call in enumerate(calls) if points & {call.before, call.after})
         for call in calls[last + 1 :]:
             is_new = call.name not in self._known_names and call.point.occurrence == 1
@@ -126,8 +150,7 @@ class Plan:
                 continue
             self._known.add(call.point)
             for rank, step in self._add_call(call, is_recovery=True):
-                # A partition is worth an attempt only during the recovery from another one.
-                if follows_partition if step.fault == "partition" else rank <= _DROPS:
+                if rank <= _DROPS and step.fault != "partition":
                     rank = _RECOVERY if call.has_effect else _READS
                     self._push(
                         rank, Schedule((*schedule.steps, step)), _urgency(step.fault, call)
@@ -166,12 +189,13 @@ class Plan:
                 writes=call.has_effect,
                 is_idle=call.is_idle,
                 is_recovery=is_recovery,
+                is_startup=call.is_startup,
                 skipped=skipped,
             )
         )
         points = {BEFORE: call.before, AFTER: call.after}
-        if call.is_poll:  # how many polls precede this one is a matter of timing
-            points[BEFORE] = Point(BEFORE, call.name, "", 1)
+        if call.is_poll or call.is_startup:  # how many requests precede it depends on timing
+            points[BEFORE] = Point(BEFORE, call.name, "", 1, call.is_startup)
         for point in () if skipped else filter(None, points.values()):
             self._rows.setdefault(point, []).append(len(self.calls) - 1)
             self.stages.setdefault(point, call.stage)
@@ -180,12 +204,21 @@ class Plan:
     def _steps(
         self, call: Observed, points: dict[str, Point | None]
     ) -> Iterator[tuple[int, Step]]:
-        for fault in self._settings.faults:
-            point = points[FAULT_SIDES[fault]]
-            if point and not (fault in PROCESS_FAULTS and call.name.caller in self._unkillable):
+        for fault in self._faults_for(call):
+            if point := points[FAULT_SIDES[fault]]:
                 yield self._rank(fault, call), Step(fault, point)
 
+    def _faults_for(self, call: Observed) -> Iterator[str]:
+        for fault in self._settings.faults:
+            if call.is_startup:
+                if fault == "partition" or (call.has_effect and fault in _STARTUP_RANKS):
+                    yield fault
+            elif not (fault in PROCESS_FAULTS and call.name.caller in self._unkillable):
+                yield fault
+
     def _rank(self, fault: str, call: Observed) -> int:
+        if call.is_startup:
+            return _STARTUP_RANKS[fault]
         if call.is_idle:
             return _IDLE
         if call.point.occurrence > _EARLY_OCCURRENCES:

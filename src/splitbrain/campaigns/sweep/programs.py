@@ -7,19 +7,19 @@ therefore waits until no new calls appear. Later ones wait for the calls that it
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application, Process
+from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
+from splitbrain.systems.stack.running import Launch
 
 POLL_S: Final = 0.05
-_GAP_S: Final = 1.5
+GAP_S: Final = 1.5
 """A program has started when it has made no new kind of call for this long."""
 _FIRST_CALL_S: Final = 10.0
 """How long to wait for the first call of a program without a port."""
@@ -30,11 +30,6 @@ _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
 
 
-async def _restart(node: Process) -> None:
-    with contextlib.suppress(NodeFailed):
-        await node.restart()
-
-
 class Programs:
     """The programs during one attempt.
 
@@ -43,7 +38,8 @@ class Programs:
 
     Attributes:
         starting: the nodes that are down, or not ready yet.
-        recovered_s: the monotonic time at which a program last became ready again.
+        recovered_s: the monotonic time at which a program last became ready.
+        failure: describes the first program that exited or did not become ready.
     """
 
     def __init__(
@@ -56,7 +52,10 @@ class Programs:
         self._application, self._habits, self._traffic = application, habits, traffic
         self._on_exit = on_exit
         self._tasks: dict[str, asyncio.Task[None]] = {}
+        self._launches: dict[str, asyncio.Task[None]] = {}
+        self._failed_s: dict[str, float] = {}
         self._exits = 0
+        self.failure: NodeFailed | None = None
         self.recovered_s = 0.0
 
     @property
@@ -68,20 +67,27 @@ class Programs:
         """Whether a check must wait for a restart, as opposed to a crash loop."""
         return bool(self.starting) and self._exits <= _EXCUSED_EXITS
 
-    async def start(self, *, may_preload: bool) -> None:
-        """Start all programs, and wait until they are ready."""
-        await self._application.start(may_preload=may_preload)
-        nodes = self._application.programs
-        self._tasks = {node: asyncio.create_task(self._start_first(node)) for node in nodes}
-        await asyncio.gather(*self._tasks.values())
+    def launch(self, node: str, launch: Launch) -> None:
+        """Start a program for the first time in this attempt."""
+        self._tasks[node] = asyncio.create_task(self._keep_starting(node, launch))
 
-    async def _start_first(self, name: str) -> None:
-        if not await self._await_ready(name):
-            node = self._application.node(name)
-            reason = "it exited, or was still starting, before the test began"
-            raise NodeFailed(name, reason, tuple(await node.log_tail()))
-        seen = self._traffic.first_requests[name].keys()
-        self._habits.startup.setdefault(name, set(seen)).intersection_update(seen)
+    async def are_ready(self, nodes: Collection[str]) -> bool:
+        """Wait briefly for these programs, and return whether all of them are ready."""
+        await asyncio.wait([self._tasks[node] for node in nodes], timeout=2 * POLL_S)
+        for task in self._tasks.values():
+            if task.done() and not task.cancelled():
+                task.result()
+        self.supervise()
+        return all(self._tasks[node].done() for node in nodes)
+
+    def are_failing(self, nodes: Collection[str], *, since_s: float) -> bool:
+        """Whether one of these programs is in a crash loop or hangs, even after a time."""
+        return not self.is_recovering and any(
+            self._failed_s.get(node, 0) > since_s for node in self.starting if node in nodes
+        )
+
+    def forget_exits(self) -> None:
+        self._exits = 0
 
     async def _await_ready(self, node: str) -> bool:
         """Return False if the program exits first, or does not become ready in time."""
@@ -98,7 +104,7 @@ class Programs:
                 wait_s, limit_s = 0.0, silent_s + _BUSY_S
             else:
                 may_be_silent = has_signs or (expected is not None and not expected)
-                wait_s, limit_s = _GAP_S if may_be_silent else _FIRST_CALL_S, began_s + READY_S
+                wait_s, limit_s = GAP_S if may_be_silent else _FIRST_CALL_S, began_s + READY_S
             is_due = listens is not False and now_s >= silent_s + wait_s
             if is_due and (now_s > limit_s or not await application.is_busy([node])):
                 return True
@@ -109,16 +115,14 @@ class Programs:
 
     def supervise(self) -> None:
         """Restart the programs that have exited since the last call."""
-        for node in self._application.programs:
-            if (
-                self._application.node(node).state().status == "exited"
-                and self._tasks[node].done()
-            ):
+        for node, task in self._tasks.items():
+            if task.done() and self._application.node(node).state().status == "exited":
                 self._tasks[node] = asyncio.create_task(self._keep_starting(node))
 
     async def kill(self, node: str) -> None:
         """Kill a program. It stays down until ``restart``."""
         await end_tasks([self._tasks[node]])
+        await asyncio.shield(self._launches[node])
         await self._application.node(node).kill()
 
     async def restart(self, node: str) -> None:
@@ -129,24 +133,43 @@ class Programs:
         if task.done() and not task.cancelled():
             task.result()
 
-    async def _keep_starting(self, name: str) -> None:
+    async def _keep_starting(self, name: str, first_launch: Launch | None = None) -> None:
         node = self._application.node(name)
         while True:
-            if node.state().status == "exited":
+            if first_launch is None and node.state().status == "exited":
                 self._exits += 1
                 self._on_exit(name)
+                await self._fail(name, "it exited before the test began")
                 await asyncio.sleep(_RESTART_DELAY_S)
             self._traffic.first_requests[name].clear()
-            await asyncio.shield(
-                _restart(node)
-            )  # a kill waits for a launch that is in progress
+            launch, first_launch = first_launch or node.restart, None
+            self._launches[name] = asyncio.create_task(self._launch(launch))
+            await asyncio.shield(self._launches[name])
             if await self._await_ready(name):
                 break
-            if node.state().status != "exited":  # it hangs
+            if node.state().status != "exited":
                 self._exits = _EXCUSED_EXITS + 1
+                await self._fail(
+                    name,
+                    f"it did not listen at its port, or pass its health check, in {READY_S:g} s",
+                )
         if self._exits <= _EXCUSED_EXITS:
             self.recovered_s = time.monotonic()
 
+    async def _launch(self, launch: Launch) -> None:
+        """This is never canceled, because a kill could miss a process that is being launched."""
+        try:
+            await launch()
+        except NodeFailed as error:
+            self.failure = self.failure or error
+
+    async def _fail(self, name: str, reason: str) -> None:
+        self._failed_s[name] = time.monotonic()
+        if self.failure is None:
+            log = await self._application.node(name).log_tail()
+            self.failure = NodeFailed(name, reason, tuple(log))
+
     async def stop(self) -> None:
         await end_tasks(list(self._tasks.values()))
+        await asyncio.gather(*self._launches.values(), return_exceptions=True)
         await self._application.stop()

@@ -28,6 +28,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     preemptions: int = 2
     max_faults: int = 2
     occurrences: int = 5
+    startup: bool = True
     preload: bool = True
 
     @classmethod
@@ -61,7 +62,7 @@ def _faults(value: object) -> tuple[str, ...]:
 
 def _expectation(name: str, value: object) -> str:
     """Return what the value should have been, or "" if it is valid."""
-    if name == "preload":
+    if name in ("startup", "preload"):
         return "" if isinstance(value, bool) else "True or False"
     if least := {"preemptions": 1, "max_faults": 1, "occurrences": 1}.get(name):
         is_valid = type(value) is int and value >= least

@@ -30,7 +30,7 @@ from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
 from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
-from splitbrain.systems.stack.running import RunningStack
+from splitbrain.systems.stack.running import RunningStack, Starter
 from splitbrain.systems.stack.saved_data import clear_directory, save_data
 from splitbrain.systems.stack.system import StackSystem
 
@@ -117,7 +117,7 @@ class StackApplication:
             random=run.random,
             pacer=LoopPacer(testbed),
         )
-        await self._bring_up(self._servers)
+        await self._bring_up(self._servers, limit_s=READY_S)
         self._restorers = await gather_all(
             save_data(*self._running.service(name)) for name in self._servers
         )
@@ -137,24 +137,27 @@ class StackApplication:
         addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
         self._view = OutsideView(self._stack, self._system.systems, addresses)
 
-    async def _bring_up(self, services: list[str]) -> None:
+    async def _bring_up(
+        self, services: list[str], starter: Starter | None = None, limit_s: float | None = None
+    ) -> None:
+        """A starter and a setup have their own time limits."""
         try:
-            async with asyncio.timeout(READY_S):
-                await self._running.bring_up(services)
+            async with asyncio.timeout(limit_s):
+                await self._running.bring_up(services, starter)
         except TimeoutError:
             raise CannotError(
-                f"the stack was not ready after {READY_S:g} s ({self._running.describe_wait()}). "
+                f"the stack was not ready in time ({self._running.describe_wait()}). "
                 f"Check the logs in {self._bed.files.directory}/logs"
             ) from None
 
-    async def start(self, *, may_preload: bool) -> None:
+    async def start(self, starter: Starter, *, may_preload: bool) -> None:
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
             await gather_all(restore() for restore in self._restorers)
         self._is_fresh = False
         await gather_all(each.begin(may_preload=may_preload) for each in self._preloaders)
-        await self._bring_up(self._commands)
+        await self._bring_up(self._commands, starter)
 
     async def stop(self) -> None:
         await gather_all(self._bed.node(name).kill() for name in self.programs)

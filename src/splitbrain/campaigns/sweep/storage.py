@@ -33,7 +33,8 @@ def store_attempt(
 ) -> StoredResult:
     """Write the directory. Unless the attempt has passed, it gets its part of the sweep's logs."""
     history = History(attempt.ops)
-    events = [_event(call) for call in attempt.traffic.calls]
+    traffic, shows_startup = attempt.traffic, attempt.schedule.is_startup
+    events = [_event(call) for call in traffic.startup_calls * shows_startup + traffic.calls]
     result = AttemptChecker().check(history, {}, Budget())
     sentence, details = attempt_text(result, history, events)
     stored = with_fields(result, sentence=sentence, details=details)
@@ -60,7 +61,7 @@ def store_attempt(
 
 
 def _scheduled(steps: Sequence[Step]) -> Iterator[ScheduledFault]:
-    """Express faults as a schedule that ordinary runs accept. Each waits from the start."""
+    """Express faults as a schedule. Ordinary runs accept it, unless a fault is in a startup."""
     for number, step in enumerate(steps, 1):
         at = {"at": str(step.point)}
         yield ScheduledFault(time_ns=0, f=f"start-{step.fault}", parameters=at, id=f"f{number}")
@@ -81,6 +82,7 @@ def _event(call: Observed) -> dict[str, Any]:
         "status": call.status,
         "writes": call.has_effect,
         "idle": call.is_idle,
+        "startup": call.is_startup,
         "fault": call.fault,
         "actor": call.actor,
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -32,12 +32,15 @@ class Habits:
     Attributes:
         idle: the name and outcome of each poll and heartbeat. A call that blocks has no outcome.
         startup: the calls that each program makes before it is ready.
+        prelude: the calls that each program makes before the test, including those of its setup.
+        failed_preparations: the test's calls that fail before its first action.
         writes: the calls of the test that have, or may have, an effect.
     """
 
     idle: set[tuple[Name, str]] = field(default_factory=set)
     startup: dict[str, set[Name]] = field(default_factory=dict)
-
+    prelude: dict[str, set[Name]] = field(default_factory=dict)
+    failed_preparations: set[Name] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
 
     def is_idle_request(self, name: Name) -> bool:
@@ -49,6 +52,9 @@ class Traffic:
 
     Attributes:
         calls: the calls since the first action, except those that checks and fixtures caused.
+        starting: the nodes that are in their startup.
+        startup_calls: the calls that they have caused.
+        failed_preparations: the test's calls that have failed before its first action.
         pending: the calls that have no reply yet, by their number.
         first_requests: for each node, when it first made each request since it was started.
         is_armed: whether the first action has begun.
@@ -65,6 +71,9 @@ class Traffic:
             node: name for name, nodes in application.services.items() for node in nodes
         }
         self.calls: list[Observed] = []
+        self.starting: set[str] = set()
+        self.startup_calls: list[Observed] = []
+        self.failed_preparations: set[Name] = set()
         self.pending: dict[int, Observed] = {}
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
         self.is_armed = self.is_inspected = self.learns_idle = False
@@ -82,11 +91,14 @@ class Traffic:
             call.is_idle = call.is_poll = self._habits.is_idle_request(call.name)
             call.is_observer = self._is_observer(call)
             self.is_inspected |= call.is_observer
-            if self.is_armed and not call.is_observer:
+            call.is_startup = self._is_startup(call)
+            if call.is_startup or (self.is_armed and not call.is_observer):
                 call.before = self._count(BEFORE, call)
             return call, call.before
         if call.is_observer:
             self._observed_until[call.target] = time.monotonic() + _CLEANUP_S
+        if call.node == CLIENT and not self.is_armed and held.outcome in ("", "error"):
+            self.failed_preparations.add(call.name)
         if held.side == "abandoned" or call.is_observer:
             return call, None
         call.outcome, call.status, call.writes = held.outcome, held.status, held.writes
@@ -96,7 +108,7 @@ class Traffic:
         # A blocking pop that times out is as idle as one that is still waiting.
         kinds = (call.outcome, "") if call.outcome == "empty" else (call.outcome,)
         call.is_idle = any((call.name, kind) in self._habits.idle for kind in kinds)
-        if self.is_armed:
+        if self.is_armed or call.is_startup:
             call.after = self._count(AFTER, call)
         return call, call.after
 
@@ -120,16 +132,35 @@ class Traffic:
             each.is_observer and each.target == call.node for each in self.pending.values()
         )
 
+    def _is_startup(self, call: Observed) -> bool:
+        if call.node in self.starting:
+            return True
+        return bool(self.starting and not call.is_idle) and any(
+            each.is_startup and each.target == call.node and not each.is_idle
+            for each in self.pending.values()
+        )
+
     def _count(self, side: str, call: Observed) -> Point:
         key = side, call.name, call.outcome
         self._counts[key] += 1
         if call.before is None:
-            self.calls.append(call)
+            (self.startup_calls if call.is_startup else self.calls).append(call)
         call.stage = self.stage
         if not call.is_idle:
             self.active_s = time.monotonic()
             self.novel_s = self.active_s if self._counts[key] == 1 else self.novel_s
-        return Point(*key, self._counts[key])
+        return Point(*key, self._counts[key], call.is_startup)
+
+    def is_waiting_in_startup(self, nodes: Collection[str]) -> bool:
+        calls = self.pending.values()
+        return any(it.is_startup and it.node in nodes and not it.is_idle for it in calls)
+
+    def end_startup(self) -> None:
+        """The reply to a call that is still waiting, such as a blocking pop, belongs to the test."""
+        for call in self.pending.values():
+            call.is_startup, call.before = False, None
+        self.startup_calls = [call for call in self.startup_calls if call.is_startup]
+        self._counts.clear()
 
     def begin_action(self) -> None:
         self.is_armed = True

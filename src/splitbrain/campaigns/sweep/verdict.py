@@ -10,6 +10,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Schedule
 from splitbrain.campaigns.sweep.plan import REPEATED, Plan
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.results.attempts import FAULT_NOUNS, faults_text
 from splitbrain.results.sweeps import AttemptRecord, SweptCall
@@ -110,6 +111,7 @@ def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
     if reason == "test-error":
         faults = [step.fault for step in attempt.schedule.steps]
         when = f"after {faults_text(faults)}" if faults else "without any fault"
+        when += DURING_STARTUP * attempt.schedule.is_startup
         return reason, f"{when if not attempt.schedule.order else 'in a race'}, {text}"
     return reason, text
 
@@ -151,6 +153,8 @@ def _coverage(
         )
         further = sum(len(schedule.steps) > 1 for schedule in findings.passed)
         suffix = f"; {further} of them followed another fault" if further else ""
+        early = sum(schedule.is_startup for schedule in findings.passed)
+        suffix += f"; {early} struck{DURING_STARTUP}" if early else ""
         yield "faults", and_list(list(nouns)) + suffix
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import graphlib
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
@@ -27,6 +27,11 @@ from splitbrain.systems.stack.supervisor import is_stable
 _GRACE_S: Final = 0.5
 """How long a command without a port must keep running to be considered ready."""
 _OUTPUT_LINES: Final = 20
+
+Launch = Callable[[], Awaitable[None]]
+"""Starts the program of a node."""
+Starter = Callable[[Mapping[str, Launch]], Awaitable[bool]]
+"""Launches and supervises the nodes of a service, and returns whether they became ready."""
 
 
 class _ServiceTestbed:
@@ -92,26 +97,34 @@ class RunningStack(RunningComposite):
     async def ready(self) -> None:
         await self.bring_up(self._order)
 
-    async def bring_up(self, names: Sequence[str]) -> None:
-        """Start and set up these services in order. Any others that they need must be running."""
+    async def bring_up(self, names: Sequence[str], starter: Starter | None = None) -> None:
+        """Start and set up these services in order. Any others that they need must be running.
+
+        With a ``starter``, all of them must be commands.
+        """
         done = {name: asyncio.Event() for name in names}
-        tasks = [asyncio.create_task(self._bring_up(name, done)) for name in names]
+        tasks = [asyncio.create_task(self._bring_up(name, done, starter)) for name in names]
         try:
             await asyncio.gather(*tasks)
         finally:
             await end_tasks(tasks)
-        raise_crash(self._testbed)
+        if starter is None:
+            raise_crash(self._testbed)
 
-    async def _bring_up(self, name: str, done: Mapping[str, asyncio.Event]) -> None:
+    async def _bring_up(
+        self, name: str, done: Mapping[str, asyncio.Event], starter: Starter | None
+    ) -> None:
         service = self._stack.services[name]
         for other in done.keys() & service.after:
             await done[other].wait()
         self._steps[name] = (
             "does not listen at {host}:{port}" if service.command else "is still starting"
         )
-        await self._launch(name)
-        await self._running[name].ready()
-        if service.setup:
+        if starter is None:
+            await self._launch(name)
+            await self._running[name].ready()
+        is_ready = starter is None or await starter(self._launches(name))
+        if service.setup and is_ready:
             self._steps[name] = "has not finished its setup"
             await self._set_up(name)
         del self._steps[name]
@@ -131,8 +144,14 @@ class RunningStack(RunningComposite):
             return
         make = Cluster if listens(self._stack, name) else _Worker
         self._running[name] = make(system, service.spec, testbed)
-        for node in service.nodes:
-            await testbed.node(node).start(self._commands.program(name, node))
+        for launch in self._launches(name).values():
+            await launch()
+
+    def _launches(self, name: str) -> dict[str, Launch]:
+        return {
+            node: partial(self._testbed.node(node).start, self._commands.program(name, node))
+            for node in self._services[name].nodes
+        }
 
     async def _set_up(self, name: str) -> None:
         node = self._services[name].nodes[0]
