@@ -24,8 +24,8 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 
-def call(shape, occurrence=1, *, caller="web", **fields):
-    name = Name(caller, "db", shape)
+def call(shape, occurrence=1, *, caller="web", callee="db", **fields):
+    name = Name(caller, callee, shape)
     return Observed(
         name=name,
         node=f"{caller}-1",
@@ -79,6 +79,32 @@ def test_only_calls_that_a_fault_causes_get_a_second_fault():
     assert plan.remaining == [Schedule((*first.steps, Step("lost-reply", retried[-1].after)))]
     plan.add_recovery(plan.pop(), [*retried, call("COMMIT[other]")])
     assert not plan.remaining
+
+
+def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect():
+    claim, note, charge = (
+        call("COMMIT[claim]"),
+        call("COMMIT[note]"),
+        call("COMMIT", callee="bank"),
+    )
+    requeue = call("COMMIT[requeue]")
+    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan.add_recordings([[claim, note, charge]] * 2, queues=False)
+    for calls in ([claim, note, charge], [claim], [claim, note]):
+        plan.add_recovery(Schedule((Step("kill", calls[-1].after),)), [*calls, requeue])
+
+    points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
+    assert points == [[charge.after, requeue.after], [claim.after, requeue.after]]
+
+
+def test_a_call_that_is_retried_is_delayed_first():
+    calls = [call("COMMIT[a]"), call("COMMIT[b]")]
+    plan = Plan(SweepSettings(faults=("lost-reply", "late-request"), max_faults=1), (), ())
+    plan.add_recordings([calls] * 2, queues=True)
+    plan.add_recovery(plan.pop(), calls[:1])
+    plan.add_recovery(plan.pop(), [*calls, call("COMMIT[b]", 2)])
+
+    assert [it.steps[0].point for it in plan.remaining] == [calls[1].before, calls[0].before]
 
 
 def preemptions(order):

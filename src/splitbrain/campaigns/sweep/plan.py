@@ -1,16 +1,15 @@
 """Chooses the attempts of a sweep, the most promising first. It does no I/O.
 
 1. Lose the reply to each write, and kill its caller. Preempt each race once.
-2. Drop each request, and partition each pair of services.
-3. Delay each write, and pause its caller. Preempt each race more often.
-4. Kill or partition each program at the calls of its startup.
-5. Add a further fault at the calls that only a fault causes.
-6. Try the remaining faults at reads and startups, then at repetitions, and last at idle calls.
+2. Drop each request.
+3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
+4. Delay or partition the calls that the application retries. Preempt each race more often.
+5. Kill or partition each program at the calls of its startup.
+6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final
@@ -18,6 +17,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.calls import (
     AFTER,
     BEFORE,
+    CLIENT,
     FAULT_SIDES,
     PROCESS_FAULTS,
     Choice,
@@ -30,9 +30,12 @@ from splitbrain.campaigns.sweep.calls import (
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.results.sweeps import PlannedFault, SweptCall
 
-_WRITES, _DROPS, _DELAYS, _STARTUP, _RECOVERY, _READS, _REPETITIONS, _IDLE = range(8)
+_WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
+    range(9)
+)
 _EARLY_OCCURRENCES: Final = 2
-_WRITE_RANKS: Final = {"lost-reply": _WRITES, "kill": _WRITES, "partition": _RECOVERY}
+_URGENCIES: Final = 12
+"""Exceeds every result of ``_urgency``."""
 _STARTUP_RANKS: Final = {
     "partition": _STARTUP,
     "kill": _STARTUP,
@@ -59,6 +62,12 @@ def _urgency(fault: str, call: Observed) -> int:
     )
 
 
+def _points(call: Observed) -> dict[str, Point | None]:
+    if call.is_poll or call.is_startup:  # how many requests precede it depends on timing
+        return {BEFORE: Point(BEFORE, call.name, "", 1, call.is_startup), AFTER: call.after}
+    return {BEFORE: call.before, AFTER: call.after}
+
+
 class Plan:
     """The calls that a sweep has seen, and the attempts that it has not made yet.
 
@@ -80,18 +89,22 @@ class Plan:
         self.stages: dict[Point, int] = {}
         self.has_more_orders = False
         self._rows: dict[Point, list[int]] = {}
-        self._known: set[Point] = set()
-        self._known_names: set[Name] = set()
+        self._recorded: set[Point | None] = set()
+        self._recorded_names: set[Name] = set()
+        self._startup_kinds: set[tuple[Name, str]] = set()
+        self._recoveries: dict[Point, set[frozenset[str]]] = {}
+        """For each call that only a fault causes, the sets of services written to before it."""
         self._partitioned: set[tuple[str, str]] = set()
-        self._queue: list[tuple[int, int, int, Schedule]] = []
+        self._queue: dict[Schedule, tuple[int, int]] = {}
         self._queued: set[Schedule] = set()
 
     def pop(self) -> Schedule:
-        return heapq.heappop(self._queue)[-1]
+        del self._queue[schedule := min(self._queue, key=self._queue.__getitem__)]
+        return schedule
 
     @property
     def remaining(self) -> list[Schedule]:
-        return [schedule for *_, schedule in sorted(self._queue)]
+        return sorted(self._queue, key=self._queue.__getitem__)
 
     def __len__(self) -> int:
         return len(self._queue)
@@ -119,8 +132,8 @@ class Plan:
             for rank, step in self._add_call(call, skipped=skipped):
                 if queues:
                     self._push(rank, Schedule((step,)), _urgency(step.fault, call))
-        self._known_names |= {call.name for call in by_point.values()}
-        self._known |= by_point.keys()
+        self._recorded_names |= {call.name for call in by_point.values()}
+        self._recorded |= {it for call in by_point.values() for it in (call.before, call.after)}
 
     def add_startups(self, startups: Sequence[Sequence[Observed]], *, queues: bool) -> None:
         """Plan faults at the first of each kind of call that the programs always start with."""
@@ -129,6 +142,7 @@ class Plan:
         for point, call in by_point.items():
             if call.is_idle or not call.after:
                 continue
+            self._startup_kinds.add((call.name, call.outcome))
             is_stable = point.occurrence == 1 and seen[point] == len(startups)
             skipped = "" if is_stable else VARYING_STARTUP
             if not (self._settings.startup and any(self._faults_for(call))):
@@ -138,23 +152,63 @@ class Plan:
                     self._push(rank, Schedule((step,)), int(call.has_effect))
 
     def add_recovery(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
-        """Plan a further fault at the calls that this schedule is the first to cause."""
-        if schedule.is_startup or not 0 < len(schedule.steps) < self._settings.max_faults:
+        """Plan the attempts that the application's reaction to a schedule suggests."""
+        if schedule.is_startup or not schedule.steps:
             return
         points = {step.point for step in schedule.steps}
         last = max(n for n, call in enumerate(calls) if points & {call.before, call.after})
-        for call in calls[last + 1 :]:
-            is_new = call.name not in self._known_names and call.point.occurrence == 1
-            is_retry = call.has_effect and call.point.occurrence <= _EARLY_OCCURRENCES
-            if call.point in self._known or call.is_idle or not (is_new or is_retry):
-                continue
-            self._known.add(call.point)
-            for rank, step in self._add_call(call, is_recovery=True):
-                if rank <= _DROPS and step.fault != "partition":
-                    rank = _RECOVERY if call.has_effect else _READS
-                    self._push(
-                        rank, Schedule((*schedule.steps, step)), _urgency(step.fault, call)
-                    )
+        written = frozenset[str]()
+        for position, call in enumerate(calls):
+            if position > last and not call.is_idle:
+                is_retry = call.name == calls[last].name and call.before not in self._recorded
+                if is_retry and not call.is_poll:
+                    self._prefer_stalls(calls[last])
+                if len(schedule.steps) < self._settings.max_faults:
+                    self._add_further_faults(schedule, call, written)
+            if call.has_effect and call.name.caller != CLIENT:
+                written |= {call.name.callee}
+
+    def _prefer_stalls(self, call: Observed) -> None:
+        """A retry can overtake a late request, and a partition can exhaust the retries."""
+        faults = ["late-request"] * call.writes
+        faults += ["partition"] * (call.name[:2] not in self._partitioned)
+        self._partitioned.add(call.name[:2])
+        for fault in faults:
+            if (
+                call.before
+                and (schedule := Schedule((Step(fault, call.before),))) in self._queue
+            ):
+                self._queue[schedule] = _RETRIED, self._queue[schedule][1]
+
+    def _add_further_faults(
+        self, schedule: Schedule, call: Observed, written: frozenset[str]
+    ) -> None:
+        """Plan faults at a call that only a fault causes, once for each stage of the work.
+
+        A recovery that loses a job does no harm if the job has already had its effect. The services
+        that have been written to distinguish such cases.
+        """
+        point, is_new = call.point, call.name not in self._recorded_names
+        limit = _EARLY_OCCURRENCES if call.has_effect else int(is_new)
+        if point in self._recorded or point.occurrence > limit:
+            return
+        is_routine = (call.name, call.outcome) in self._startup_kinds
+        is_recovery_code = is_new and not is_routine and point.occurrence == 1
+        stages = self._recoveries.setdefault(point, set())
+        if not stages:
+            self._add_call(call, is_recovery=True)
+        elif written in stages or not is_recovery_code:
+            return
+        stages.add(written)
+        rank = _OTHER_WRITES if call.has_effect and not is_routine else _READS
+        for _, step in () if call.name.caller in self._protected else self._steps(call):
+            is_drop = step.fault == "dropped-request"
+            if is_drop or (call.has_effect and step.point.side == AFTER):
+                further = Schedule((*schedule.steps, step))
+                if is_recovery_code and step.fault == "lost-reply":
+                    self._push(_RECOVERY, further, len(written))
+                else:
+                    self._push(rank, further, _urgency(step.fault, call) + _URGENCIES)
 
     def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``."""
@@ -165,7 +219,7 @@ class Plan:
                 if cost > self._settings.preemptions:
                     self.has_more_orders = True
                 else:
-                    rank = _WRITES if cost <= 1 else min(cost, _IDLE)
+                    rank = _WRITES if cost <= 1 else min(_RETRIED + cost - 2, _IDLE)
                     self._push(rank, Schedule(order=taken + letter), tie=cost - _IDLE)
             taken += choice.chosen
             preemptions += choice.previous not in ("", choice.chosen)
@@ -173,7 +227,7 @@ class Plan:
     def _push(self, rank: int, schedule: Schedule, tie: int) -> None:
         if schedule not in self._queued:
             self._queued.add(schedule)
-            heapq.heappush(self._queue, (rank, tie, len(self._queued), schedule))
+            self._queue[schedule] = rank, tie
 
     def _add_call(
         self, call: Observed, *, skipped: str = "", is_recovery: bool = False
@@ -193,19 +247,14 @@ class Plan:
                 skipped=skipped,
             )
         )
-        points = {BEFORE: call.before, AFTER: call.after}
-        if call.is_poll or call.is_startup:  # how many requests precede it depends on timing
-            points[BEFORE] = Point(BEFORE, call.name, "", 1, call.is_startup)
-        for point in () if skipped else filter(None, points.values()):
+        for point in () if skipped else filter(None, _points(call).values()):
             self._rows.setdefault(point, []).append(len(self.calls) - 1)
             self.stages.setdefault(point, call.stage)
-        return [] if skipped else list(self._steps(call, points))
+        return [] if skipped else list(self._steps(call))
 
-    def _steps(
-        self, call: Observed, points: dict[str, Point | None]
-    ) -> Iterator[tuple[int, Step]]:
+    def _steps(self, call: Observed) -> Iterator[tuple[int, Step]]:
         for fault in self._faults_for(call):
-            if point := points[FAULT_SIDES[fault]]:
+            if point := _points(call)[FAULT_SIDES[fault]]:
                 yield self._rank(fault, call), Step(fault, point)
 
     def _faults_for(self, call: Observed) -> Iterator[str]:
@@ -223,9 +272,11 @@ class Plan:
             return _IDLE
         if call.point.occurrence > _EARLY_OCCURRENCES:
             return _REPETITIONS
-        if fault == "partition" and call.name[:2] not in self._partitioned:
-            self._partitioned.add(call.name[:2])
-            return _DROPS
+        is_first, is_after = call.point.occurrence == 1, FAULT_SIDES[fault] == AFTER
+        if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
+            return _READS  # the application sees no request, or an ordinary one
         if fault == "dropped-request":
-            return _DROPS
-        return _WRITE_RANKS.get(fault, _DELAYS) if call.has_effect else _READS
+            return _DROPS if is_first else _OTHER_WRITES
+        if not call.has_effect:
+            return _READS
+        return _WRITES if is_first and is_after else _OTHER_WRITES
