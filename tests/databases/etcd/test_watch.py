@@ -24,7 +24,7 @@ def run(tool, *args):
 def test_watches_resume_after_a_kill(tool):
     result = run(
         tool, "--nodes", 1, "--nemesis", "kill", "--nemesis-interval", 1, "--time-limit", 4,
-        "--option", "min-response-fraction=0",
+        "--option", "min-response-fraction=0", "--option", "reconnect-share=0",
     )  # fmt: skip
     assert result["verdict"] == "valid", result["summary"]
     stats = result["checkers"]["watch"]["stats"]
