@@ -48,6 +48,7 @@ def test_etcd_is_valid_while_a_member_is_partitioned(tool: DockerTool, tmp_path:
     assert result["faults"]["partition"]["effective"] == 1
 
 
+@pytest.mark.deep
 @pytest.mark.docker
 @pytest.mark.processes
 @pytest.mark.timeout(1200)
