@@ -126,6 +126,15 @@ def test_fails_before_acting(sweep):
     pytest.fail("such as an async test without its plugin")
 
 
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_only_asserts_in_action(sweep):
+    with redis.from_url(sweep.url("cache"), retry=Retry(NoBackoff(), 1)) as client:
+
+        @sweep.act
+        def first_visit():
+            assert client.incr("visits") == 1
+
+
 @pytest.mark.skip
 @pytest.mark.sweep(sb.Stack({"broken": sb.Service(command="false {port}")}))
 def test_skipped(sweep):

@@ -73,6 +73,7 @@ def test_each_kind_of_verdict_under_xdist(project):
         "false_condition": "failure INVALID: .*the check returned 0",
         "skips_after_a_fault": "failure UNKNOWN: .*the test skipped itself",
         "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
+        "only_asserts_in_action": "VALID: .*ignored +an assertion .*warning +the test has no check",
         "skipped": "skipped",
         "broken_service": "failure splitbrain: .*broken-1",
     }
@@ -86,7 +87,7 @@ def test_races_find_lost_updates_and_pass_with_locks(project):
         "no_mutex": "failure INVALID: the test failed in a race\n",
         "mutex": r"VALID: the test passed in \d orders",
     }
-    require(project, expected)
+    require(project, expected, "-n2")
 
 
 def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(project):
@@ -111,7 +112,7 @@ def test_programs_are_killed_and_paused_at_their_calls(project):
         "lost_order": "failure INVALID: charged_once failed after a kill\n.*LPOP orders +worker-1",
         "paused_shop": "VALID: the test passed with 4 faults at",
     }
-    require(project, expected)
+    require(project, expected, "-n2")
 
 
 def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):

@@ -3,7 +3,7 @@
 1. Lose the reply to each write, and kill its caller. Preempt each race once.
 2. Drop each request.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
-4. Delay or partition the calls that the application retries. Preempt each race more often.
+4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
 6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
 """
@@ -277,6 +277,8 @@ class Plan:
             return _READS  # the application sees no request, or an ordinary one
         if fault == "dropped-request":
             return _DROPS if is_first else _OTHER_WRITES
+        if fault == "partition" and call.is_poll:  # the caller must reconnect by itself
+            return _RETRIED
         if not call.has_effect:
             return _READS
         return _WRITES if is_first and is_after else _OTHER_WRITES
