@@ -45,6 +45,7 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
         check=True,
     )
     example = shutil.copytree(EXAMPLE, tmp_path / "orders")
+    shutil.copy(ROOT / "pyproject.toml", tmp_path)  # it must not apply to the example
 
     def execute(command):
         script = f'PYTHONPATH="$1" "$0" -m {command}'
@@ -56,6 +57,7 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     command, headline, *_ = blocks("console")[0].splitlines()
     output = execute(command.removeprefix("$ "))
     assert headline in output
+    assert "configfile: pytest.ini" in output
     assert f"{repetition.split(maxsplit=2)[2]}" in output
 
     bug, fix = (line[1:] for line in blocks("diff")[0].splitlines())
