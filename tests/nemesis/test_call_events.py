@@ -188,3 +188,19 @@ def test_a_sequence_crashes_a_caller_at_its_request(run, tmp_path):
     )
     assert result.kinds == {"lost-element"}, result
     assert [it.targets for it in struck(result).values()] == [("worker/db",), ("worker-1",)]
+
+
+@pytest.mark.processes
+def test_a_random_kill_of_all_nodes_stays_in_the_service_of_the_caller(run):
+    options = {"at": f"after-request({WRITE})"}
+    result = run(
+        stack(),
+        nemesis="kill",
+        nemesis_interval=0.3,
+        time_limit=5,
+        seed=501322,
+        options=options,
+    )
+    kills = [it for it in result.faults if it.f == "start-kill" and "event" in it.parameters]
+    assert kills
+    assert [it for it in kills if it.parameters["node"] not in it.targets] == []

@@ -185,6 +185,9 @@ class StackTargets(SystemFaults):
             ]
             names = {each.name for each in services}
             services = [each for each in large if each.name in names] or large or services
+        elif "at" in injection.parameters:  # stay in the service in which the event occurred
+            node = injection.parameters.get("node")
+            services = [each for each in services if node in each.nodes] or services
         by_name = {each.name: each for each in services}
         service = by_name[self.in_turn(run, injection, list(by_name))]
         return service, role if len(service.nodes) >= least else "one"
