@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.attempts import ACT, DURING_STARTUP
+from splitbrain.checkers.attempts import ACT, DURING_STARTUP, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible
@@ -65,6 +65,8 @@ def attempt_text(
         if op.f == ACT and op.type == "info":
             name = op.value.get("actor") or op.value["name"]
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
+        elif op.f == UNHEALTHY and result.verdict == INVALID:
+            lines.append(f"{op.value['node']} did not become ready again")
     for anomaly in result.anomalies:
         failure = history[anomaly.ops[0]]
         lines += (failure.error or "").splitlines()[:_LINES_MAX]

@@ -24,7 +24,7 @@ SETUP = [
     f"import psycopg; psycopg.connect('{{db}}', autocommit=True).execute('{TABLE}')",
 ]
 POSTGRES = sb.Stack({"db": sb.Service("postgres", setup=SETUP)})
-VANISHING, FLAKY = itertools.count(1), itertools.count(1)
+VANISHING, FLAKY, ERRATIC = (itertools.count(1) for _ in range(3))
 
 
 def shop(bug, *names):
@@ -135,6 +135,13 @@ def test_only_asserts_in_action(sweep):
             assert client.incr("visits") == 1
 
 
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_one_error(sweep, cache):
+    sweep.act(lambda: cache.incr("a"))
+    if next(ERRATIC) == 4:
+        raise TimeoutError
+
+
 @pytest.mark.skip
 @pytest.mark.sweep(sb.Stack({"broken": sb.Service(command="false {port}")}))
 def test_skipped(sweep):
@@ -220,6 +227,13 @@ def test_failed_preparation(sweep):
     with redis.from_url(sweep.url("queue")) as queue, contextlib.suppress(redis.ResponseError):
         queue.rename("count", "count")
     read_counter(sweep)
+
+
+@pytest.mark.sweep(shop("subscribes", "web"), faults=["partition"])
+def test_no_subscription(sweep):
+    with redis.from_url(sweep.url("queue")) as queue:
+        published = sweep.act(lambda: queue.publish("news", "text"))
+    assert published.value == 1 or not published.ok
 
 
 INCREMENT = "import urllib.request as it; it.urlopen('http://{host}:{port}/increment', b'')"

@@ -3,6 +3,7 @@
 An order goes from ``web`` through Redis to ``worker``, which charges it at ``bank``.
 """
 
+import contextlib
 import json
 import os
 import sys
@@ -62,6 +63,10 @@ if role != "bank":
     queue = redis.from_url(os.environ["QUEUE"])
 if "seeds" in bugs:
     seed()
+if "subscribes" in bugs:
+    with contextlib.suppress(redis.ConnectionError):
+        subscription = queue.pubsub()
+        subscription.subscribe("news")
 if role == "worker":
     work()
 ThreadingHTTPServer(("127.0.0.1", int(port)), Handler).serve_forever()

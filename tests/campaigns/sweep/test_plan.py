@@ -34,8 +34,8 @@ def call(shape, occurrence=1, *, caller="web", callee="db", **fields):
         writes=shape.startswith("COMMIT"),
         sent_ns=0,
         outcome="data",
-        before=Point("before", name, "", occurrence),
-        after=Point("after", name, "data", occurrence),
+        before=Point("before", name, "", occurrence, "is_startup" in fields),
+        after=Point("after", name, "data", occurrence, "is_startup" in fields),
         **fields,
     )
 
@@ -95,6 +95,17 @@ def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect()
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
     assert points == [[charge.after, requeue.after], [claim.after, requeue.after]]
+
+
+def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():
+    steps = [call("COMMIT", occurrence, is_startup=True) for occurrence in (1, 2)]
+    repair = call("COMMIT[repair]", is_startup=True)
+    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan.add_startups([steps] * 3, queues=True)
+    plan.add_recovery(plan.pop(), [steps[0], repair, steps[1]])
+
+    points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
+    assert points == [[steps[0].after, repair.after], [steps[1].after]]
 
 
 def test_a_call_that_is_retried_is_delayed_first():

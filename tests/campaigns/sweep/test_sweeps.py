@@ -74,6 +74,7 @@ def test_each_kind_of_verdict_under_xdist(project):
         "skips_after_a_fault": "failure UNKNOWN: .*the test skipped itself",
         "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
         "only_asserts_in_action": "VALID: .*ignored +an assertion .*warning +the test has no check",
+        "one_error": "VALID: .*retried +1 attempt ended with an error",
         "skipped": "skipped",
         "broken_service": "failure splitbrain: .*broken-1",
     }
@@ -118,7 +119,8 @@ def test_programs_are_killed_and_paused_at_their_calls(project):
 def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
     expected = {
         "half_seeded": "failure INVALID: the test failed after a kill during startup\n.*SETNX",
-        "seeded": "VALID: .*2 struck during startup",
+        "seeded": "VALID: .*3 struck during startup",
+        "no_subscription": "failure INVALID: .* a partition during startup\n.*queue +connect",
     }
     require(project, expected, "-n2")
 
@@ -126,7 +128,7 @@ def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
 @pytest.mark.deep
 def test_a_startup_that_was_not_checked_is_reported(project):
     expected = {
-        "without_startup": "VALID: .*skipped +2 calls .*during startup",
+        "without_startup": "VALID: .*skipped +3 calls .*during startup",
         "crash_loop": "failure UNKNOWN: after a kill during startup, web-1 did not become ready",
         "failed_preparation": "failure UNKNOWN: .*RENAME count.* failed before the test's first",
     }

@@ -22,7 +22,7 @@ from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.substrates.proxy import HeldCall, LinkState
+from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test, to learn its idle calls."""
@@ -122,21 +122,23 @@ class Attempt:
     async def start(self, *, is_first: bool, is_repetition: bool, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
         self._is_first = is_first
-        await self.application.proxies.watch(list(self.application.links), self._on_call)
+        links, has_programs = list(self.application.links), bool(self.application.programs)
+        await self.application.proxies.watch(links, self._on_call, connections=has_programs)
         recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
         startup = Startup(
             self.programs, self.faults, self.traffic, self._habits, recovery_s=recovery_s
         )
         await startup.run(self.application, may_preload=may_preload)
         self._supervisor.append(start_task(self._supervise()))
-        if is_first and self.application.programs:
+        if is_first and has_programs:
             since_ns, self.traffic.learns_idle = self.time_ns(), True
             await asyncio.sleep(_IDLE_S)
             self.traffic.learns_idle = False
             self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
 
     def _on_call(self, held: HeldCall) -> None:
-        if self._is_over:
+        caller = self.application.links[held.link][0]
+        if self._is_over or (held.shape == CONNECT and caller not in self.traffic.starting):
             self.application.proxies.release(held)
             return
         call, point = self.traffic.observe(held)

@@ -252,7 +252,9 @@ class Sweeper:
                 )
                 return
             if attempt := (yield from self._try(schedule := plan.pop(), "sweep")):
-                plan.add_recovery(schedule, attempt.traffic.calls)
+                traffic = attempt.traffic
+                calls = traffic.startup_calls if schedule.is_startup else traffic.calls
+                plan.add_recovery(schedule, calls)
                 if schedule.order:
                     plan.add_orders(schedule.order, attempt.choices)
 
@@ -295,6 +297,7 @@ class Sweeper:
         ):  # preloading may have broken the application
             self._may_preload = False
             tried = yield _Next(schedule, purpose)
+        had_error = tried.result == "error"
         for _ in range(_retries(tried.result, schedule, purpose)):
             if tried.result not in ("passed", "failed"):
                 tried = yield _Next(schedule, "retry")
@@ -304,6 +307,7 @@ class Sweeper:
                 op.f == ACT and (op.error or "").startswith("AssertionError")
                 for op in tried.attempt.ops
             )
+            findings.retried += had_error
             findings.unsettled += not tried.attempt.is_settled
             return tried.attempt
         if tried.result == "failed":

@@ -70,8 +70,6 @@ class Faults:
             self.waiting.remove(step)
             self.struck.append(step)
             call.fault = step.fault
-            if call.is_startup and step.fault not in ("late-request", "pause"):
-                self._traffic.first_requests[call.node].pop(call.name, None)  # await its retry
             fault_id = f"f{len(self.struck)}"
             self._tasks.append(asyncio.create_task(self._inject(fault_id, step, held, call)))
         return step is not None

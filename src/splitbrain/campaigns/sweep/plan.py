@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import (
@@ -48,7 +49,7 @@ PROTECTED: Final = "whose caller is protected"
 UNSTABLE: Final = "seen in only one recording"
 REPEATED: Final = "repeating an earlier call"
 NO_STARTUP: Final = "during startup, which the settings exclude"
-VARYING_STARTUP: Final = "repeated during startup, or absent from some startups"
+VARYING_STARTUP: Final = "absent from some startups"
 
 
 def _urgency(fault: str, call: Observed) -> int:
@@ -63,7 +64,7 @@ def _urgency(fault: str, call: Observed) -> int:
 
 
 def _points(call: Observed) -> dict[str, Point | None]:
-    if call.is_poll or call.is_startup:  # how many requests precede it depends on timing
+    if call.is_poll:  # how many polls precede this one is a matter of timing
         return {BEFORE: Point(BEFORE, call.name, "", 1, call.is_startup), AFTER: call.after}
     return {BEFORE: call.before, AFTER: call.after}
 
@@ -91,6 +92,7 @@ class Plan:
         self._rows: dict[Point, list[int]] = {}
         self._recorded: set[Point | None] = set()
         self._recorded_names: set[Name] = set()
+        self._recorded_kinds: set[tuple[Name, str]] = set()
         self._startup_kinds: set[tuple[Name, str]] = set()
         self._recoveries: dict[Point, set[frozenset[str]]] = {}
         """For each call that only a fault causes, the sets of services written to before it."""
@@ -133,18 +135,22 @@ class Plan:
                 if queues:
                     self._push(rank, Schedule((step,)), _urgency(step.fault, call))
         self._recorded_names |= {call.name for call in by_point.values()}
+        self._recorded_kinds |= {(call.name, call.outcome) for call in by_point.values()}
         self._recorded |= {it for call in by_point.values() for it in (call.before, call.after)}
 
     def add_startups(self, startups: Sequence[Sequence[Observed]], *, queues: bool) -> None:
-        """Plan faults at the first of each kind of call that the programs always start with."""
-        seen = Counter(call.point for calls in startups for call in calls)
+        """Plan faults at the calls and connections that the programs always start with."""
+        seen = Counter(p for calls in startups for it in calls for p in (it.before, it.after))
         by_point = {it.point: it for calls in startups[1:] or startups for it in calls}
         for point, call in by_point.items():
-            if call.is_idle or not call.after:
-                continue
             self._startup_kinds.add((call.name, call.outcome))
-            is_stable = point.occurrence == 1 and seen[point] == len(startups)
+            is_stable = seen[point] == len(startups)
+            if call.is_idle and (point.occurrence > 1 or not is_stable):
+                continue
+            if seen[call.before] < len(startups):  # a varying number of tries has preceded it
+                call = replace(call, before=point._replace(side=BEFORE, outcome=""))
             skipped = "" if is_stable else VARYING_STARTUP
+            skipped = REPEATED if point.occurrence > self._settings.occurrences else skipped
             if not (self._settings.startup and any(self._faults_for(call))):
                 skipped = NO_STARTUP
             for rank, step in self._add_call(call, skipped=skipped):
@@ -153,7 +159,7 @@ class Plan:
 
     def add_recovery(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
         """Plan the attempts that the application's reaction to a schedule suggests."""
-        if schedule.is_startup or not schedule.steps:
+        if not schedule.steps:
             return
         points = {step.point for step in schedule.steps}
         last = max(n for n, call in enumerate(calls) if points & {call.before, call.after})
@@ -161,7 +167,7 @@ class Plan:
         for position, call in enumerate(calls):
             if position > last and not call.is_idle:
                 is_retry = call.name == calls[last].name and call.before not in self._recorded
-                if is_retry and not call.is_poll:
+                if is_retry and not (call.is_poll or call.is_startup):
                     self._prefer_stalls(calls[last])
                 if len(schedule.steps) < self._settings.max_faults:
                     self._add_further_faults(schedule, call, written)
@@ -193,7 +199,10 @@ class Plan:
         if point in self._recorded or point.occurrence > limit:
             return
         is_routine = (call.name, call.outcome) in self._startup_kinds
-        is_recovery_code = is_new and not is_routine and point.occurrence == 1
+        is_usual = is_routine or (call.name, call.outcome) in self._recorded_kinds
+        is_recovery_code = not is_usual and point.occurrence == 1
+        if call.is_startup and (is_routine or not call.after):
+            return
         stages = self._recoveries.setdefault(point, set())
         if not stages:
             self._add_call(call, is_recovery=True)
@@ -202,7 +211,7 @@ class Plan:
         stages.add(written)
         rank = _OTHER_WRITES if call.has_effect and not is_routine else _READS
         for _, step in () if call.name.caller in self._protected else self._steps(call):
-            is_drop = step.fault == "dropped-request"
+            is_drop = step.fault == ("partition" if call.is_startup else "dropped-request")
             if is_drop or (call.has_effect and step.point.side == AFTER):
                 further = Schedule((*schedule.steps, step))
                 if is_recovery_code and step.fault == "lost-reply":
@@ -260,14 +269,19 @@ class Plan:
     def _faults_for(self, call: Observed) -> Iterator[str]:
         for fault in self._settings.faults:
             if call.is_startup:
-                if fault == "partition" or (call.has_effect and fault in _STARTUP_RANKS):
+                may_write = (
+                    call.writes and not call.is_idle
+                )  # a script may write and return nil
+                if fault == "partition" or (may_write and fault in _STARTUP_RANKS):
                     yield fault
             elif not (fault in PROCESS_FAULTS and call.name.caller in self._unkillable):
                 yield fault
 
     def _rank(self, fault: str, call: Observed) -> int:
         if call.is_startup:
-            return _STARTUP_RANKS[fault]
+            if call.point.occurrence > 1:
+                return _REPETITIONS
+            return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
         if call.is_idle:
             return _IDLE
         if call.point.occurrence > _EARLY_OCCURRENCES:

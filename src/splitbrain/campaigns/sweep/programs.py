@@ -7,6 +7,7 @@ therefore waits until no new calls appear. Later ones wait for the calls that it
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from collections.abc import Callable, Collection
 from typing import Final
@@ -153,6 +154,7 @@ class Programs:
                     name,
                     f"it did not listen at its port, or pass its health check, in {READY_S:g} s",
                 )
+                self._failed_s[name] = math.inf  # it has had enough time
         if self._exits <= _EXCUSED_EXITS:
             self.recovered_s = time.monotonic()
 

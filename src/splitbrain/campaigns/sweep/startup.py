@@ -37,7 +37,7 @@ class Startup:
     ) -> None:
         self._programs, self._faults = programs, faults
         self._traffic, self._habits = traffic, habits
-        self._recovery_s = max(GAP_S, recovery_s)
+        self._recovery_s = recovery_s
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
 
     async def run(self, application: Application, *, may_preload: bool) -> None:
@@ -53,8 +53,7 @@ class Startup:
         self._traffic.starting.update(launches)
         for node, launch in launches.items():
             self._programs.launch(node, launch)
-        gap_s = self._recovery_s if self._has_fault else 0
-        is_ready = await self._settle(launches, self._habits.startup, gap_s)
+        is_ready = await self._settle(launches, self._habits.startup, 0)
         self._learn(launches, self._habits.startup)
         self._traffic.starting.difference_update(launches)
         return is_ready
@@ -83,9 +82,23 @@ class Startup:
             elif are_ready:
                 last_s = max([calm_s, *(s for node in nodes for s in seen[node].values())])
                 is_usual = all(it in usual and usual[it] <= seen[it].keys() for it in nodes)
-                is_done = is_usual and not self._traffic.is_waiting_in_startup(nodes)
-                if is_done or now_s >= min(last_s, calm_s + READY_S) + gap_s:
+                has_gap = now_s >= min(last_s, calm_s + READY_S) + gap_s
+                if (is_usual or has_gap) and now_s >= self._recovered_s(nodes):
                     return True
                 await asyncio.sleep(POLL_S)
             elif programs.are_failing(nodes, since_s=faults.healed_s + self._recovery_s):
                 return False
+
+    def _recovered_s(self, nodes: Collection[str]) -> float:
+        """Return the time until which a fault may still strike these programs, or affect them.
+
+        Their usual calls do not prove a recovery, because a subscription may be retried later.
+        """
+        traffic, faults = self._traffic, self._faults
+        callers = {traffic.service_of[node] for node in nodes}
+        callers |= {it.name.callee for it in traffic.pending.values() if it.node in nodes}
+        if any(
+            it.point.is_startup and it.point.name.caller in callers for it in faults.waiting
+        ):
+            return max(faults.healed_s, self._programs.recovered_s) + self._recovery_s
+        return faults.healed_s and faults.healed_s + self._recovery_s

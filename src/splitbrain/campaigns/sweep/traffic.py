@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -18,7 +18,7 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     Point,
 )
-from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy import CONNECT, HeldCall
 
 _CLEANUP_S: Final = 0.1
 """How long after answering a check a service may still make calls on its behalf."""
@@ -85,6 +85,10 @@ class Traffic:
     def observe(self, held: HeldCall) -> tuple[Observed, Point | None]:
         """Record a side of a call. Return the call, and its point if faults may strike there."""
         call = self.pending.pop(held.number, None) or self._new_call(held)
+        if held.shape == CONNECT:
+            call.is_startup, call.status = True, "connected"
+            call.before = self._count(BEFORE, call)
+            return call, call.before
         if held.side == "request":
             self.pending[held.number] = call
             self.first_requests[call.node].setdefault(call.name, time.monotonic())
@@ -150,10 +154,6 @@ class Traffic:
             self.active_s = time.monotonic()
             self.novel_s = self.active_s if self._counts[key] == 1 else self.novel_s
         return Point(*key, self._counts[key], call.is_startup)
-
-    def is_waiting_in_startup(self, nodes: Collection[str]) -> bool:
-        calls = self.pending.values()
-        return any(it.is_startup and it.node in nodes and not it.is_idle for it in calls)
 
     def end_startup(self) -> None:
         """The reply to a call that is still waiting, such as a blocking pop, belongs to the test."""

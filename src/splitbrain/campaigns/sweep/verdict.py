@@ -44,6 +44,7 @@ class Findings:
         obstacle: a reason and a text, if the sweep could not begin or continue.
         unrepeated: how many further faults were dropped, because their call did not recur.
         unsettled: in how many attempts the application never became quiet.
+        retried: how many attempts ended with an error, but passed when they were repeated.
         swallowed: in how many attempts an assertion failed inside an action.
         is_inspected: whether the test has a check, or makes a call after its last action.
     """
@@ -58,6 +59,7 @@ class Findings:
     is_single: bool = False
     unrepeated: int = 0
     unsettled: int = 0
+    retried: int = 0
     swallowed: int = 0
     is_inspected: bool = True
 
@@ -159,6 +161,9 @@ def _coverage(
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")
         yield "ignored", f"an assertion inside an action, which failed in {attempts}"
+    if findings.retried:
+        attempts = plural(findings.retried, "attempt")
+        yield "retried", f"{attempts} ended with an error, but passed when repeated"
     if not findings.is_inspected:
         yield "warning", "the test has no check, and made no call after its last action"
     if findings.is_single or not plan.calls:

@@ -21,9 +21,12 @@ get no reply. They report a held call, and decide what happens to it::
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Final, Literal
 
 import msgspec
+
+CONNECT: Final = "connect"
+"""The shape with which a new connection is held. It is like a request that has no reply."""
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -147,6 +150,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         trap: what the trap does, for ``arm``.
         names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
             are held from now on.
+        connections: for ``watch``, whether new connections are also held.
         call: the number of a held call, for ``release`` and ``drop``.
         side: the side of that call.
     """
@@ -159,6 +163,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap_id: int = 0
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
+    connections: bool = False
     call: int = 0
     side: str = ""
 

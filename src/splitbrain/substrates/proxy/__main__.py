@@ -56,6 +56,7 @@ class _Server:
             return Reply(id=request.id, report=self._disarm(request.trap_id))
         elif request.op == "watch":
             self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
+            self._watch.connections = request.connections
         elif request.op in ("release", "drop"):
             self._watch.decide(request.call, request.side, drop=request.op == "drop")
         elif request.op == "counts":

@@ -72,13 +72,22 @@ class Proxies:
         """Disarm a trap, and return its report. A trap that is over is forgotten."""
         return (await self._request(Request(id=0, op="disarm", trap_id=trap_id))).report
 
-    async def watch(self, names: Sequence[str], listener: Callable[[HeldCall], None]) -> None:
+    async def watch(
+        self,
+        names: Sequence[str],
+        listener: Callable[[HeldCall], None],
+        *,
+        connections: bool = False,
+    ) -> None:
         """Hold the calls of these links, and of no others. The links must have ``parses``.
 
         ``listener`` gets each held call, and must see that it is eventually released or dropped.
+        With ``connections``, that includes each new connection.
         """
         self._listener = listener
-        await self._request(Request(id=0, op="watch", names=tuple(names)))
+        await self._request(
+            Request(id=0, op="watch", names=tuple(names), connections=connections)
+        )
 
     def release(self, call: HeldCall) -> None:
         """Forward the held request or reply."""

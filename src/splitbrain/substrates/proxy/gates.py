@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
-from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy import CONNECT, HeldCall
 from splitbrain.substrates.proxy.pipe import REPLAY_GAP_S, Ending, Item
 from splitbrain.substrates.proxy.protocols.base import Call, Parser
 
@@ -26,11 +26,13 @@ class Watch:
 
     Attributes:
         links: the names of the links whose calls are held.
+        connections: whether their new connections are also held, at the client's first bytes.
     """
 
     def __init__(self, report: Callable[[HeldCall], None]) -> None:
         self.report = report
         self.links: frozenset[str] = frozenset()
+        self.connections = False
         self.numbers = itertools.count(1)
         self.held: dict[tuple[int, str], Gate] = {}
 
@@ -55,11 +57,17 @@ class ParsedConnection:
         self._pending: dict[Call, int] = {}
         self.requests = Gate(self, "request", parser.from_client)
         self.replies = Gate(self, "reply", parser.from_server)
+        if watch.connections:
+            self.requests.begin_with(Call("tcp", CONNECT, writes=False))
 
     def hold(self, call: Call, gate: Gate) -> bool:
         """Report a call if its link is watched, and return whether the gate must wait."""
         number = self._pending.pop(call, 0) or next(self.watch.numbers)
-        if gate is self.requests and len(self._pending) < _PENDING_MAX:
+        if (
+            gate is self.requests
+            and call.shape != CONNECT
+            and len(self._pending) < _PENDING_MAX
+        ):
             self._pending[call] = number
         if self._link not in self.watch.links:
             return False
@@ -109,6 +117,9 @@ class Gate:
         self._queue: deque[Item | Call] = deque()
         self._is_holding = self._has_ended = False
         self._held_since = 0.0
+
+    def begin_with(self, call: Call) -> None:
+        self._queue.append(call)
 
     def put(self, item: Item) -> None:
         if not self._has_ended:

@@ -41,13 +41,14 @@ _OTHER_WRITES = vocabulary("""
 """)
 KNOWN = PLUMBING | SUBSCRIPTIONS | READS | CONDITIONAL_WRITES | SCRIPTS | _OTHER_WRITES
 
+_MOVES = "BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE"
 _KEY_POSITIONS = {
     name: positions
     for names, positions in (
         ("DBSIZE EXEC FLUSHALL FLUSHDB PUBSUB RANDOMKEY SCAN WAIT WAITAOF", slice(0)),
         ("DEL EXISTS MGET PFCOUNT PFMERGE SDIFF SINTER SUNION UNLINK", slice(None)),
         ("BLPOP BRPOP BZPOPMAX BZPOPMIN", slice(-1)),
-        ("BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE", slice(2)),
+        (_MOVES, slice(2)),
         ("MSET MSETNX", slice(0, None, 2)),
         ("BITOP OBJECT XGROUP XINFO", slice(1, 2)),
     )
@@ -60,12 +61,15 @@ _KEY_COUNT_POSITIONS = {
 
 
 def describe(name: str, arguments: Sequence[bytes]) -> str:
-    """Return a command's name and its masked keys, which are sorted because their order may vary.
+    """Return a command's name and its masked keys, which are sorted if their order may vary.
 
     >>> describe("BRPOP", [b"mail", b"jobs:2", b"jobs:1", b"5"])
     'BRPOP jobs:? mail'
+    >>> describe("RPOPLPUSH", [b"jobs", b"busy"])
+    'RPOPLPUSH jobs busy'
     """
-    return " ".join([name, *sorted({mask_key(key) for key in _keys(name, arguments)})])
+    keys = dict.fromkeys(map(mask_key, _keys(name, arguments)))
+    return " ".join([name, *(keys if name in _MOVES.split() else sorted(keys))])
 
 
 def _keys(name: str, arguments: Sequence[bytes]) -> Sequence[bytes]:
