@@ -37,7 +37,7 @@ _SETTINGS = (
         "--minutes",
         POSITIVE,
         "MINUTES",
-        "Time limit. If attempts remain, the verdict is unknown. Default: 30.",
+        "Time limit. If attempts remain, the verdict is unknown. Default: 60.",
     ),
     (
         "--recovery-s",

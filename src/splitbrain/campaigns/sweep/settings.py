@@ -21,7 +21,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See docs/guides/sweeps.md."""
 
     faults: tuple[str, ...] = tuple(FAULT_SIDES)
-    minutes: float = 30.0
+    minutes: float = 60.0
     recovery_s: float = 5.0
     quiet_s: float = 1.5
     stall_s: float = 3.0
