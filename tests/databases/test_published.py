@@ -20,6 +20,7 @@ pytestmark = [
 ]
 
 
+@pytest.mark.timeout(1800)  # the first run also installs the servers
 @pytest.mark.usefixtures("network_namespaces")
 def test_published_findings_and_their_fixes(tool, tmp_path):
     # MongoDB 4.2 needs an older driver, which must not replace the one in this environment.
