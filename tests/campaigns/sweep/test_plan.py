@@ -106,6 +106,8 @@ def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
     assert points == [[steps[0].after, repair.after], [steps[1].after]]
+    plan.add_recovery(Schedule((Step("late-request", steps[1].before),)), steps[:1])
+    assert len(plan) == 2
 
 
 def test_a_call_that_is_retried_is_delayed_first():

@@ -162,7 +162,8 @@ class Plan:
         if not schedule.steps:
             return
         points = {step.point for step in schedule.steps}
-        last = max(n for n, call in enumerate(calls) if points & {call.before, call.after})
+        struck = (n for n, call in enumerate(calls) if points & {call.before, call.after})
+        last = max(struck, default=len(calls))  # a late request may outlast the startup
         written = frozenset[str]()
         for position, call in enumerate(calls):
             if position > last and not call.is_idle:
