@@ -435,6 +435,7 @@ class Outputs:
             if question.holds
             else None,
             ci=drill_record.ci,
+            recorded_by=drill_record.recorded_by,
         )
 
     def _arm_record(self, scenario: ScenarioRecord, differs: Mapping[str, str]) -> ArmRecord:

@@ -17,7 +17,6 @@ from typing import Any
 
 import msgspec
 
-import splitbrain
 from splitbrain.campaigns.shrink.spec import at_recorded_events, repeated_spec
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.capabilities import capabilities_of
@@ -27,6 +26,7 @@ from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.hunts import Difference, ReplayOutput
 from splitbrain.results.logs import simulated_lines
+from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
@@ -125,9 +125,11 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
             )
         why = (
             "two replays match each other, so the stored run was probably recorded with a "
-            "different version of splitbrain, Python, a plugin or the program (this is splitbrain "
-            f"{splitbrain.__version__} on Python {platform.python_version()})"
+            "different version of splitbrain, Python, a plugin or the program. This is splitbrain "
+            f"{current_build()} on Python {platform.python_version()}"
         )
+        if original.recorded_by is not None:
+            why += f", and the run was recorded by splitbrain {original.recorded_by}"
     difference = Difference(
         index=index, stored=_line(stored, index), repeated=_line(repeated, index), why=why
     )

@@ -411,4 +411,5 @@ def drill_row(outcome: DrillResult) -> dict[str, Any]:
         "counts": record.counts(),
         "scenarios": scenarios,
         "ci": msgspec.to_builtins(record.ci),
+        "recorded_by": msgspec.to_builtins(record.recorded_by),
     }

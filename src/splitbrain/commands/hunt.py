@@ -311,6 +311,7 @@ def hunt_output(
 ) -> HuntOutput:
     """Return the JSON object for a hunt."""
     from splitbrain.results.hunts import HuntOutput
+    from splitbrain.results.provenance import current_build
 
     knowledge = outcome.own
     return HuntOutput(
@@ -338,6 +339,7 @@ def hunt_output(
         tried=knowledge.tried,
         sequences=next(iter(knowledge.sequences.values()), {}),
         left_out=outcome.left_out,
+        recorded_by=current_build(),
     )
 
 

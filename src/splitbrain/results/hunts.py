@@ -11,6 +11,7 @@ import msgspec
 
 from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.provenance import Build
 
 NOT_REACHED = "not reached before the hunt ended"
 
@@ -236,6 +237,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             `substrates`. Runs without faults are counted under the fault `none`.
         sequences: the plays and the crash points of each fault sequence that was played.
         left_out: for `workloads`, `faults` and `sequences`, the reason why each was not tried.
+        recorded_by: the version of splitbrain that ran the hunt; null or absent before 0.2.0.
     """
 
     exit: int
@@ -258,6 +260,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     tried: Mapping[str, Mapping[str, int]] = {}
     sequences: Mapping[str, SequenceTally] = {}
     left_out: Mapping[str, Mapping[str, str]] = {}
+    recorded_by: Build | None = None
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

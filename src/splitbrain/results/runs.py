@@ -1,7 +1,7 @@
 """Writes and reads run directories. A test writes its history there while it runs.
 
 store/<workload>/<time>/
-    spec.json        the TestSpec, which is enough to reproduce a simulated run
+    spec.json        the TestSpec, which reproduces a simulated run, and the version of splitbrain
     history.jsonl    every operation, in order
     faults.jsonl     the faults that were injected, as a schedule
     events.jsonl     events reported by the nodes
@@ -37,6 +37,7 @@ from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import Op
+from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import describe_upgrade
 from splitbrain.results.verdict_text import verdict_text
@@ -106,6 +107,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
         log_tails: the last lines of each node's log, by node.
         result: the verdict, if one was written.
         ci: the CI job that ran the test.
+        recorded_by: the version of splitbrain that ran the test, if it was stored.
     """
 
     path: Path
@@ -117,6 +119,7 @@ class StoredRun(msgspec.Struct, frozen=True, kw_only=True):
     result: StoredResult | None = None
     notes: tuple[str, ...] = ()
     ci: CiJob | None = None
+    recorded_by: Build | None = None
 
     @property
     def server(self) -> str:
@@ -189,8 +192,15 @@ def create_run(store: Path, spec: TestSpec, *, ci: CiJob | None = None) -> Path:
         (directory / "logs").mkdir()
         if ci is not None:
             write_bytes(directory / CI_FILE, msgspec.json.encode(ci) + b"\n")
-        write_bytes(directory / "spec.json", msgspec.json.format(msgspec.json.encode(spec)))
+        write_spec(directory, spec)
     return directory
+
+
+def write_spec(directory: Path, spec: TestSpec) -> None:
+    """Write spec.json. It also has the version, because ``check`` may replace result.json later."""
+    fields = msgspec.json.decode(msgspec.json.encode(spec), type=dict[str, msgspec.Raw])
+    content = msgspec.json.encode({**fields, "recorded_by": current_build()})
+    write_bytes(directory / "spec.json", msgspec.json.format(content))
 
 
 @contextlib.contextmanager
@@ -392,6 +402,7 @@ def read_run(path: Path, excerpt: History | None = None) -> StoredRun:
         result=_read_result(path / "result.json", notes),
         notes=tuple(notes),
         ci=read_ci_job(path),
+        recorded_by=_read_build(path / "spec.json"),
     )
 
 
@@ -421,6 +432,17 @@ def read_spec(path: Path) -> TestSpec:
         return decode_record(data, TestSpec)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:
         raise MalformedFile(path, None, f"invalid test spec: {error}") from error
+
+
+class _Recorded(msgspec.Struct):
+    recorded_by: Build | None = None
+
+
+def _read_build(path: Path) -> Build | None:
+    try:
+        return decode_record(path.read_bytes(), _Recorded).recorded_by
+    except (OSError, msgspec.MsgspecError):
+        return None
 
 
 def read_ci_job(directory: Path) -> CiJob | None:

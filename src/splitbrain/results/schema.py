@@ -163,6 +163,7 @@ class DrillOutput(DrillRecord, frozen=True, kw_only=True):
         unknown_fails: whether undecided scenarios make the drill fail.
         finished: false while the drill is running, or if it was killed.
         ci: the CI job that runs the drill.
+        recorded_by: the version of splitbrain that ran the drill; null or absent before 0.2.0.
         exit: the exit code.
         verdicts: the number of runs with each verdict.
         counts: the number of scenarios with each status.

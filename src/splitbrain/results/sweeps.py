@@ -15,6 +15,7 @@ from typing import Final, Literal
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
+from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.text import visible
 
@@ -110,6 +111,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         repeat_command: the command that repeats only that attempt.
         seconds: the duration of the sweep.
         format: the version of this file's layout.
+        recorded_by: the version of splitbrain that ran the sweep; null or absent before 0.2.0.
     """
 
     name: str
@@ -126,6 +128,7 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     repeat_command: str = ""
     seconds: float = 0.0
     format: int = 1
+    recorded_by: Build | None = None
 
 
 def attempt_directory(sweep: Path, number: int) -> Path:

@@ -12,7 +12,6 @@ from typing import Any
 
 import msgspec
 
-import splitbrain
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.instrumented import instruments_of
@@ -28,6 +27,7 @@ from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
+from splitbrain.results.provenance import current_build
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
@@ -40,6 +40,7 @@ from splitbrain.runner.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.live_check import LiveCheck
 from splitbrain.runner.specify import rerun_command
+from splitbrain.version import full_version
 
 _MERGED_LINES_MAX = 500
 
@@ -139,6 +140,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
             "commands": _next_commands(run, result, parts),
             "server": run.server,
             **_ci_facts(run),
+            **_build_facts(run),
             "cause": cause_of(run, result, parts),
         },
     )
@@ -200,7 +202,7 @@ def _merged_log(run: StoredRun, result: Result) -> Sequence[str]:
 
 def write_history_report(history: History, result: Result, source: Path, path: Path) -> None:
     """Write the report of a history file that was checked against a model."""
-    facts = {"run": str(source), "version": splitbrain.__version__}
+    facts = {"run": str(source), "version": full_version()}
     _write(path, ReportData(result=result, history=history, facts=facts))
 
 
@@ -220,6 +222,13 @@ def _ci_facts(run: StoredRun) -> Mapping[str, str]:
         return {}
     facts = {"commit": run.ci.commit, "branch": run.ci.branch, "CI job": run.ci.url}
     return {name: text for name, text in facts.items() if text}
+
+
+def _build_facts(run: StoredRun) -> Mapping[str, str]:
+    """Return the version that ran the test, unless it is the one in the report's footer."""
+    if run.recorded_by is None or run.recorded_by == current_build():
+        return {}
+    return {"recorded by": f"splitbrain {run.recorded_by}"}
 
 
 def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
@@ -246,5 +255,5 @@ def _facts(parts: Parts, faults: FaultSet, path: Path) -> Mapping[str, Any]:
         or {"operation_timeout": op_timeout_of(system, spec)},
         "outside": outside_model,
         "host": f"{platform.system()} {platform.release()}, Python {platform.python_version()}",
-        "version": splitbrain.__version__,
+        "version": full_version(),
     }

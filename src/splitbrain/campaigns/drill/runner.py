@@ -39,6 +39,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError, report_unexpected
 from splitbrain.results.drill.outputs import record_json
 from splitbrain.results.drill.record import DrillRecord, RunRecord, ScenarioRecord, Status
+from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import CiJob, at_work, write_bytes
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -292,6 +293,7 @@ class _DrillProgress:
             finished=self.finished,
             scenarios=tuple(map(self._scenario_record, range(len(plan.drill.scenarios)))),
             ci=setting.ci,
+            recorded_by=current_build(),
         )
 
     def _scenario_record(self, scenario_index: int) -> ScenarioRecord:

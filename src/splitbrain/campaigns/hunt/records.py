@@ -35,6 +35,7 @@ from splitbrain.results.hunt_page import (
     hunt_page,
 )
 from splitbrain.results.hunts import Finding, PlaceCoverage
+from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.old_plugins import current_system
@@ -100,6 +101,7 @@ class Records:
             with locked(self.directory):
                 total = self.read() + new_knowledge
                 record = {"format": FORMAT, **msgspec.to_builtins(total)}
+                record["recorded_by"] = current_build()
                 write_bytes(self.file, msgspec.json.encode(record) + b"\n")
         except OSError as error:
             raise HostError(f"cannot write {self.file}: {error.strerror}") from error

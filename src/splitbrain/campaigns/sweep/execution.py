@@ -38,6 +38,7 @@ from splitbrain.checkers.attempts import ACT, CHECK, NO_EFFECT, TEST_ERROR
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NodeFailed
+from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweep_page import write_sweep_page
 from splitbrain.results.sweeps import (
@@ -114,7 +115,10 @@ class Sweeper:
         self.directory: Path | None = None
         self.label = ""
         self.record = SweepRecord(
-            name=name, services=tuple(application.services), faults=settings.faults
+            name=name,
+            services=tuple(application.services),
+            faults=settings.faults,
+            recorded_by=current_build(),
         )
 
     def __enter__(self) -> Self:

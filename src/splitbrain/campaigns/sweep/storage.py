@@ -17,7 +17,7 @@ from splitbrain.checkers.verdict import VALID
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.history.history import History
 from splitbrain.results.attempts import CALL, WORKLOAD, attempt_text
-from splitbrain.results.runs import RunRecorder, write_bytes, write_result
+from splitbrain.results.runs import RunRecorder, write_bytes, write_result, write_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
 
 _LOG_BYTES_MAX: Final = 1 << 20
@@ -43,7 +43,7 @@ def store_attempt(
         attempt.application.spec, workload=WORKLOAD, schedule=schedule, concurrency=1
     )
     (directory / "logs").mkdir(parents=True)
-    write_bytes(directory / "spec.json", msgspec.json.encode(spec))
+    write_spec(directory, spec)
     with contextlib.closing(RunRecorder(directory)) as recorder:
         for op in history:
             recorder.op(op)

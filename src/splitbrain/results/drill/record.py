@@ -19,6 +19,7 @@ from typing import Literal
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
+from splitbrain.results.provenance import Build
 from splitbrain.results.runs import CiJob
 
 Expect = Literal["valid", "invalid", "unknown"]
@@ -121,6 +122,7 @@ class DrillRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         unknown_fails: whether undecided scenarios make the drill fail.
         finished: false while the drill is running, or if it was killed.
         ci: the CI job that runs the drill.
+        recorded_by: the version of splitbrain that ran the drill; null or absent before 0.2.0.
     """
 
     name: str
@@ -133,6 +135,7 @@ class DrillRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     finished: bool = False
     scenarios: tuple[ScenarioRecord, ...] = ()
     ci: CiJob | None = None
+    recorded_by: Build | None = None
 
     def counts(self) -> Mapping[Status, int]:
         tally = Counter(scenario.status for scenario in self.scenarios)

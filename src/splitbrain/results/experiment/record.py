@@ -23,6 +23,7 @@ from msgspec import Meta
 
 from splitbrain.results.drill.record import RunRecord, Status
 from splitbrain.results.measurements import BYTES, FIGURES, figure_of
+from splitbrain.results.provenance import Build
 from splitbrain.results.runs import CiJob
 from splitbrain.results.text import count
 
@@ -216,6 +217,7 @@ class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         ranking: the ranking of the arms; null if the measure is missing.
         judged: the result of evaluating the claim; null if there is no claim.
         ci: the CI job that runs the experiment.
+        recorded_by: the version of splitbrain that ran the experiment; null or absent before 0.2.0.
     """
 
     name: str
@@ -234,6 +236,7 @@ class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
     ranking: Ranking | None = None
     judged: Judged | None = None
     ci: CiJob | None = None
+    recorded_by: Build | None = None
 
     @property
     def interrupted(self) -> bool:
