@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import sys
 
+from splitbrain.substrates.tools.syscalls import pidfd_open
+
 
 def interpreter_problem() -> str:
     """Return what is wrong with this Python installation and the remedy, or an empty string."""
@@ -15,9 +17,11 @@ def interpreter_problem() -> str:
             f"this user cannot execute {os.path.realpath(sys.executable)}. Install splitbrain "
             "with a Python that this user can access"
         )
-    if not hasattr(os, "pidfd_open"):
+    try:
+        os.close(pidfd_open(os.getpid()))
+    except OSError as error:
         return (
-            "this Python was built without os.pidfd_open, as conda's builds are. Install "
-            "splitbrain with your distribution's Python"
+            f"the system call pidfd_open failed ({error.strerror}). Use Linux 5.3 or newer, "
+            "outside any sandbox that forbids this call"
         )
     return ""

@@ -29,7 +29,7 @@ SUPERVISOR = (
     "substrates/ssh/remote/supervisor.py",
     *(
         f"substrates/tools/{name}.py"
-        for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs")
+        for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs", "syscalls")
     ),
 )
 """The supervisor that runs on each SSH host. It requires only the standard library."""
@@ -41,6 +41,7 @@ CLOCK_AGENT = (
     "substrates/tools/__init__.py",
     "substrates/tools/keeper.py",
     "substrates/tools/procfs.py",
+    "substrates/tools/syscalls.py",
 )
 """The agent that injects clock faults. It requires only the standard library."""
 

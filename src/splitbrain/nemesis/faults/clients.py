@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final, Literal
 
@@ -83,8 +82,8 @@ class _ClientFault(FaultInjector):
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        if spec.substrate == "sim" or not hasattr(os, "pidfd_open"):
-            return "needs real TCP connections and Linux 5.3 or newer. Use --on local"
+        if spec.substrate == "sim":
+            return "needs real TCP connections. Use --on local"
         if not system.driver.proxied:
             return (
                 f"needs a separate connection for each client, but the clients of {spec.system} "

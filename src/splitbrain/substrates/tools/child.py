@@ -20,6 +20,7 @@ import msgspec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.tools import procfs
+from splitbrain.substrates.tools.syscalls import pidfd_open
 
 _LINE_BYTES_MAX = 1 << 22
 _TEST_HOOKS = ("SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL")
@@ -45,7 +46,7 @@ class Child:
         self._exited = asyncio.Event()
         self._listeners: list[Callable[[], None]] = []
         self._loop = asyncio.get_running_loop()
-        self._pidfd = os.pidfd_open(popen.pid)
+        self._pidfd = pidfd_open(popen.pid)
         self._loop.add_reader(self._pidfd, self._reap)
 
     def on_end(self, listener: Callable[[], None]) -> None:

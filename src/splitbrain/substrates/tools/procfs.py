@@ -26,6 +26,8 @@ from glob import glob
 from pathlib import Path
 from typing import NamedTuple
 
+from splitbrain.substrates.tools.syscalls import pidfd_open, pidfd_send_signal
+
 LABEL = "SPLITBRAIN_RUN"
 """The environment variable that holds the run's label. It is set for every process in a run."""
 
@@ -124,13 +126,13 @@ def send_signal(pid: int, start: int, signum: signal.Signals) -> bool:
         PermissionError: the process belongs to another user.
     """
     try:
-        pidfd = os.pidfd_open(pid)
+        pidfd = pidfd_open(pid)
     except ProcessLookupError:
         return False
     try:
         if not is_running(pid, start):
             return False
-        signal.pidfd_send_signal(pidfd, signum)
+        pidfd_send_signal(pidfd, signum)
     except ProcessLookupError:
         return False
     finally:

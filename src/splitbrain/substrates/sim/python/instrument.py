@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.env.coverage import Visits
 from splitbrain.guest.channel import COVERAGE_BYTES, MARSHAL_VERSION
+from splitbrain.substrates.tools.syscalls import memfd_create
 from splitbrain.guest.coverage import file_label
 from splitbrain.substrates.sim.python.switch_points import mark_switch_points
 
@@ -99,7 +100,7 @@ class Coverage:
     """The coverage counters of one run, in a file that all of its processes map."""
 
     def __init__(self) -> None:
-        self.fd = os.memfd_create("coverage")
+        self.fd = memfd_create("coverage")
         os.ftruncate(self.fd, COVERAGE_BYTES)
         self._modules: dict[str, tuple[str, int, _Compiled]] = {}
         self._used = 0

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from splitbrain.errors import HostError, Unsupported
 from splitbrain.guest.channel import MARSHAL_VERSION
 from splitbrain.substrates.sim.python.affinity import Affinity, confine
+from splitbrain.substrates.tools.syscalls import memfd_create, pidfd_open, pidfd_send_signal
 
 _ZYGOTES_MAX: Final = 6
 _STARTUP_TIMEOUT_S: Final = 120.0
@@ -252,7 +253,7 @@ class Process:
         self._cpu = -1
         self._pidfd = -1
         self._channel, other_end = socket.socketpair()
-        self._traceback_fd = os.memfd_create("traceback")
+        self._traceback_fd = memfd_create("traceback")
         root_fd = os.open(directory, os.O_PATH)
         try:
             with other_end:
@@ -260,7 +261,7 @@ class Process:
                 _zygotes.fork(image, self, fds)
             self._channel.settimeout(_STARTUP_TIMEOUT_S)
             self._pid = int.from_bytes(self._channel.recv(4), "little")
-            self._pidfd = os.pidfd_open(self._pid)
+            self._pidfd = pidfd_open(self._pid)
         except BaseException as error:
             self.kill()
             if isinstance(error, OSError):
@@ -311,7 +312,7 @@ class Process:
                 start_ns = cpu_ns if start_ns is None else start_ns
                 idle_s += _POLL_S if self._is_sleeping() else 0.0
                 if (cpu_ns - start_ns) / 1e9 + idle_s > self.watchdog_s:
-                    signal.pidfd_send_signal(self._pidfd, signal.SIGXCPU)
+                    pidfd_send_signal(self._pidfd, signal.SIGXCPU)
                     raise Died(self._last_words(), is_stuck=True) from None
             else:
                 if not data:
@@ -346,7 +347,7 @@ class Process:
         if self._pidfd >= 0:
             _zygotes.cpu_ns += self.cpu_ns()
             with contextlib.suppress(ProcessLookupError):
-                signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+                pidfd_send_signal(self._pidfd, signal.SIGKILL)
             self._wait_for_exit()
             os.close(self._pidfd)
         self._channel.close()
