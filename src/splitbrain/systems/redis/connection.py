@@ -14,7 +14,10 @@ from typing import Any, Final
 
 from redis import VERSION
 from redis.asyncio import Connection, Redis, SSLConnection
+from redis.asyncio.connection import DefaultParser
+from redis.asyncio.retry import Retry
 from redis.asyncio.sentinel import Sentinel
+from redis.backoff import FullJitterBackoff
 from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
@@ -103,6 +106,20 @@ def outcome(error: RedisError) -> Definite | Undetermined:
     return Undetermined("connection-lost" if connection_lost else "unknown-error", message)
 
 
+class _ParserWithCodes(DefaultParser):  # type: ignore[misc,valid-type]
+    """Sets the ``status_code`` of error replies, which redis-py does itself from version 7.2."""
+
+    def parse_error(self, response: str) -> Any:
+        error = super().parse_error(response)
+        error.status_code = response.partition(" ")[0]
+        return error
+
+
+_PARSER: Final[Mapping[str, Any]] = (
+    {"parser_class": _ParserWithCodes} if VERSION < (7, 2) else {}
+)
+
+
 class _Routed(Connection):
     """A connection whose socket goes to ``via``, while ``host`` remains the name of the server."""
 
@@ -143,6 +160,7 @@ async def connected(
         password=password or None,
         db=database,
         **_RESP2,
+        **_PARSER,
         socket_timeout=None,  # callers set a timeout for the whole operation
         socket_connect_timeout=None,
         **(tls or {}),
@@ -302,7 +320,12 @@ class ReconnectingConnection:
 @functools.cache
 def _default_retry() -> Any:
     """Return the retry policy that applications get from ``Redis()``. This does not connect."""
-    return Redis().get_retry()
+    return Redis().get_retry() or fallback_retry()
+
+
+def fallback_retry() -> Retry:
+    """Return a policy like that of redis-py 6, for older versions, which do not retry by default."""
+    return Retry(FullJitterBackoff(cap=10, base=1), retries=3)
 
 
 async def _next_reply(connection: Connection) -> Any:
@@ -316,9 +339,12 @@ async def _next_reply(connection: Connection) -> Any:
     except ResponseError as rejection:
         return rejection
     except NoConnection as error:
-        if error.status_code is None:
+        code = getattr(error, "status_code", None)
+        if code is None:
             raise
-        return ResponseError(*error.args, status_code=error.status_code)
+        reply = ResponseError(*error.args)
+        reply.status_code = code
+        return reply
 
 
 class SentinelClient:
@@ -374,7 +400,7 @@ class SentinelClient:
             [split_address(address) for address in sentinels],
             sentinel_kwargs={
                 "password": self._password,
-                "protocol": 2,
+                **_RESP2,
                 "socket_timeout": _SENTINEL_TIMEOUT_S,
                 "socket_connect_timeout": _SENTINEL_TIMEOUT_S,
             },
@@ -382,7 +408,8 @@ class SentinelClient:
         try:
             host, port = await client.discover_master(PRIMARY)
         finally:
-            await client.aclose()
+            for sentinel in client.sentinels:  # older versions have no Sentinel.aclose
+                await sentinel.connection_pool.disconnect()
         return self._servers[f"{host}:{port}"]
 
 

@@ -16,7 +16,13 @@ from redis.crc import key_slot
 from redis.exceptions import ResponseError
 
 from splitbrain import Definite, Undetermined, split_address
-from splitbrain.systems.redis.connection import Check, Command, ReconnectingConnection, outcome
+from splitbrain.systems.redis.connection import (
+    Check,
+    Command,
+    ReconnectingConnection,
+    fallback_retry,
+    outcome,
+)
 
 TXN_TAG: Final = "{txn}"
 """The hash tag of all keys in transactions. A transaction can use only one slot."""
@@ -177,4 +183,4 @@ def _resolved(host: str, port: int, *, via: str) -> str:
 @functools.cache
 def _default_retry() -> Any:
     """Return the retry policy that applications get from ``RedisCluster``. This does not connect."""
-    return RedisCluster("localhost").retry
+    return RedisCluster("localhost").retry or fallback_retry()
