@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import base64
 import contextlib
-import fcntl
 import hashlib
 import importlib.metadata
 import os
@@ -210,6 +209,8 @@ def locked_cache(cache: Path, lock_name: str = "image") -> Iterator[Path]:
             f"cannot write to the cache directory {cache}: {error.strerror}. Set "
             "XDG_CACHE_HOME to use another directory"
         ) from error
+    import fcntl  # the catalog imports this module on Windows, which has no fcntl
+
     with lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield cache
