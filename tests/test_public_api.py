@@ -34,7 +34,7 @@ PUBLIC = {
         SystemUnderTest Deployment Server Driver Timeouts FaultModel Variations OnlyIf Setting
         SqlDatabase SqlDeployment StandardOptions Node Links Testbed RunContext Installation
         Endpoint split_address decode_value CallThread Grpc end_tasks Txn TxnOptions Footprint
-        HostError NotInstalled
+        HostError NotInstalled install_hint
     """,
     "splitbrain.generators": """
         Context Emit Generator PENDING Promise Random any_of cache clients concat

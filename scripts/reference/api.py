@@ -20,7 +20,8 @@ The public API consists of the modules `splitbrain`, [`splitbrain.generators`](g
 """
 TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
-    "Errors": "RequestError CannotError Unsupported NotInstalled HostError HarnessError",
+    "Errors": "RequestError CannotError Unsupported NotInstalled HostError HarnessError "
+    "install_hint",
     "Systems": "SystemUnderTest Deployment Server Driver Timeouts FaultModel Fault Limit "
     "Variations OnlyIf StandardOptions Setting stand_in",
     "Nodes and servers": "Program together Node Links Testbed Installation Endpoint split_address",

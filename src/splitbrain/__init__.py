@@ -46,6 +46,7 @@ if TYPE_CHECKING:
     from splitbrain.env.assertions import always, sometimes
     from splitbrain.env.coverage import Agreement, CoveragePoint
     from splitbrain.env.grpc_channels import Grpc
+    from splitbrain.env.install_hints import install_hint
     from splitbrain.env.random import Stream
     from splitbrain.env.tasks import end_tasks
     from splitbrain.env.threads import CallThread
@@ -173,6 +174,7 @@ __all__ = [
     "decode_value",
     "end_tasks",
     "fault",
+    "install_hint",
     "kv_ops",
     "maintenance",
     "operation",
@@ -271,6 +273,7 @@ _HOMES = {
     "decode_value": "splitbrain.systems.sessions",
     "end_tasks": "splitbrain.env.tasks",
     "fault": "splitbrain.nemesis.custom",
+    "install_hint": "splitbrain.env.install_hints",
     "kv_ops": "splitbrain.workloads.kv",
     "maintenance": "splitbrain.contracts.routine",
     "operation": "splitbrain.contracts.routine",

@@ -83,7 +83,7 @@ def test_go_example_tests_an_existing_redis(invoke, redis, go_client):
 
 
 def test_client_program_logs_in_to_nodes_that_the_test_starts_and_kills(invoke, go_client):
-    pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+    pytest.importorskip("redis", reason="pip install redis")
     if shutil.which("redis-server") is None:
         pytest.skip("redis-server is not installed: apt install redis-server")
     result = invoke(

@@ -14,6 +14,7 @@ from click.testing import Result
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.doctor import diagnose, summarize
@@ -93,13 +94,10 @@ def test_missing_docker_engine_is_reported(tmp_path: Path) -> None:
 def test_missing_python_package_is_reported(
     tmp_path: Path, invoke: Callable[..., Result]
 ) -> None:
-    message = "docker, which is not installed. Run: pip install 'splitbrain[docker]'"
+    message = missing_package("docker", "splitbrain[docker]")
     statuses = rows(call(tmp_path, "doctor", "--details", tool=WITHOUT_PACKAGES))
     assert_docker_unavailable(statuses, message)
-    missing = (
-        "the Python package psycopg is not installed. Install it with: "
-        "pip install 'splitbrain[postgres]'"
-    )
+    missing = missing_package("psycopg", "splitbrain[postgres]")
     assert statuses["--system postgres"] == ("no", missing)
     assert statuses["--system minitikv"] == ("yes", "")
     assert_run_is_rejected(tmp_path, message, tool=WITHOUT_PACKAGES)

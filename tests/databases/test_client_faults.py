@@ -19,7 +19,7 @@ from splitbrain.substrates.proxy import TrapReport
 from splitbrain.substrates.proxy.routes import ClientRoutes
 from tests.certificates import certificate
 
-redis = pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+redis = pytest.importorskip("redis", reason="pip install redis")
 
 if shutil.which("redis-server") is None:
     pytest.skip("redis-server is not installed", allow_module_level=True)

@@ -35,7 +35,7 @@ from splitbrain.systems.namespaced import NamespacedSystem
 from tests.certificates import certificate
 from tests.runs import run_stored
 
-pymongo = pytest.importorskip("pymongo", reason="pip install 'splitbrain[mongodb]'")
+pymongo = pytest.importorskip("pymongo", reason="pip install pymongo")
 
 from splitbrain.systems.mongodb import driver  # noqa: E402
 from splitbrain.systems.mongodb.change_streams import WatchSession  # noqa: E402

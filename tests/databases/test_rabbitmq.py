@@ -22,7 +22,7 @@ from splitbrain.contracts.testbed import ExecResult, Links
 from splitbrain.errors import Definite, HostError, Undetermined
 from splitbrain.substrates.tools.procfs import find_program
 
-aiormq = pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
+aiormq = pytest.importorskip("aiormq", reason="pip install aiormq")
 
 from splitbrain.systems.endpoints import Endpoint  # noqa: E402
 from splitbrain.systems.rabbitmq.deployment import PASSWORD  # noqa: E402

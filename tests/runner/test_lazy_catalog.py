@@ -43,7 +43,7 @@ def splitbrain(command: str, cwd: Path) -> tuple[str, list[str]]:
 
 @pytest.fixture
 def postgres() -> None:
-    pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")
+    pytest.importorskip("psycopg", reason="pip install 'psycopg[binary]'")
     try:
         find_binaries()
     except Unsupported as error:

@@ -35,10 +35,9 @@ def command(image: str, namespace: str) -> None:
     try:
         import yaml
     except ImportError:
-        raise NotInstalled(
-            "the Python package pyyaml is not installed. Install it with: "
-            "pip install 'splitbrain[kubernetes]'"
-        ) from None
+        from splitbrain.env.install_hints import missing_package
+
+        raise NotInstalled(missing_package("pyyaml", "splitbrain[kubernetes]")) from None
     from splitbrain.systems.minitikv.kubernetes.manifests import manifests
 
     click.echo(yaml.safe_dump_all(manifests(image, namespace), sort_keys=False), nl=False)

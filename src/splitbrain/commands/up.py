@@ -141,7 +141,7 @@ _LOG_INTERVAL_S = 10.0
     "--mysql",
     type=click.IntRange(1, 65535),
     metavar="PORT",
-    help="Serve the MySQL protocol on this port. Requires splitbrain[sql]. Default: off.",
+    help="Serve the MySQL protocol on this port. Requires the sql extra. Default: off.",
 )
 @click.option(
     "--mongo",

@@ -57,6 +57,7 @@ class Driver(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         requires: maps each Python package that the client imports to its ``pip install`` argument.
+            If a package is missing, the error prints the command that installs it.
         isolation_levels: the supported values of the ``isolation`` option.
         timestamps: whether transactions report their timestamps. Otherwise, they are checked only
             against the values that clients observed.

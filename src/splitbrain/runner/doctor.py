@@ -14,6 +14,7 @@ import splitbrain
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Substrate
+from splitbrain.env.install_hints import install_hint
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
 from splitbrain.runner.resolve import abilities
@@ -44,7 +45,7 @@ def diagnose(catalog: Catalog) -> Sequence[Row]:
         try:
             rows.append((package, "yes", importlib.metadata.version(package)))
         except importlib.metadata.PackageNotFoundError:
-            rows.append((package, "no", "reinstall it with pip install splitbrain"))
+            rows.append((package, "no", install_hint(package)))
     browser = shutil.which("chromium")
     note = (
         browser or "needed only by splitbrain's own browser tests; run apt-get install chromium"

@@ -23,6 +23,7 @@ import msgspec
 from splitbrain.checkers.bands import fault_bands, overlap, phase_marks
 from splitbrain.checkers.budget import rare_garbage_collection
 from splitbrain.checkers.verdict import INVALID, VALID, Result
+from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
@@ -33,6 +34,7 @@ from splitbrain.errors import (
     BadOperation,
     CannotError,
     HarnessError,
+    HostError,
     RequestError,
     SplitbrainError,
     Unsupported,
@@ -63,6 +65,7 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, has_registers
 from splitbrain.runner.triggers import try_faults
+from splitbrain.substrates.real.testbed import RealSubstrate
 
 StopCondition = Callable[[Progress], str]
 """Is called with each progress report, and returns the reason to stop the run, or ""."""
@@ -161,6 +164,7 @@ def run(
                 "history from the run directory"
             )
         return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
+    _require_substrate(test)
     directory = create_run(store, test.spec, ci=ci_job(os.environ))
     if on_directory is not None:
         on_directory(directory)
@@ -178,6 +182,17 @@ def run(
     except (BadOperation, CannotError, HarnessError) as error:
         error.add_note(f"the partial history was saved in {directory}")
         raise
+
+
+def _require_substrate(test: Test) -> None:
+    """Raise HostError if no node can start, for example because a package is missing.
+
+    ``resolve`` accepts such a test if it has no faults, because a dry run can still print it.
+    """
+    substrate = test.substrate
+    starts_nodes = isinstance(substrate, RealSubstrate) and not test.spec.has_endpoints
+    if starts_nodes and not substrate.supports:
+        raise HostError(substrate.missing[Fault.KILL])
 
 
 def check_unfinished(directory: Path, test: Test, catalog: Catalog) -> RunResult:

@@ -38,6 +38,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import HostError, NewerStore
 from splitbrain.substrates.journal import Act, RunLink, read_acts, read_link, state_directory
 from splitbrain.substrates.tools import procfs
@@ -197,10 +198,8 @@ def _clean_engine(
     try:
         from splitbrain.substrates.docker.heal import remove_labelled, restore_borrowed
     except ImportError:
-        report.left.append(
-            f"cannot remove the Docker objects of run {label}: the Python package docker is "
-            "not installed. Run: pip install 'splitbrain[docker]'"
-        )
+        problem = missing_package("docker", "splitbrain[docker]")
+        report.left.append(f"cannot remove the Docker objects of run {label}: {problem}")
         return
     urls = {str(act.fields["engine"]) for act in acts.values() if "engine" in act.fields}
     for url in sorted(urls):
@@ -220,10 +219,8 @@ def _clean_hosts(
         from splitbrain.substrates.ssh.access import clean_hosts
     except ImportError:
         hosts = ", ".join(sorted({str(act.fields.get("host")) for act in pending}))
-        report.left.append(
-            f"cannot connect to the hosts of run {label} ({hosts}): the Python package "
-            "paramiko is not installed. Run: pip install 'splitbrain[ssh]'"
-        )
+        problem = missing_package("paramiko", "splitbrain[ssh]")
+        report.left.append(f"cannot connect to the hosts of run {label} ({hosts}): {problem}")
         return
     cleared, left = clean_hosts(label, [act.fields for act in pending])
     for host, host_report in cleared.items():

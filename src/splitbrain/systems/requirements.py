@@ -25,6 +25,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.variation import reject_unused_settings
 from splitbrain.contracts.workload import METHODS, Workload
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import NotInstalled, RequestError, Unsupported, describe_origin
 from splitbrain.substrates.clocks.client import impossible_as_nobody
 from splitbrain.systems.cluster import prefixes_transactions
@@ -131,7 +132,7 @@ def impossible_for_server(name: str, server: Server, spec: TestSpec) -> Mapping[
         reasons |= dict.fromkeys(
             BETWEEN_NODES,
             f"members of {name} connect to each other directly, which bypasses the "
-            "proxies of --on local. Use --on netns (as root), docker or ssh",
+            "proxies of --on local. Use --on netns, docker or ssh",
         )
     return reasons
 
@@ -168,10 +169,7 @@ def require_packages(requirements: Mapping[str, str]) -> None:
         try:
             importlib.import_module(package)
         except ImportError as error:
-            raise NotInstalled(
-                f"the Python package {package} is not installed. Install it with: pip install "
-                f"'{requirement}'"
-            ) from error
+            raise NotInstalled(missing_package(package, requirement)) from error
 
 
 def reject_missing_methods(system: SystemUnderTest, workload: Workload) -> None:

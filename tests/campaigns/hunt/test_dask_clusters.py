@@ -214,7 +214,7 @@ def test_lone_run_gets_the_whole_machine_and_is_shrunk_on_a_worker(machines, mon
 
 
 def test_existing_nodes_are_rejected(tmp_path):
-    pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+    pytest.importorskip("redis", reason="pip install redis")
     flags = "--system redis --endpoints redis://127.0.0.1:1 --dask tcp://127.0.0.1:1"
     result = CliRunner().invoke(main, ["hunt", *flags.split(), "--results-dir", str(tmp_path)])
     assert result.exit_code == 2

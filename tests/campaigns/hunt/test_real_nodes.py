@@ -81,7 +81,7 @@ def test_a_driver_that_retries_often_loses_replies():
     ],
 )
 def test_existing_servers_get_only_client_faults(system, driver, url):
-    pytest.importorskip(driver, reason=f"pip install 'splitbrain[{system}]'")
+    pytest.importorskip(driver, reason=f"pip install {driver}")
     specs = draws(20, system=system, endpoints=url)
     assert {fault for spec in specs for fault in spec.nemesis} <= {"lost-reply", "late-request"}
     assert not any(name.startswith(f"{system}.") for spec in specs for name in spec.options)
@@ -89,7 +89,7 @@ def test_existing_servers_get_only_client_faults(system, driver, url):
 
 
 def test_the_error_of_a_target_is_not_hidden_by_unsupported_workloads():
-    pytest.importorskip("aiormq", reason="pip install 'splitbrain[rabbitmq]'")
+    pytest.importorskip("aiormq", reason="pip install aiormq")
     with pytest.raises(RequestError, match="--endpoints"):
         draws(1, system="rabbitmq", endpoints="127.0.0.1:1")
 

@@ -35,7 +35,7 @@ from splitbrain.systems.sql.dbapi import DbApiConnection
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Table
 
-INSTALL_HINT = "pip install 'splitbrain[mysql]'"
+INSTALL_HINT = "pip install 'pymysql[rsa]'"
 pymysql = pytest.importorskip("pymysql", reason=INSTALL_HINT)
 session = pytest.importorskip("splitbrain.systems.mysql.session", reason=INSTALL_HINT)
 IS_MISSING, SERVER_HINT = find_program("mariadbd") is None, "apt install mariadb-server"
@@ -472,13 +472,13 @@ def test_unsupported_setting_error_names_the_server_version(
     assert "this machine has mariadbd Ver 10.5.29-MariaDB" in one_line(result)
 
 
-def test_missing_driver_error_names_its_extra(
+def test_missing_driver_error_names_its_package(
     invoke: Any, one_line: Callable[[Any], str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, "pymysql", None)
     result = invoke(*run("--nodes", "1"))
     assert result.exit_code == 4
-    assert "pip install 'splitbrain[mysql]'" in one_line(result)
+    assert " 'pymysql[rsa]" in one_line(result)
 
 
 @pytest.mark.parametrize(

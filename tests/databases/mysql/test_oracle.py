@@ -14,7 +14,7 @@ from splitbrain.substrates.tools import procfs
 from splitbrain.systems.mysql import OracleMySqlSystem
 from splitbrain.systems.mysql.oracle.launch import find_server
 
-pytest.importorskip("pymysql", reason="pip install 'splitbrain[mysql]'")
+pytest.importorskip("pymysql", reason="pip install 'pymysql[rsa]'")
 needs_server = pytest.mark.skipif(
     find_server(TestSpec(workload="append")) is None,
     reason="install mysql-server from conda-forge, and put its mysqld on the PATH",

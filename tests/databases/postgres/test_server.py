@@ -29,7 +29,7 @@ from splitbrain.systems.postgres.system import find_binaries
 from splitbrain.systems.sql.session import KvSession, TxnSession
 from splitbrain.systems.sql.table import Table
 
-psycopg = pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")
+psycopg = pytest.importorskip("psycopg", reason="pip install 'psycopg[binary]'")
 
 PASSWORD = "of-this-test-alone"
 
@@ -499,7 +499,7 @@ def test_missing_driver_error_names_its_extra(
     monkeypatch.setitem(sys.modules, "psycopg", None)
     result = invoke(*run("--nodes", "1"))
     assert result.exit_code == 4
-    assert "pip install 'splitbrain[postgres]'" in one_line(result)
+    assert " 'psycopg[binary]" in one_line(result)
 
 
 @pytest.mark.parametrize(

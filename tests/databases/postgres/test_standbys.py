@@ -12,7 +12,7 @@ import pytest
 from splitbrain.errors import Unsupported
 from splitbrain.systems.postgres.system import find_binaries
 
-pytest.importorskip("psycopg", reason="pip install 'splitbrain[postgres]'")
+pytest.importorskip("psycopg", reason="pip install 'psycopg[binary]'")
 
 try:
     find_binaries()

@@ -20,7 +20,7 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undecodable, Undetermined
 from splitbrain.systems.redis import RedisSystem, node
 
-pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+pytest.importorskip("redis", reason="pip install redis")
 
 from splitbrain.systems.redis.connection import ReconnectingConnection, connected, settings_of
 from splitbrain.systems.redis.session import KvSession, TxnSession

@@ -13,7 +13,7 @@ import pytest
 from splitbrain import TestSpec
 from splitbrain.systems.redis_cluster import RedisClusterSystem
 
-pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+pytest.importorskip("redis", reason="pip install redis")
 
 if shutil.which("redis-server") is None:
     pytest.skip("redis-server is not installed", allow_module_level=True)

@@ -14,7 +14,7 @@ import pytest
 
 from splitbrain.substrates.lossy_disk.client import why_impossible
 
-pytest.importorskip("redis", reason="pip install 'splitbrain[redis]'")
+pytest.importorskip("redis", reason="pip install redis")
 
 if shutil.which("redis-server") is None:
     pytest.skip("redis-server is not installed", allow_module_level=True)

@@ -50,4 +50,5 @@ def test_missing_extra_prints_the_install_command(monkeypatch, store):
     monkeypatch.setitem(sys.modules, "starlette", None)
     result = CliRunner().invoke(main, ["serve", "--store", str(store)])
     assert result.exit_code == 4
-    assert "pip install 'splitbrain[serve]'" in result.stderr
+    assert "To install it, run: " in result.stderr
+    assert "'uvicorn" in result.stderr

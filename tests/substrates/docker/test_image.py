@@ -187,7 +187,7 @@ def test_an_unreachable_engine_produces_one_line_with_a_remedy(
         "or set DOCKER_HOST to the address of a running engine"
     )
     monkeypatch.setitem(sys.modules, "docker", None)
-    with pytest.raises(HostError, match=r"pip install 'splitbrain\[docker\]'$"):
+    with pytest.raises(HostError, match=r"To install it, run: .* 'docker[<>]\S+'$"):
         image.connect()
 
 

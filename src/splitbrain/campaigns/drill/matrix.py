@@ -32,6 +32,7 @@ from splitbrain.campaigns.drill.form import (
 )
 from splitbrain.contracts.option import STANDARD_NAMES, split_list
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.install_hints import HINT_PREFIX
 from splitbrain.errors import (
     MalformedFile,
     NotInstalled,
@@ -218,8 +219,8 @@ def _expand(
         except SplitbrainError as error:
             problems.append(_problem(form, error))
             continue
-        if missing and form.install:
-            missing = f"{missing.rstrip('.')}. To install it, run: {form.install}"
+        if missing and form.install and HINT_PREFIX not in missing:
+            missing = f"{missing.rstrip('.')}. {HINT_PREFIX}{form.install}"
         yield Scenario(
             name=_name(form, workload, on, nemesis, sequences),
             line=form.line,

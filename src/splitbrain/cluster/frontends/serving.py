@@ -15,6 +15,7 @@ import msgspec
 
 from splitbrain.cluster.connection import Client, connect
 from splitbrain.cluster.frontends.sockets import ConnectionHandler, listening
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import NotInstalled, RequestError
 
 if TYPE_CHECKING:
@@ -74,10 +75,7 @@ class ServerOptions(msgspec.Struct, frozen=True, kw_only=True):
             )
         for package in ("bson", "pymysql", "regex", "sqlglot"):
             if importlib.util.find_spec(package) is None:
-                raise NotInstalled(
-                    f"the Python package {package} is not installed. Install it with: pip "
-                    "install 'splitbrain[sql]'"
-                )
+                raise NotInstalled(missing_package(package, "splitbrain[sql]"))
         self.tls()
 
     @property

@@ -49,7 +49,7 @@ def likely_cause(traffic: Traffic) -> str:
         return (
             "the nodes may be unable to reach each other, because they listen for UDP "
             f"({', '.join(traffic.udp_nodes)}) and the proxies of --on local carry only TCP. "
-            "Use --on netns (as root) or --on docker"
+            "Use --on netns or --on docker"
         )
     if not traffic.used_links and closed and not traffic.is_disturbed:
         return (

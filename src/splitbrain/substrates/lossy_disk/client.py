@@ -23,6 +23,7 @@ from typing import IO, Any
 
 import msgspec
 
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import HostError
 from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 from splitbrain.substrates.lossy_disk.disk import Lost
@@ -147,9 +148,7 @@ def _hit_of(response: bytes) -> Hit | None:
 def why_impossible() -> str | None:
     """Return a missing prerequisite for mounting and its remedy, or None if there is none."""
     if importlib.util.find_spec("mfusepy") is None:
-        return (
-            "the Python package mfusepy is not installed. Run: pip install 'splitbrain[power]'"
-        )
+        return missing_package("mfusepy", "splitbrain[power]")
     return mounts.why_impossible() or None
 
 

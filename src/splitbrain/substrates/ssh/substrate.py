@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import HostError
 from splitbrain.substrates.clocks.client import Problems, impossible_faults
 from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
@@ -20,10 +21,9 @@ from splitbrain.substrates.ssh.hosts import Entry, SshOptions
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations
 
-_PARAMIKO_MISSING = (
-    "--on ssh requires the Python package paramiko, which is not installed. Run: pip "
-    "install 'splitbrain[ssh]'"
-)
+
+def _paramiko_missing() -> str:
+    return missing_package("paramiko", "splitbrain[ssh]")
 
 
 def _has_paramiko() -> bool:
@@ -53,7 +53,7 @@ class SshSubstrate(RealSubstrate):
     def missing_here(self) -> Mapping[Fault, str]:
         """The faults that are unavailable regardless of the hosts, each with a remedy."""
         if not _has_paramiko():
-            return dict.fromkeys(Fault, _PARAMIKO_MISSING)
+            return dict.fromkeys(Fault, _paramiko_missing())
         return dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
@@ -73,10 +73,7 @@ class SshSubstrate(RealSubstrate):
         if not self._queries_hosts or not _has_paramiko():
             return None
         if importlib.util.find_spec("mfusepy") is None:
-            return (
-                "the Python package mfusepy is not installed. Run: pip install "
-                "'splitbrain[power]'"
-            )
+            return missing_package("mfusepy", "splitbrain[power]")
         return (
             _host_limitations(SshOptions.from_spec(spec).hosts_of(spec.nodes)).no_mounts or None
         )
@@ -94,7 +91,7 @@ class SshSubstrate(RealSubstrate):
     async def _testbed(self, run: RunInfo) -> RealTestbed[Any]:
         options = SshOptions.from_spec(run.spec)
         if not _has_paramiko():
-            raise HostError(_PARAMIKO_MISSING)
+            raise HostError(_paramiko_missing())
         from splitbrain.substrates.ssh.testbed import SshTestbed
 
         return SshTestbed(run, options)

@@ -13,7 +13,7 @@ import pymongo
 from pymongo import errors
 from pymongo.common import MIN_SUPPORTED_SERVER_VERSION
 
-from splitbrain import Definite, NotInstalled, RequestError, Undetermined
+from splitbrain import Definite, NotInstalled, RequestError, Undetermined, install_hint
 from splitbrain.systems.common.options import dotted
 from splitbrain.systems.mongodb.settings import PASSWORD, URL
 
@@ -40,8 +40,8 @@ def reject_newer_driver(server: tuple[int, ...]) -> None:
 def _driver_too_new(server: str) -> NotInstalled:
     return NotInstalled(
         f"pymongo {pymongo.version} requires MongoDB {MIN_SUPPORTED_SERVER_VERSION} or later, "
-        f"so it cannot connect to {server}. Install a version that supports MongoDB 4.2 with: "
-        "pip install 'pymongo<4.18'"
+        f"so it cannot connect to {server}. MongoDB 4.2 needs an older pymongo. "
+        + install_hint("pymongo<4.18")
     )
 
 

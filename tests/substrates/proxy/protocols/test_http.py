@@ -14,7 +14,7 @@ import pytest
 from tests.certificates import certificate
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
-httpx = pytest.importorskip("httpx2", reason="pip install 'splitbrain[dev]'")
+httpx = pytest.importorskip("httpx2", reason="pip install -e .[dev]")
 
 
 class Handler(http.server.BaseHTTPRequestHandler):

@@ -15,8 +15,8 @@ from tests.certificates import certificate
 from tests.substrates.proxy.protocols.servers import free_port, running
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
-pymysql = pytest.importorskip("pymysql", reason="pip install 'splitbrain[dev]'")
-connector = pytest.importorskip("mysql.connector", reason="pip install 'splitbrain[dev]'")
+pymysql = pytest.importorskip("pymysql", reason="pip install -e .[dev]")
+connector = pytest.importorskip("mysql.connector", reason="pip install -e .[dev]")
 pytestmark = pytest.mark.processes
 
 INSERT = "INSERT INTO orders VALUES (%s, %s)"

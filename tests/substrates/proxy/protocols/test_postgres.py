@@ -15,9 +15,9 @@ from splitbrain.systems.postgres import launch
 from tests.substrates.proxy.protocols.servers import free_port, running
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
-psycopg = pytest.importorskip("psycopg", reason="pip install 'splitbrain[dev]'")
-psycopg2 = pytest.importorskip("psycopg2", reason="pip install 'splitbrain[dev]'")
-asyncpg = pytest.importorskip("asyncpg", reason="pip install 'splitbrain[dev]'")
+psycopg = pytest.importorskip("psycopg", reason="pip install -e .[dev]")
+psycopg2 = pytest.importorskip("psycopg2", reason="pip install -e .[dev]")
+asyncpg = pytest.importorskip("asyncpg", reason="pip install -e .[dev]")
 pytestmark = pytest.mark.processes
 
 INSERT = "INSERT INTO orders (id, note) VALUES (%s, %s)"

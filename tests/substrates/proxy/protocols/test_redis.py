@@ -10,7 +10,7 @@ import pytest
 from tests.substrates.proxy.protocols.servers import free_port, running
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
-redis = pytest.importorskip("redis", reason="pip install 'splitbrain[dev]'")
+redis = pytest.importorskip("redis", reason="pip install -e .[dev]")
 pytestmark = pytest.mark.processes
 
 

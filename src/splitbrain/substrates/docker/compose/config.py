@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from splitbrain.env.install_hints import install_hint
 from splitbrain.errors import NotInstalled, RequestError
 
 _UNSUPPORTED: Final = {
@@ -206,7 +207,7 @@ def _resolve(
         import yaml
     except ImportError:
         raise NotInstalled(
-            "Docker Compose 1 requires the Python package pyyaml. Install that, or Compose 2"
+            f"Docker Compose 1 requires the Python package pyyaml. {install_hint('pyyaml')}"
         ) from None
     config: dict[str, Any] = yaml.safe_load(result.stdout)
     active = set(os.environ.get("COMPOSE_PROFILES", "").split(","))

@@ -9,6 +9,7 @@ import warnings
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
+from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import HostError
 
 if TYPE_CHECKING:
@@ -29,10 +30,7 @@ def connect() -> DockerClient:
     try:
         import docker
     except ImportError:
-        raise HostError(
-            "Docker support requires the Python package docker, which is not installed. "
-            "Run: pip install 'splitbrain[docker]'"
-        ) from None
+        raise HostError(missing_package("docker", "splitbrain[docker]")) from None
     url = os.environ.get("DOCKER_HOST") or _DEFAULT_URL
     with warnings.catch_warnings():
         # The docker package leaks its socket when a connection attempt fails.

@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Client, OpenTransactions, Transactions, Workload
+from splitbrain.env.install_hints import install_hint
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.workloads.bank import bank
@@ -123,8 +124,8 @@ def check_installed(spec: TestSpec) -> None:
     ):
         if importlib.util.find_spec(package) is None:
             raise NotInstalled(
-                f"the {spec.workload} workload requires the Python package {package}. Install "
-                "it with: pip install 'splitbrain[sql]'"
+                f"the {spec.workload} workload requires the Python package {package}. "
+                + install_hint("splitbrain[sql]")
             )
 
 
