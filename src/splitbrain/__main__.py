@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import atexit
 import gc
+import io
 import os
 import sys
 from typing import NoReturn
@@ -19,6 +20,8 @@ def main() -> NoReturn:
     """Run the command line and exit the process."""
     if sys.argv[1:2] == ["check"]:
         _tune_for_check()
+    if sys.platform == "win32":
+        _print_utf8()
     try:
         from splitbrain.cli import main as command
 
@@ -36,6 +39,13 @@ def _tune_for_check() -> None:
     gc.set_threshold(2_000_000)
     atexit.register(gc.freeze)  # the last collection would visit every object
     bytes(30 << 20)  # after freeing this, glibc reuses smaller blocks instead of unmapping them
+
+
+def _print_utf8() -> None:
+    """Use UTF-8 for redirected output, because Windows' code pages cannot encode every value."""
+    for stream in (sys.stdout, sys.stderr):
+        if isinstance(stream, io.TextIOWrapper):
+            stream.reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
 def _print_error(error: BaseException) -> None:

@@ -20,10 +20,10 @@ from typing import Any
 
 import click
 
-import splitbrain
 from splitbrain.commands.completion import COMPLETE_VARIABLE
 from splitbrain.commands.help import COMMAND_GROUPS, CommandGroup
 from splitbrain.commands.output import EXIT_CANNOT, EXIT_USAGE, error_row, explain
+from splitbrain.env.platforms import is_linux
 
 _MODULES = {name: name for names in COMMAND_GROUPS.values() for name in names} | {
     "list": "listing"
@@ -156,6 +156,10 @@ def _is_output_closed(error: BaseException) -> bool:
     """
     if isinstance(error, SystemExit):
         error = error.__context__ or error
+    if not is_linux():  # poll is unreliable on macOS, and missing on Windows
+        if isinstance(error, BrokenPipeError):
+            return True
+        return isinstance(error, OSError) and _cannot_flush()  # Windows reports EINVAL
     if not isinstance(error, BrokenPipeError):
         return False
     poll = select.poll()
@@ -164,6 +168,23 @@ def _is_output_closed(error: BaseException) -> bool:
         return bool(poll.poll(0))
     except (OSError, ValueError):  # stdout has no file descriptor
         return False
+
+
+def _cannot_flush() -> bool:
+    """Return whether the output of an earlier write is stuck in the buffer of stdout."""
+    try:
+        sys.stdout.flush()
+    except OSError:
+        return True
+    return False
+
+
+def _print_version(ctx: click.Context, _option: click.Parameter, is_given: bool) -> None:
+    if is_given and not ctx.resilient_parsing:
+        from splitbrain.version import full_version  # it may run git
+
+        click.echo(f"splitbrain, version {full_version()}")
+        ctx.exit()
 
 
 @click.group(
@@ -176,7 +197,14 @@ def _is_output_closed(error: BaseException) -> bool:
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
-@click.version_option(splitbrain.__version__, prog_name="splitbrain")
+@click.option(
+    "--version",
+    is_flag=True,
+    is_eager=True,
+    expose_value=False,
+    callback=_print_version,
+    help="Show the version and exit.",
+)
 def main() -> None:
     """Test whether a distributed system keeps its guarantees under faults.
 

@@ -24,6 +24,7 @@ from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.stack import StackApplication
 from splitbrain.checkers.attempts import TEST_ERROR
 from splitbrain.commands.output import LiveLine
+from splitbrain.env.platforms import require_platform
 from splitbrain.errors import RequestError, SplitbrainError, Unsupported, report_unexpected
 from splitbrain.results.sweeps import sweep_text
 from splitbrain.runner.catalog import builtin
@@ -135,6 +136,7 @@ class SweptTest:
         return []
 
     def _new_sweeper(self) -> Sweeper:
+        require_platform("sweeping an application")
         item = self._item
         arguments, settings = _arguments(item)
         application = self._application(arguments, settings)

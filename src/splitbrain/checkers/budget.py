@@ -9,20 +9,17 @@ True
 from __future__ import annotations
 
 import gc
-import resource
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
-from pathlib import Path
 from typing import Final, TypeVar
+
+from splitbrain.env.memory import resident_bytes
 
 _MEMORY_CHECK_S: Final = 0.05
 """The interval between memory checks, which cost 100 times as much as reading the clock."""
 
 Task = TypeVar("Task")
-
-_PAGE_BYTES: Final = resource.getpagesize()
-_STATM: Final = Path("/proc/self/statm")
 
 
 class BudgetExhausted(BaseException):
@@ -31,11 +28,6 @@ class BudgetExhausted(BaseException):
     It does not derive from ``Exception``, so the handlers that report a crashed checker do not
     catch it.
     """
-
-
-def resident_bytes() -> int:
-    """Return the resident memory of this process."""
-    return int(_STATM.read_bytes().split()[1]) * _PAGE_BYTES
 
 
 class Budget:

@@ -34,6 +34,7 @@ from splitbrain.commands.output import (
     result_row,
     verdict_counts,
 )
+from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import HostError, RequestError
 from splitbrain.runner.check_options import (
     CheckOptions,
@@ -56,6 +57,7 @@ TALLY_ABOVE = 10
     "check",
     cls=Command,
     short_help="Check a stored run or a history file, such as one from Jepsen.",
+    platforms=ALL_PLATFORMS,
     groups={
         "Model": ("--model", "--initial", "--nil-reads", "--load"),
         "Transactions": ("--txn", "--level", "--versions"),

@@ -12,6 +12,7 @@ from splitbrain.checkers.verdict import UNKNOWN, worst
 from splitbrain.commands.flags import FILE, JSON
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import aligned, exit_with
+from splitbrain.env.platforms import ALL_PLATFORMS
 
 if TYPE_CHECKING:
     from splitbrain.results.compare import Comparison
@@ -23,6 +24,7 @@ RUN = click.Path(path_type=Path)
     "compare",
     cls=Command,
     short_help="Compare the settings, verdicts and latencies of two runs.",
+    platforms=ALL_PLATFORMS,
     exit_codes={
         0: "The second verdict is no worse than the first.",
         1: "The second run is invalid, and the first is not.",

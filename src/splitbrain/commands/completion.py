@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import ALL_PLATFORMS
 
 COMPLETE_VARIABLE = "_SPLITBRAIN_COMPLETE"
 """The environment variable in which a completion script asks for candidates."""
@@ -14,6 +15,7 @@ COMPLETE_VARIABLE = "_SPLITBRAIN_COMPLETE"
     "completion",
     cls=Command,
     short_help="Print the tab completion script for bash, zsh or fish.",
+    platforms=ALL_PLATFORMS,
     examples=(
         "splitbrain completion bash >> ~/.bashrc",
         "splitbrain completion zsh >> ~/.zshrc",

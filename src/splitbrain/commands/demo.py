@@ -12,6 +12,7 @@ from splitbrain.commands.flags import STORE, NumberRange, setting_option
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished
 from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.platforms import LINUX_AND_MACOS
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.demo import Part
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     "demo",
     cls=Command,
     short_help="Test a correct cluster, then one with a seeded bug.",
+    platforms=LINUX_AND_MACOS,
     examples=("splitbrain demo", "splitbrain demo --on sim"),
 )
 @click.option(
@@ -52,6 +54,7 @@ def command(seconds: float, seed: int, on: str, store: Path) -> None:
     from splitbrain.campaigns.demo import demo_parts, run_demo
     from splitbrain.runner import catalog as catalogs
 
+    catalogs.builtin().require_substrate(on)
     live = LiveLine(sys.stderr)
 
     def on_start(part: Part) -> LiveLine:

@@ -37,6 +37,7 @@ from splitbrain.commands.output import (
     pruned_text,
 )
 from splitbrain.contracts.settings import duration_s, duration_text, shard_of
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -54,6 +55,7 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
     "drill",
     cls=Command,
     short_help="Run a suite of test scenarios from a TOML file.",
+    platforms=LINUX_AND_MACOS,
     groups={
         "Scheduling": ("--deadline", "--shard", "--jobs", "--seeds", "--dry-run"),
         "Failure policy": ("--unknown", "--missing"),

@@ -9,6 +9,7 @@ import click
 from splitbrain.commands import completers
 from splitbrain.commands.flags import DIRECTORY, NumberRange
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 
 
@@ -16,6 +17,7 @@ from splitbrain.errors import RequestError
     "edge",
     cls=Command,
     short_help="Run a proxy that keeps working while the cluster is unreachable.",
+    platforms=LINUX_AND_MACOS,
     groups={
         "Cluster connection": ("--pd", "--ca", "--cert", "--key"),
         "Proxy": ("--dir", "--port", "--max-age", "--queue-max"),

@@ -16,6 +16,7 @@ from splitbrain.commands.drill import exit_malformed, plan_text, seeds_text
 from splitbrain.commands.flags import DRY_RUN, FILE, JOBS, JSON, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import aligned, exit_with
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     "experiment",
     cls=Command,
     short_help="Compare configurations under the same seeds and faults.",
+    platforms=LINUX_AND_MACOS,
     exit_codes={
         0: "Every run had the expected verdict, even if the experiment's hypothesis was "
         "refuted.",

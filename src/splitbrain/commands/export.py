@@ -10,12 +10,14 @@ import click
 from splitbrain.commands import completers
 from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import ALL_PLATFORMS
 
 
 @click.command(
     "export",
     cls=Command,
     short_help="Convert a history to EDN or JSON Lines.",
+    platforms=ALL_PLATFORMS,
     groups={
         "Input": ("--from", "--independent", "--key", "--all"),
         "Output": ("--format", "--output"),

@@ -10,6 +10,8 @@ from typing import Any, Final
 
 import click
 
+from splitbrain.env.platforms import ONLY_LINUX, Platforms, require_platform
+
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Test": ("run", "demo", "drill", "hunt", "sweep", "experiment", "mark"),
     "Analyze": (
@@ -60,6 +62,7 @@ class Command(click.Command):
         groups: the flags under each heading. Without groups, all options share one heading.
         exit_codes: the meaning of each exit code that the help lists.
         examples: complete command lines.
+        platforms: the operating systems on which the command works. On others, only its help does.
     """
 
     context_class = _Context
@@ -70,12 +73,20 @@ class Command(click.Command):
         examples: Sequence[str],
         groups: Mapping[str, Sequence[str]] = {},
         exit_codes: Mapping[int, str] = {},
+        platforms: Platforms = ONLY_LINUX,
         **keywords: Any,
     ) -> None:
         super().__init__(*arguments, **keywords)
         self.groups = groups
         self.exit_codes = exit_codes
         self.examples = examples
+        self.platforms = platforms
+
+    def invoke(self, ctx: click.Context) -> Any:
+        """Run the command if it works on this platform. A group leaves that to its subcommands."""
+        if not isinstance(self, click.Group):
+            require_platform(f"'{ctx.command_path}'", self.platforms)
+        return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the options under their headings, with ``--help`` in the last group."""

@@ -32,6 +32,7 @@ from splitbrain.commands.output import (
     shrunk_text,
 )
 from splitbrain.contracts.settings import SETTINGS, duration_text
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
 
@@ -69,6 +70,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     "hunt",
     cls=Command,
     short_help="Search for bugs with many short, randomized tests.",
+    platforms=LINUX_AND_MACOS,
     groups={
         "Search": ("--minutes", "--seed", "--first", "--shrink", "--jobs", "--dask"),
         "System under test": ("--system", "--on", "--bug", "--option", "--load"),

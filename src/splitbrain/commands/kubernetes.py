@@ -5,6 +5,7 @@ from __future__ import annotations
 import click
 
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import NotInstalled
 
 
@@ -12,6 +13,7 @@ from splitbrain.errors import NotInstalled
     "kubernetes",
     cls=Command,
     short_help="Print the manifests of minitikv's Kubernetes operator.",
+    platforms=LINUX_AND_MACOS,
     examples=("splitbrain kubernetes --image registry.example/minitikv | kubectl apply -f -",),
 )
 @click.option(

@@ -14,6 +14,7 @@ from splitbrain.commands.flags import DIRECTORY, JSON, LOAD
 from splitbrain.commands.help import Command
 from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.results.text import plural
 
@@ -66,6 +67,7 @@ _HUNT_DIRECTORY = Path("store", "hunt")
     "list",
     cls=Command,
     short_help="List workloads, systems, faults, options and other names.",
+    platforms=ALL_PLATFORMS,
     examples=("splitbrain list faults", "splitbrain list options --system etcd"),
 )
 @click.argument("kind", shell_complete=completers.choices(*KINDS))

@@ -10,6 +10,7 @@ import click
 from splitbrain.commands.flags import RUN
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 
 
@@ -17,6 +18,7 @@ from splitbrain.errors import RequestError
     "mark",
     cls=Command,
     short_help="Record a fault that you cause during a running test.",
+    platforms=LINUX_AND_MACOS,
     examples=(
         "splitbrain mark store/latest failover -- ./failover.sh",
         "splitbrain mark store/latest maintenance",

@@ -7,6 +7,7 @@ from pathlib import Path
 import click
 
 from splitbrain.commands.help import CommandGroup
+from splitbrain.env.platforms import LINUX_AND_MACOS
 
 
 @click.group(
@@ -21,6 +22,7 @@ def command() -> None:
 
 @command.command(
     short_help="Generate a plugin for your system, and a test for it.",
+    platforms=LINUX_AND_MACOS,
     examples=("splitbrain new system mystore", "splitbrain new system mydb --sql --endpoints"),
 )
 @click.argument("name")

@@ -11,6 +11,7 @@ import click
 from splitbrain.commands.flags import STORE, retention_of, retention_options
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import pruned_text
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 
 
@@ -18,6 +19,7 @@ from splitbrain.errors import RequestError
     "prune",
     cls=Command,
     short_help="Remove old runs and drills from the results directory.",
+    platforms=LINUX_AND_MACOS,
     examples=("splitbrain prune --keep-runs 20 --keep-size 2G --dry-run",),
 )
 @retention_options

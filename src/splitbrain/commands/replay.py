@@ -10,6 +10,7 @@ import msgspec
 from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with, print_finished
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 
@@ -17,6 +18,7 @@ from splitbrain.results.text import plural
     "replay",
     cls=Command,
     short_help="Repeat a stored run and compare the results.",
+    platforms=LINUX_AND_MACOS,
     exit_codes={0: "The replay matches the stored run.", 1: "The replay differs."},
     examples=("splitbrain replay store/latest", "splitbrain replay store/latest --pdb n2@3.07"),
 )

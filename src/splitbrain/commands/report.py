@@ -8,12 +8,14 @@ import click
 
 from splitbrain.commands.flags import LOAD
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import ALL_PLATFORMS
 
 
 @click.command(
     "report",
     cls=Command,
     short_help="Regenerate the HTML report of a stored run.",
+    platforms=ALL_PLATFORMS,
     examples=("splitbrain report store/latest --output report.html",),
 )
 @click.argument("run_directory", metavar="RUN", type=click.Path(path_type=Path))

@@ -26,6 +26,7 @@ from splitbrain.commands.output import (
     verdict_counts,
 )
 from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -46,6 +47,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     "run",
     cls=Command,
     short_help="Run a workload under faults and check its history.",
+    platforms=LINUX_AND_MACOS,
     groups={
         "Cluster": ("--system", "--on", "--nodes", "--topology", "--bug", "--option", "--load"),
         "Workload": (

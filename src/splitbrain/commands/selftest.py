@@ -14,6 +14,7 @@ from splitbrain.commands.help import Command
 from splitbrain.commands.hunt import Screen
 from splitbrain.commands.output import exit_with, shrunk_text
 from splitbrain.contracts.settings import duration_text
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
     "selftest",
     cls=Command,
     short_help="Verify that hunts find minitikv's seeded bugs.",
+    platforms=LINUX_AND_MACOS,
     groups={
         "Search": ("--minutes", "--seed", "--shrink", "--jobs"),
         "Output": ("--directory", "--results-dir", "--json"),

@@ -9,6 +9,7 @@ import click
 
 from splitbrain.commands.flags import STORE
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import LINUX_AND_MACOS
 
 if TYPE_CHECKING:
     from splitbrain.results.serve.server import ServerAddress
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     "serve",
     cls=Command,
     short_help="Browse stored runs in a web interface.",
+    platforms=LINUX_AND_MACOS,
     examples=("splitbrain serve", "splitbrain serve --results-dir ci-results --port 9000"),
 )
 @STORE

@@ -13,6 +13,7 @@ import click
 from splitbrain.commands.flags import JSON, LOAD, POSITIVE, RUN, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
+from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
     "shrink",
     cls=Command,
     short_help="Reduce a failing run to a minimal test.",
+    platforms=LINUX_AND_MACOS,
     exit_codes={0: "The anomaly was reproduced.", 4: "The anomaly could not be reproduced."},
     examples=("splitbrain shrink store/latest --minutes 2",),
 )

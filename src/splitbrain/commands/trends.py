@@ -11,6 +11,7 @@ import msgspec
 from splitbrain.commands import completers
 from splitbrain.commands.flags import JSON, STORE
 from splitbrain.commands.help import Command
+from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.results.text import plural, visible
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
     "trends",
     cls=Command,
     short_help="Show how verdicts and metrics have changed over time.",
+    platforms=ALL_PLATFORMS,
     examples=("splitbrain trends register --system etcd",),
 )
 @click.argument("name", metavar="WORKLOAD|DRILL", shell_complete=completers.names("workloads"))

@@ -116,9 +116,7 @@ class JsonlWriter:
         self._buffer: list[bytes] = []
         self._torn = False
         try:
-            self._fd = os.open(
-                path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o644
-            )
+            self._fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o644)
         except OSError as error:
             raise _host_error(self.path, "open", error) from error
 

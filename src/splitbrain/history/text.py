@@ -223,14 +223,12 @@ def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]
     with contextlib.ExitStack() as stack:
         try:
             if Path(path).is_fifo():
-                copy = stack.enter_context(tempfile.NamedTemporaryFile())
-                with Path(path).open("rb") as pipe:
+                with _temporary_file(stack) as copy, Path(path).open("rb") as pipe:
                     shutil.copyfileobj(pipe, copy)
-                copy.flush()
                 path = _Copy(str(path), copy.name)
             if not isinstance(path, _Decompressed) and _has_mark(path, (_GZIP,)):
-                copy = stack.enter_context(tempfile.NamedTemporaryFile())
-                _decompress(path, copy)
+                with _temporary_file(stack) as copy:
+                    _decompress(path, copy)
                 path = _Decompressed(str(path), copy.name)
         except OSError as error:
             raise HostError(
@@ -241,6 +239,15 @@ def plain_file(path: str | os.PathLike[str]) -> Iterator[str | os.PathLike[str]]
             problem = "the file is a tar archive. Extract it, and specify the test's directory"
             raise MalformedFile(path, None, problem)
         yield path
+
+
+def _temporary_file(stack: contextlib.ExitStack) -> IO[bytes]:
+    """Create a file that exists until the stack is closed, even if the file is closed earlier.
+
+    Windows cannot open a ``NamedTemporaryFile`` a second time.
+    """
+    directory = tempfile.TemporaryDirectory(prefix="splitbrain-", ignore_cleanup_errors=True)
+    return Path(stack.enter_context(directory), "history").open("wb")
 
 
 class _Decompressed(_Copy, frozen=True):

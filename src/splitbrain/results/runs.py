@@ -17,7 +17,6 @@ store/latest -> the newest run
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 import re
 import time
@@ -32,6 +31,7 @@ import msgspec
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
 from splitbrain.env.nesting import NestedTooDeeply, decode_record, reject_deep_nesting
+from splitbrain.env.platforms import WINDOWS, current_platform
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
@@ -315,6 +315,8 @@ def locked(directory: Path) -> Iterator[None]:
     Raises:
         OSError: the directory does not exist, or another process has held the lock for ten seconds.
     """
+    import fcntl  # Windows does not have it
+
     handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
         for attempt in range(_LOCK_TRIES + 1):
@@ -349,6 +351,10 @@ def _progress_lock(directory: Path) -> Path:
 
 def is_at_work(directory: Path) -> bool:
     """Whether a process on this machine is writing to the directory. Never true for a copy."""
+    if current_platform() == WINDOWS:  # it cannot run tests
+        return False
+    import fcntl
+
     try:
         handle = os.open(_progress_lock(directory), os.O_RDONLY | os.O_DIRECTORY)
     except OSError:

@@ -35,7 +35,14 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import STANDARD_NAMES, Option
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.errors import PluginError, RequestError, SplitbrainError, UnknownName
+from splitbrain.errors import (
+    PluginError,
+    RequestError,
+    SplitbrainError,
+    UnknownName,
+    Unsupported,
+)
+from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.plugins import (
     FIRST,
     Factory,
@@ -117,6 +124,12 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
             f"testing {system}, because no system was selected. To test your plugin's system "
             f"instead, add {choices}"
         )
+
+    def require_substrate(self, name: str, *, has_endpoints: bool = False) -> None:
+        """Raise Unsupported if the substrate exists, but requires another operating system."""
+        problem = substrate_problem(name, has_endpoints=has_endpoints)
+        if problem is not None and name in self.substrates:
+            raise Unsupported(problem)
 
     def option_name(self, key: str) -> str:
         """Return the documented name of the option that specs store under ``key``.
@@ -489,6 +502,7 @@ def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:
 
 
 def make_substrate(spec: TestSpec, catalog: Catalog) -> Substrate:
+    catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
     substrate: Substrate = _make("substrate", spec.substrate, catalog.substrates, spec.load)
     return substrate
 

@@ -31,6 +31,7 @@ from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_json, reject_deep_nesting
+from splitbrain.env.platforms import WINDOWS, current_platform, is_linux
 from splitbrain.errors import (
     BadOperation,
     HarnessError,
@@ -209,6 +210,8 @@ def map_paths(
     core, as far as memory allows. If a worker dies, the result for its path is a ``HostError``.
     """
     in_this_process = any(str(path).startswith(_OPEN_FILE_PREFIXES) for path in paths)
+    if current_platform() == WINDOWS:  # it has no worker pool
+        in_this_process = True
     alone_until_s = math.inf if in_this_process else time.process_time() + _ALONE_S
     for index, path in enumerate(paths):
         if index and time.process_time() > alone_until_s:
@@ -244,11 +247,12 @@ def _map_in_workers(
 def _budget(options: CheckOptions, began: float, seconds: float = _BUDGET_S) -> Budget:
     """Return the remaining budget. ``seconds`` applies unless the options set a time limit."""
     limit_s = seconds if options.budget_seconds is None else options.budget_seconds
+    may_fork = options.own_process and is_linux()  # forking is unsafe on macOS
     return Budget(
         limit_s + began - time.monotonic(),
         options.budget_mb,
         whole=options.own_process,
-        processes=partial(_processes, options) if options.own_process else None,
+        processes=partial(_processes, options) if may_fork else None,
     )
 
 

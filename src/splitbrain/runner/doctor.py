@@ -10,22 +10,27 @@ import shutil
 import textwrap
 from collections.abc import Mapping, Sequence
 
-import splitbrain
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.install_hints import install_hint
+from splitbrain.env.platforms import current_platform, is_linux, platform_problem
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
 from splitbrain.runner.catalog import Catalog, make_system, with_variant
+from splitbrain.runner.old_plugins import takes_endpoints
+from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.resolve import abilities
 from splitbrain.substrates.interpreter import interpreter_problem
 from splitbrain.substrates.real.testbed import RealSubstrate
 from splitbrain.systems.lifecycle import validate_system
+from splitbrain.systems.requirements import require_packages
+from splitbrain.version import full_version
 
 Row = tuple[str, str, str]
 _WIDTH = 80
 _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
 _LOSES_POWER = "power loss and slow, failing or full disks work with any program"
+_SEE_DETAILS = "For reasons and remedies, run 'splitbrain doctor --details'."
 _CLOCK_METHODS = {
     "vdso": "clock faults work with any program",
     "libfaketime": "clocks can jump and strobe in dynamically linked programs",
@@ -34,10 +39,10 @@ _CLOCK_METHODS = {
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
     """Return a row of feature, "yes" or "no", and a note for everything that a test may need."""
-    python = f"{platform.python_version()} on {platform.system()} {platform.release()}"
+    python = f"{platform.python_version()} on {current_platform()} {platform.release()}"
     problem = interpreter_problem()
     rows: list[Row] = [
-        ("splitbrain", "yes", splitbrain.__version__),
+        ("splitbrain", "yes", full_version()),
         ("python", "no", f"{python}: {problem}") if problem else ("python", "yes", python),
         ("cores", "yes", str(os.cpu_count())),
     ]
@@ -46,6 +51,8 @@ def diagnose(catalog: Catalog) -> Sequence[Row]:
             rows.append((package, "yes", importlib.metadata.version(package)))
         except importlib.metadata.PackageNotFoundError:
             rows.append((package, "no", install_hint(package)))
+    if not is_linux():
+        return [*rows, *_rows_without_linux(catalog)]
     browser = shutil.which("chromium")
     note = (
         browser or "needed only by splitbrain's own browser tests; run apt-get install chromium"
@@ -76,6 +83,8 @@ def summarize(rows: Sequence[Row]) -> list[str]:
         lines += _wrap("", f"Nodes cannot start, because {problem}")
     if missing_packages := [name for name in _PACKAGES if not is_available[name]]:
         lines += _wrap("", f"Missing Python packages: {', '.join(missing_packages)}")
+    if not is_linux():
+        return [*lines, *_summary_without_linux(rows), "", _SEE_DETAILS]
     lines += ["", "Where nodes can run (--on)"]
     for name, available in names("--on ").items():
         unsupported = [fault for fault in Fault if not is_available.get(f"{name}: {fault}")]
@@ -89,21 +98,71 @@ def summarize(rows: Sequence[Row]) -> list[str]:
     lines += ["", "Systems (--system)"]
     for label, wanted in (("available", True), ("not installed", False)):
         if systems := [name for name, found in names("--system ").items() if found == wanted]:
-            lines += _wrap(f"  {label:15}", ", ".join(systems))
-    return [*lines, "", "For reasons and remedies, run 'splitbrain doctor --details'."]
+            lines += _wrap(f"  {label:15}", ", ".join(systems), max_lines=3)
+    return [*lines, "", _SEE_DETAILS]
 
 
-def _wrap(label: str, text: str) -> list[str]:
-    """Wrap a text next to its label, and truncate it after two lines."""
+def _summary_without_linux(rows: Sequence[Row]) -> list[str]:
+    """List what works, and name the remedy for everything else only once."""
+    lines = []
+    for heading, prefixes in (
+        ("Commands", ("command ",)),
+        ("Tests", ("--on ", "--endpoints")),
+        ("Systems (--system)", ("--system ",)),
+    ):
+        section = []
+        for label, wanted in (("available", "yes"), ("unavailable", "no")):
+            names = [
+                feature.removeprefix("command ").removeprefix("--system ")
+                for feature, status, _ in rows
+                if feature.startswith(prefixes) and status == wanted
+            ]
+            if names:
+                section += _wrap(f"  {label:15}", ", ".join(names), max_lines=4)
+        if section:
+            lines += ["", heading, *section]
+    return [*lines, "", *_wrap("", f"{platform_problem('Starting real nodes')}.")]
+
+
+def _wrap(label: str, text: str, max_lines: int = 2) -> list[str]:
+    """Wrap a text next to its label. If it must be truncated, point to the complete text."""
     return textwrap.wrap(
         text,
         _WIDTH,
         initial_indent=label,
         subsequent_indent=" " * len(label),
         break_on_hyphens=False,
-        max_lines=2,
-        placeholder=" ...",
+        max_lines=max_lines,
+        placeholder=" ... (see --details)",
     )
+
+
+def _rows_without_linux(catalog: Catalog) -> list[Row]:
+    """Report on the only tests that need no Linux: simulations of minitikv, and existing servers."""
+    rows: list[Row] = []
+    for name in catalog.substrates:
+        if problem := substrate_problem(name):
+            rows.append((f"--on {name}", "no", problem))
+        else:
+            rows.append((f"--on {name}", "yes", "minitikv, but not Python programs"))
+    if problem := substrate_problem("local", has_endpoints=True):
+        return [*rows, ("--endpoints", "no", problem)]
+    rows.append(("--endpoints", "yes", "with the faults between clients and servers"))
+    return [*rows, *(_system_row_without_linux(name, catalog) for name in catalog.systems)]
+
+
+def _system_row_without_linux(name: str, catalog: Catalog) -> Row:
+    row_name = f"--system {name}"
+    if name == "minitikv":
+        return (row_name, "yes", "with --on sim")
+    if not takes_endpoints(catalog.systems[name]):
+        return (row_name, "no", str(platform_problem("starting its nodes")))
+    system = make_system(TestSpec(workload="register", system=name), catalog)
+    try:
+        require_packages(system.driver.requires)
+    except NotInstalled as error:
+        return (row_name, "no", str(error))
+    return (row_name, "yes", "with --endpoints")
 
 
 def _system_row(name: str, catalog: Catalog) -> Row:

@@ -12,8 +12,6 @@ from __future__ import annotations
 
 import inspect
 import itertools
-import signal
-import threading
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -38,6 +36,7 @@ from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, und
 from splitbrain.checkers.unhandled import UnhandledChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
+from splitbrain.env import ticks
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.independent import may_be_tuples
@@ -350,7 +349,6 @@ def over_budget(spent: BudgetExhausted) -> Result:
 
 # --- limits for code that does not check its budget ---------------------------------------------
 
-_TICK_S: Final = 0.05
 _NEXT_GRACE_S: Final = 0.5
 """After one checker is interrupted, the next one may run this long before it is also interrupted."""
 
@@ -396,7 +394,7 @@ def _tick(_number: int, frame: FrameType | None) -> None:
 def enforced(budget: Budget, grace_s: float = 0.0) -> Iterator[None]:
     """Raise ``BudgetExhausted`` inside the ``with`` block ``grace_s`` after the budget runs out.
 
-    A CPU timer interrupts the main thread. In other threads, or if the host program already uses
+    A timer interrupts the main thread. In other threads, or if the host program already uses
     that timer, only code that checks the budget itself is limited. An import is never interrupted,
     because that would leave a library such as numpy half loaded for all later checks in the
     process.
@@ -404,19 +402,16 @@ def enforced(budget: Budget, grace_s: float = 0.0) -> Iterator[None]:
     The grace period lets code that checks the budget itself return a better result. Code that
     catches ``BudgetExhausted`` may continue briefly.
     """
-    is_free = signal.getsignal(signal.SIGPROF) in (signal.SIG_DFL, _tick)
-    if threading.current_thread() is not threading.main_thread() or not is_free:
+    if not ticks.install(_tick):
         yield
         return
-    # Never removed, because a late tick would kill the process
-    signal.signal(signal.SIGPROF, _tick)
     _watched.append(_Watch(budget, grace_s))
     try:
         try:
-            signal.setitimer(signal.ITIMER_PROF, _TICK_S, _TICK_S)
+            ticks.start()
             yield
         finally:
             _watched.pop()
     finally:
         if not _watched:
-            signal.setitimer(signal.ITIMER_PROF, 0)
+            ticks.stop()

@@ -139,7 +139,9 @@ def _is_same_file(file: str, path: object) -> bool:
 
 def definition_line(path: Path, name: str) -> int | None:
     """Return the number of the first line in the file that starts with ``name``."""
-    for line_number, line in enumerate(path.read_text(errors="replace").splitlines(), start=1):
+    for line_number, line in enumerate(
+        path.read_text("utf-8", errors="replace").splitlines(), start=1
+    ):
         if line.startswith(name):
             return line_number
     return None

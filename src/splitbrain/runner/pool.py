@@ -8,7 +8,7 @@
 Hunts, drills, experiments, ``check`` and ``--stop-on-anomaly`` use it. Unlike in
 ``concurrent.futures``, a worker that dies loses only its own task, a busy worker can be stopped,
 and workers do not import the main program again. Signals from the terminal do not reach the
-workers.
+workers. The pool does not work on Windows.
 """
 
 from __future__ import annotations
@@ -33,7 +33,10 @@ from typing import Any, Generic, Self, TypeVar
 import msgspec
 
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.memory import resident_bytes
+from splitbrain.env.platforms import is_linux
 from splitbrain.env.signals import Signals
+from splitbrain.errors import HostError
 from splitbrain.substrates.tools.child import describe_exit
 
 Key = TypeVar("Key")
@@ -214,8 +217,8 @@ class WorkerPool(Generic[Key]):
 
 
 def _resident_bytes(pid: int) -> int:
-    with contextlib.suppress(OSError), open(f"/proc/{pid}/statm") as file:
-        return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    with contextlib.suppress(HostError):
+        return resident_bytes(pid)
     return 0
 
 
@@ -273,7 +276,7 @@ def jobs_here(job_bytes: int = _RUN_BYTES, *, per_core: int = 1) -> int:
         job_bytes: the memory that each job needs. The default suits a simulated run.
         per_core: how many jobs can share a core.
     """
-    cores = len(os.sched_getaffinity(0))
+    cores = len(os.sched_getaffinity(0)) if is_linux() else os.cpu_count() or 1
     quota = _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores)
     return max(1, min(per_core * min(cores, quota), _jobs_in_memory(job_bytes)))
 
@@ -312,6 +315,8 @@ def _cgroup_cores(limit: str, cores: int) -> int:
 
 def _jobs_in_memory(job_bytes: int) -> int:
     """Return how many jobs of this size fit in the available memory."""
+    if not is_linux():  # macOS has no figure for available memory, so use half of the total
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2 // job_bytes
     fields = dict(line.split(":") for line in _read_text(Path("/proc/meminfo")).splitlines())
     free_bytes = int(fields.get("MemAvailable", "1000000000 kB").split()[0]) << 10
     limit, used = _read_text(_CGROUP / "memory.max"), _read_text(_CGROUP / "memory.current")

@@ -90,6 +90,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     spec, option_names = catalog.scoped(spec), spec.options.keys()
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)
+    catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
     _check_options(spec, catalog)
     _check_topology(spec)
     system = make_system(spec, catalog)

@@ -53,6 +53,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         values["system"] = "client-program"
     given_options = options_of(values["options"])
     options = catalog.stored_options(given_options)
+    has_endpoints = bool(values["endpoints"] or options.get("endpoints"))
+    catalog.require_substrate(values["on"], has_endpoints=has_endpoints)
     options |= _location_options(values, catalog)
     flags = {
         "client-program": values["client_program"],

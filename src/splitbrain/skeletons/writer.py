@@ -77,7 +77,8 @@ def write_system(
         (written.test, "test.py.j2"),
     ):
         try:
-            path.write_text(templates.get_template(template).render(template_values))
+            text = templates.get_template(template).render(template_values)
+            path.write_text(text, encoding="utf-8")
         except OSError as error:
             raise HostError(f"{path}: {error.strerror}") from error
     return written

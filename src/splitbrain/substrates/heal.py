@@ -39,6 +39,7 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.env.install_hints import missing_package
+from splitbrain.env.platforms import is_linux
 from splitbrain.errors import HostError, NewerStore
 from splitbrain.substrates.journal import Act, RunLink, read_acts, read_link, state_directory
 from splitbrain.substrates.tools import procfs
@@ -127,6 +128,8 @@ def heal(state: str | None = None, *, only: str | None = None, own: bool = False
     Failures are listed in the report's ``left`` instead of being raised. The affected run keeps its
     link file, so the next ``heal`` retries it.
     """
+    if not is_linux():  # the link files belong to a Linux VM that shares this home directory
+        return HealReport()
     directory = Path(state or state_directory())
     report = _ReportBuilder()
     for path in sorted(directory.glob("*.json")):

@@ -36,6 +36,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.env.nesting import decode_record
+from splitbrain.env.platforms import is_linux
 from splitbrain.errors import HostError, NewerStore
 from splitbrain.substrates.tools import procfs
 
@@ -168,7 +169,9 @@ class FileJournal:
         self._fail_before = os.environ.get(FAIL_BEFORE, "")
         self._open_acts: set[int] = set()
         self._last_number = 0
-        self._link = str(Path(state or state_directory()) / f"{label}.json") if label else ""
+        self._link = ""
+        if label and is_linux():  # elsewhere, a run starts no nodes and cannot be healed
+            self._link = str(Path(state or state_directory()) / f"{label}.json")
         try:
             self._file = os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
             _sync_directory(str(Path(self.path).parent))

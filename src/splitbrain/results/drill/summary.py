@@ -24,7 +24,6 @@ reads the file at the end of the step.
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import re
@@ -215,6 +214,8 @@ def write_step_summary(record: DrillRecord, path: Path) -> None:
     Raises:
         HostError: the file cannot be written.
     """
+    import fcntl  # Windows does not have it
+
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
         with os.fdopen(descriptor, "r+b", buffering=0) as file:

@@ -594,7 +594,8 @@ def pid_mismatch(container: str, pid: int) -> str:
 
     Docker reports the PID. If Docker runs on another machine or in another PID namespace, the same
     PID refers to an unrelated local process. Adding firewall rules in that process's namespace
-    could disconnect this machine.
+    could disconnect this machine. A rootless engine also fails this check if its containers have no
+    cgroups of their own.
     """
     try:
         is_container_process = container in Path(f"/proc/{pid}/cgroup").read_text(
@@ -610,7 +611,8 @@ def pid_mismatch(container: str, pid: int) -> str:
     if is_container_process:
         return ""
     return (
-        f"local process {pid} does not belong to container {container[:12]}, so Docker "
-        "appears to be on another machine or in another PID namespace. Run splitbrain "
-        "directly on the Docker host"
+        f"local process {pid} does not belong to container {container[:12]}, so the engine "
+        "appears to be rootless, on another machine or in another PID namespace. Rootless Docker "
+        "and rootless Podman are not supported. Use a rootful engine, and run splitbrain directly "
+        "on its host"
     )

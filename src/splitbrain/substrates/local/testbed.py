@@ -11,6 +11,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Program, RunInfo, site_of
+from splitbrain.env.platforms import is_linux, require_platform
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.heal import end_labelled
 from splitbrain.substrates.interpreter import interpreter_problem
@@ -217,7 +218,8 @@ class LocalTestbed(RealTestbed[LocalHost]):
 
     async def _clean_hosts(self) -> None:
         """Kill leftover node processes and unmount the disks."""
-        await asyncio.to_thread(end_labelled, self.run.label)
+        if is_linux():
+            await asyncio.to_thread(end_labelled, self.run.label)
         await gather_all(
             node.host.unmount_disk(keep=self._keep_data) for node in self.nodes.values()
         )
@@ -273,6 +275,8 @@ class LocalSubstrate(RealSubstrate):
         )
 
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
+        if not run.spec.has_endpoints:
+            require_platform("starting nodes with --on local")
         if problem := interpreter_problem():
             raise HostError(f"--on local cannot start nodes, because {problem}")
         return LocalTestbed(run, LocalOptions.from_spec(run.spec))

@@ -26,12 +26,13 @@ from typing import Any, Generic, Self, TypeVar, cast
 
 import msgspec
 
-from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
+from splitbrain.env.platforms import platform_problem
 from splitbrain.env.tasks import run_loop
 from splitbrain.errors import HostError, UnknownName
 from splitbrain.substrates.clocks.client import impossible_faults, problems_here
@@ -471,6 +472,8 @@ class RealSubstrate(abc.ABC):
     @property
     def missing(self) -> Mapping[Fault, str]:
         """The unavailable faults, each with a reason and a remedy."""
+        if problem := platform_problem(f"the substrate {self.name}"):
+            return dict.fromkeys(Fault, problem)
         return {Fault.STALE: _STALE_UNSUPPORTED, **self.missing_here}
 
     @property
@@ -483,13 +486,15 @@ class RealSubstrate(abc.ABC):
 
         By default this checks the local machine. See ``substrates.lossy_disk``.
         """
-        return _why_no_mounts()
+        return platform_problem("injecting disk faults") or _why_no_mounts()
 
     def impossible_clock_faults(self, spec: TestSpec) -> Mapping[Fault, str]:
         """Return the clock faults that a program without a control socket cannot have, and why.
 
         By default this checks the local machine. See ``substrates.clocks``.
         """
+        if problem := platform_problem("changing a program's clocks"):
+            return dict.fromkeys(CLOCK_FAULTS, problem)
         return impossible_faults(spec, problems_here())
 
     def run(self, main: Callable[[], Awaitable[T]]) -> T:

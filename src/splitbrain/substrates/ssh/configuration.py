@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import getpass
 import os
-import pwd
 import re
 import shlex
 import shutil
@@ -96,6 +95,8 @@ def read_configuration(
 
 def _home() -> str:
     """Return the home directory that OpenSSH uses. OpenSSH ignores HOME."""
+    import pwd  # Windows does not have it
+
     return pwd.getpwuid(os.getuid()).pw_dir
 
 

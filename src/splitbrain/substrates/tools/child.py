@@ -3,6 +3,9 @@
 Each child leads its own session, is recorded in the journal, and is reaped as soon as it exits. A
 PID is not reused until the child is reaped, so a signal cannot reach an unrelated process. The
 event loop watches a pidfd, so exits are noticed immediately and no zombies remain.
+
+On macOS, the only child is the proxy for clients. That platform has neither pidfds nor /proc, so
+the event loop polls the child.
 """
 
 from __future__ import annotations
@@ -18,11 +21,13 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.env.platforms import is_linux
 from splitbrain.errors import HostError
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.syscalls import pidfd_open
 
 _LINE_BYTES_MAX = 1 << 22
+_POLL_S = 0.02
 _TEST_HOOKS = ("SPLITBRAIN_FAIL_AT_JOURNAL", "SPLITBRAIN_FAIL_BEFORE_JOURNAL")
 
 
@@ -46,8 +51,11 @@ class Child:
         self._exited = asyncio.Event()
         self._listeners: list[Callable[[], None]] = []
         self._loop = asyncio.get_running_loop()
-        self._pidfd = pidfd_open(popen.pid)
-        self._loop.add_reader(self._pidfd, self._reap)
+        if is_linux():
+            pidfd = pidfd_open(popen.pid)
+            self._loop.add_reader(pidfd, self._on_readable, pidfd)
+        else:
+            self._loop.call_soon(self._poll)
 
     def on_end(self, listener: Callable[[], None]) -> None:
         """Call ``listener`` on the event loop once the process has exited."""
@@ -65,7 +73,7 @@ class Child:
 
     def signal(self, signum: signal.Signals) -> None:
         """Send a signal to the process group, if the process is still running."""
-        if self.running_process() is not None:
+        if self._is_running():
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signum)
 
@@ -91,13 +99,25 @@ class Child:
                 "hung disk"
             )
 
-    def _reap(self) -> None:
-        code = self.popen.poll()
-        if code is None:
-            return
-        self._loop.remove_reader(self._pidfd)
-        os.close(self._pidfd)
-        self.returncode = code
+    def _is_running(self) -> bool:
+        if is_linux():
+            return self.running_process() is not None
+        return self.popen.poll() is None
+
+    def _on_readable(self, pidfd: int) -> None:
+        if self.popen.poll() is not None:
+            self._loop.remove_reader(pidfd)
+            os.close(pidfd)
+            self._report_exit()
+
+    def _poll(self) -> None:
+        if self.popen.poll() is None:
+            self._loop.call_later(_POLL_S, self._poll)
+        else:
+            self._report_exit()
+
+    def _report_exit(self) -> None:
+        self.returncode = self.popen.returncode
         self._on_reaped()
         self._exited.set()
         for listener in self._listeners:

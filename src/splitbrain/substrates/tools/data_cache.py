@@ -19,10 +19,8 @@ This file runs as a script, and uses only the standard library.
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import os
-import pwd
 import shlex
 import subprocess
 import sys
@@ -30,6 +28,10 @@ import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
+
+if sys.platform != "win32":  # checking a stored run imports this module on any platform
+    import fcntl
+    import pwd
 
 CACHED_INIT = "SPLITBRAIN_CACHED_INIT"
 CACHE_KEY = "SPLITBRAIN_CACHE_KEY"

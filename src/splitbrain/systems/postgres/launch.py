@@ -25,7 +25,6 @@ import contextlib
 import ctypes
 import json
 import os
-import pwd
 import re
 import shutil
 import signal
@@ -37,6 +36,9 @@ import time
 from collections.abc import Iterator, Mapping, Sequence
 from glob import glob
 from typing import Any, NoReturn
+
+if sys.platform != "win32":  # checking a stored run imports this module on any platform
+    import pwd
 
 USER = "splitbrain"
 PASSWORD = "SPLITBRAIN_POSTGRES_PASSWORD"  # noqa: S105  # this is the name of a variable

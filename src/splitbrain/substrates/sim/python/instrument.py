@@ -18,9 +18,9 @@ from typing import Final, NamedTuple
 
 from splitbrain.env.coverage import Visits
 from splitbrain.guest.channel import COVERAGE_BYTES, MARSHAL_VERSION
-from splitbrain.substrates.tools.syscalls import memfd_create
 from splitbrain.guest.coverage import file_label
 from splitbrain.substrates.sim.python.switch_points import mark_switch_points
+from splitbrain.substrates.tools.syscalls import memfd_create
 
 _BRANCHING: Final = (
     ast.If, ast.For, ast.AsyncFor, ast.While, ast.Try, ast.TryStar, ast.With, ast.AsyncWith,

@@ -21,6 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from splitbrain.env.platforms import is_linux, require_platform
 from splitbrain.errors import HostError, Unsupported
 from splitbrain.guest.channel import MARSHAL_VERSION
 from splitbrain.substrates.sim.python.affinity import Affinity, confine
@@ -210,7 +211,8 @@ def _forget_parents_zygotes() -> None:
     _Zygotes.__init__(_zygotes)
 
 
-os.register_at_fork(after_in_child=_forget_parents_zygotes)
+if is_linux():
+    os.register_at_fork(after_in_child=_forget_parents_zygotes)
 
 
 @lru_cache(maxsize=16)
@@ -358,5 +360,6 @@ class Process:
 
 def require_support() -> None:
     """Raise Unsupported if this machine cannot simulate Python programs."""
+    require_platform("simulating Python programs")
     if (reason := why_unsupported()) is not None:
         raise Unsupported(f"cannot simulate Python programs here: {reason}. Use --on local.")

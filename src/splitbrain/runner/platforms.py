@@ -1,0 +1,17 @@
+"""Decides which tests can run on a platform other than Linux."""
+
+from __future__ import annotations
+
+from splitbrain.env.platforms import LINUX_AND_MACOS, MACOS, current_platform, platform_problem
+
+
+def substrate_problem(substrate: str, *, has_endpoints: bool = False) -> str | None:
+    """Return why this platform cannot run tests on the substrate, or None if it can."""
+    if substrate == "sim":
+        return platform_problem("simulation", LINUX_AND_MACOS)
+    if substrate == "local" and has_endpoints:
+        return platform_problem("testing existing servers", LINUX_AND_MACOS)
+    problem = platform_problem(f"the substrate {substrate}")
+    if current_platform() == MACOS:
+        return f"{problem}, or use --on sim for minitikv or --endpoints for existing servers"
+    return problem
