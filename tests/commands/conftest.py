@@ -18,6 +18,7 @@ from click.testing import CliRunner, Result
 
 from splitbrain.cli import main
 from splitbrain.contracts.fault import Fault
+from splitbrain.substrates import user_namespace
 from splitbrain.substrates.netns import NetnsSubstrate
 from splitbrain.substrates.tools import procfs
 
@@ -73,6 +74,32 @@ def network_namespaces() -> None:
         pytest.skip(f"netns: {reason}")
 
 
+@pytest.fixture
+def ordinary_user(network_namespaces: None) -> Iterator[tuple[str, ...]]:
+    """A command prefix that runs a program with neither user ID 0 nor capabilities.
+
+    Unlike ``nobody``, that user can read this checkout and its Python, wherever they are.
+    """
+    if reason := user_namespace.why_forbidden():
+        pytest.skip(reason)
+    if os.geteuid() != 0:
+        yield ()
+        return
+    # All commands share one user namespace, so that they can inspect each other's processes.
+    argv = (
+        "unshare",
+        "--user",
+        "--map-user=20160",
+        "--map-group=20160",
+        "sh",
+        "-c",
+        "echo; cat",
+    )
+    with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        holder.stdout.readline()
+        yield ("nsenter", "--user", f"--target={holder.pid}", "--preserve-credentials")
+
+
 class Tool:
     """Runs splitbrain in subprocesses, all of which are killed after the test."""
 
@@ -81,10 +108,11 @@ class Tool:
         self.store = directory / "store"
         self.state = directory / "state" / "splitbrain" / "runs"
         self.started: list[subprocess.Popen[str]] = []
+        self.prefix: tuple[str, ...] = ()
 
     def start(self, *args: object, **environment: str) -> subprocess.Popen[str]:
         child = subprocess.Popen(
-            [sys.executable, "-m", "splitbrain", *map(str, args)],
+            [*self.prefix, sys.executable, "-m", "splitbrain", *map(str, args)],
             cwd=self.directory,
             env={**self.environment(), **environment},
             stdout=subprocess.PIPE,

@@ -3,6 +3,7 @@
 from tests.commands.conftest import (  # noqa: F401
     invoke,
     network_namespaces,
+    ordinary_user,
     one_line_fixture,
     tool,
     wait_for_fixture,

@@ -1,7 +1,10 @@
 """One short run for each "Yes" in the README's table of databases and faults."""
 
 import asyncio
+import re
 import secrets
+import subprocess
+import sys
 
 import pytest
 
@@ -96,6 +99,16 @@ def test_faults_take_effect(row, faults, tmp_path, request):
         assert run.invalid, str(run)
     else:
         assert run.valid, str(run)
+
+
+@pytest.mark.parametrize("row", ROWS, ids=lambda row: row.system)
+def test_network_faults_need_no_root(row, ordinary_user, tmp_path):
+    test = f"{__file__}::test_faults_take_effect[{row.system}-{Fault.PARTITION}]"
+    argv = [*ordinary_user, sys.executable, "-m", "pytest", f"--basetemp={tmp_path}/0", test]
+    completed = subprocess.run(argv, capture_output=True, text=True)
+    assert completed.returncode == 0, completed.stdout
+    if skip := re.search(r"^SKIPPED .*", completed.stdout, flags=re.MULTILINE):
+        pytest.skip(skip[0])
 
 
 @pytest.mark.parametrize(

@@ -13,10 +13,11 @@ import hashlib
 import os
 import secrets
 import shlex
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -54,7 +55,7 @@ from splitbrain.results.runs import (
 )
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_text
-from splitbrain.runner.catalog import Catalog, Parts
+from splitbrain.runner.catalog import Catalog, Parts, builtin, load
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.live_check import LiveCheck
@@ -65,6 +66,7 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
 from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, has_registers
 from splitbrain.runner.triggers import try_faults
+from splitbrain.substrates import user_namespace
 from splitbrain.substrates.real.testbed import RealSubstrate
 
 StopCondition = Callable[[Progress], str]
@@ -123,6 +125,7 @@ def run(
     report: bool = True,
     stop_when: StopCondition | None = None,
     check_after: tuple[type[BaseException], ...] = (),
+    has_objects: bool = False,
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -141,6 +144,8 @@ def run(
         stop_when: another condition that stops the run early.
         check_after: if one of these errors ends an in-memory run, its partial history is checked.
             The error is raised unless that history is invalid.
+        has_objects: whether the catalog has entries that no plugin file defines, so that a new
+            interpreter could not resolve the spec.
 
     Raises:
         RequestError: the spec is invalid. Nothing was started.
@@ -165,6 +170,22 @@ def run(
             )
         return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
     _require_substrate(test)
+    if test.spec.substrate == "netns" and user_namespace.is_needed():
+        from splitbrain.runner.rootless import Callbacks, run_in_user_namespace
+
+        if has_objects:
+            task = partial(run, test, catalog)
+        else:
+            task = partial(_run_by_names, test.spec, catalog.loaded)
+        try:
+            return run_in_user_namespace(
+                partial(task, store=store, stop_on_anomaly=stop_on_anomaly, report=report),
+                Callbacks(on_directory=on_directory, progress=progress, stop_when=stop_when),
+                signals or Signals(),
+                needs_fork=has_objects,
+            )
+        except KeyboardInterrupt as error:
+            raise Abandoned("interrupted") from error
     directory = create_run(store, test.spec, ci=ci_job(os.environ))
     if on_directory is not None:
         on_directory(directory)
@@ -182,6 +203,11 @@ def run(
     except (BadOperation, CannotError, HarnessError) as error:
         error.add_note(f"the partial history was saved in {directory}")
         raise
+
+
+def _run_by_names(spec: TestSpec, plugins: Sequence[str], **arguments: Any) -> RunResult:
+    """Run a test in a new interpreter, which must load the plugin files again."""
+    return run(spec, load(plugins, builtin()), **arguments)
 
 
 def _require_substrate(test: Test) -> None:
@@ -452,7 +478,8 @@ def open_journal(directory: Path, label: str) -> Iterator[Journal]:
 
     journal = None
     try:  # a signal may arrive while the journal is being created
-        heal()
+        if not user_namespace.has_entered():  # it hides the processes of other runs
+            heal()
         journal = FileJournal(str(directory / "journal.jsonl"), label=label)
         yield journal
     finally:

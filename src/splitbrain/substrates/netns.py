@@ -14,6 +14,9 @@ machine's default namespace.
 The namespaces are anonymous, so each exists only as long as its agent or one of the node's
 processes is running. After they exit or ``heal`` kills them, the kernel removes the namespace and
 its interfaces.
+
+Without root, the whole test runs in a user namespace, whose network then takes the place of the
+machine's in the diagram. See ``runner.rootless``.
 """
 
 from __future__ import annotations
@@ -21,7 +24,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import hashlib
-import os
 import socket
 import subprocess
 from collections.abc import Mapping, Sequence
@@ -30,6 +32,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError, NotInstalled, Unsupported
+from splitbrain.substrates import user_namespace
 from splitbrain.substrates.addresses import (
     PORT,
     additional_ports,
@@ -49,6 +52,7 @@ from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import RealOptions, RealSubstrate, gather_all
 from splitbrain.substrates.tools.agent import Agent
+from splitbrain.substrates.tools.mounts import NO_PERMISSION
 from splitbrain.substrates.tools.procfs import find_program
 
 _REQUIRED_PROGRAMS: Mapping[str, str] = {
@@ -94,10 +98,11 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
         pids = await gather_all(host.start_agent(log) for host in hosts)
         ips_by_pid = {pid: host.ip for pid, host in zip(pids, hosts, strict=True)}
         digest = hashlib.sha256(run.label.encode()).hexdigest()[:8]
+        ip_program = find_program("ip") or "ip"  # often not on an ordinary user's PATH
         for pid, commands in ip_commands(
             f"sb{digest}", subnet, self._bridge.pid, ips_by_pid
         ).items():
-            argv = (*(netns_prefix(pid) if pid else ()), "ip", "-batch", "-")
+            argv = (*(netns_prefix(pid) if pid else ()), ip_program, "-batch", "-")
             result = await asyncio.to_thread(
                 subprocess.run, argv, input="\n".join(commands), capture_output=True, text=True
             )
@@ -165,45 +170,59 @@ def ip_commands(
 
 
 @functools.cache
-def _missing() -> Mapping[Fault, str]:
+def _missing(*, needs_user_namespace: bool) -> Mapping[Fault, str]:
     """Return the unavailable faults. The result is cached because probing starts a process."""
-    if os.geteuid() != 0:
-        return dict.fromkeys(
-            Fault, "network namespaces require root privileges. Run splitbrain with sudo"
-        )
+    prefix: Sequence[str] = ()
+    if needs_user_namespace:
+        if reason := user_namespace.why_forbidden():
+            return dict.fromkeys(Fault, reason)
+        prefix = user_namespace.IN_USER_NAMESPACE
     limit_faults = dict.fromkeys((Fault.CPU, Fault.OOM), LIMITS_UNSUPPORTED)
-    return {**missing_link_faults(), **limit_faults}
+    return {**missing_link_faults(prefix), **limit_faults}
+
+
+def _missing_programs() -> str:
+    """Return a message that names the required programs that are not installed, or ""."""
+    programs = [program for program in _REQUIRED_PROGRAMS if find_program(program) is None]
+    if not programs:
+        return ""
+    packages = dict.fromkeys(_REQUIRED_PROGRAMS[program] for program in programs)
+    return (
+        f"--on netns requires programs that were not found: {', '.join(programs)}. "
+        f"Install them with: sudo apt install {' '.join(packages)}"
+    )
 
 
 class NetnsSubstrate(RealSubstrate):
-    """Runs nodes as local processes with separate IP addresses. It requires root, but not Docker."""
+    """Runs nodes as local processes with separate IP addresses. It needs neither root nor Docker."""
 
     name = "netns"
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
         """The faults that are unavailable because of the kernel or the user's privileges."""
-        return _missing()
+        if reason := _missing_programs():
+            return dict.fromkeys(Fault, reason)
+        return _missing(needs_user_namespace=user_namespace.is_needed())
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         """Check the prerequisites and return an empty mapping, since no option rules out a fault.
 
         Raises:
             NotInstalled: a program needed to create namespaces is missing.
-            Unsupported: the user is not root.
+            Unsupported: the user is not root, and the system forbids user namespaces.
         """
-        for program, package in _REQUIRED_PROGRAMS.items():
-            if find_program(program) is None:
-                raise NotInstalled(
-                    f"--on netns requires the program {program}, which was not found. "
-                    f"Install it with: apt install {package}"
-                )
-        if os.geteuid() != 0:
-            raise Unsupported(
-                "--on netns requires root privileges to create network namespaces, but "
-                "splitbrain is not running as root. Run splitbrain with sudo"
-            )
+        if reason := _missing_programs():
+            raise NotInstalled(reason)
+        if user_namespace.is_needed() and (reason := user_namespace.why_forbidden()):
+            raise Unsupported(reason)
         return {}
+
+    def why_no_mounts(self, spec: TestSpec) -> str | None:
+        reason = super().why_no_mounts(spec)
+        if reason == NO_PERMISSION and user_namespace.is_needed():
+            return None  # the test's process will have its own mount namespace
+        return reason
 
     async def _testbed(self, run: RunInfo) -> NetnsTestbed:
         return NetnsTestbed(run, keep_data=RealOptions.from_spec(run.spec).keep_data)

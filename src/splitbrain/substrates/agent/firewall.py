@@ -166,6 +166,15 @@ done
 """A script that removes the chains once its input closes, which happens however the agent exits."""
 
 
+def _environment() -> dict[str, str]:
+    environment = {"PATH": _PATH, "LC_ALL": "C"}
+    if os.geteuid() != 0:
+        # In a user namespace, iptables-legacy cannot open its usual lock file in /run. Any file can
+        # be locked instead, because no other program changes the rules of this network.
+        environment["XTABLES_LOCKFILE"] = "/proc/self/ns/net"
+    return environment
+
+
 def _run(argv: list[str], text: str = "") -> str:
     """Run a command and return its output.
 
@@ -180,7 +189,7 @@ def _run(argv: list[str], text: str = "") -> str:
             text=True,
             timeout=_TIMEOUT_S,
             check=False,
-            env={"PATH": _PATH, "LC_ALL": "C"},
+            env=_environment(),
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Rejected(f"cannot run {argv[0]}: {error}") from None
@@ -318,5 +327,5 @@ class Firewall:
             start_new_session=True,
             pass_fds=(self._claim.fileno(),),
             cwd="/",
-            env={"PATH": _PATH},
+            env=_environment(),
         )

@@ -99,6 +99,14 @@ class Packet(NamedTuple):
     data: bytes
 
 
+def _enlarge_buffer(sock: socket.socket, forced: int, limited: int, size: int) -> None:
+    """Set a buffer's size. In a user namespace, net.core.rmem_max and wmem_max limit it."""
+    try:
+        sock.setsockopt(socket.SOL_SOCKET, forced, size)
+    except PermissionError:
+        sock.setsockopt(socket.SOL_SOCKET, limited, size)
+
+
 def _attribute(kind: int, data: bytes) -> bytes:
     padding = -len(data) % 4
     return _NLATTR.pack(_NLATTR.size + len(data), kind) + data + bytes(padding)
@@ -137,7 +145,7 @@ class Queue:
                 _attribute(_NFQA_CFG_PARAMS, struct.pack("!IB", _COPY_RANGE, _COPY_PACKET))
                 + _attribute(_NFQA_CFG_QUEUE_MAXLEN, struct.pack("!I", _QUEUE_LENGTH_MAX))
             )
-            self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
+            _enlarge_buffer(self._socket, _SO_RCVBUFFORCE, socket.SO_RCVBUF, _BUFFER_BYTES)
             self._socket.setblocking(False)
         except OSError as error:
             self._socket.close()
@@ -345,7 +353,7 @@ class Shaper:
         self._raw_socket = socket.socket(socket.AF_INET, socket.SOCK_RAW, socket.IPPROTO_RAW)
         self._raw_socket.setblocking(False)
         self._raw_socket.setsockopt(socket.SOL_SOCKET, socket.SO_MARK, MARK)
-        self._raw_socket.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, 8 << 20)
+        _enlarge_buffer(self._raw_socket, _SO_SNDBUFFORCE, socket.SO_SNDBUF, 8 << 20)
         self._loop.watch(self._queue, self._readable)
 
     def apply(self, shapes: Mapping[LinkKey, LinkShape], seed: int) -> None:

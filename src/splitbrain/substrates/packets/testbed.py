@@ -39,12 +39,13 @@ LINK_FAULTS = (
 """The faults that need an agent."""
 
 
-def missing_link_faults() -> Mapping[Fault, str]:
+def missing_link_faults(prefix: Sequence[str] = ()) -> Mapping[Fault, str]:
     """Return the link faults that are unavailable on this machine, with the reason for each.
 
-    This starts an agent in a new network namespace, which requires root.
+    This starts an agent in a new network namespace, which requires root, or a ``prefix`` for the
+    command that provides the privileges.
     """
-    argv = (*NEW_NETWORK, *AGENT_ARGV)
+    argv = (*prefix, *NEW_NETWORK, *AGENT_ARGV)
     request = b'{"n":1,"verb":"hello"}\n'
     try:
         result = subprocess.run(

@@ -21,6 +21,11 @@ SOURCE = "splitbrain"
 SERVED_MOUNT = "SPLITBRAIN_SERVES"
 """The environment variable that marks a file system process on an SSH host with its mount point."""
 
+NO_PERMISSION = (
+    "no permission to mount a FUSE file system. Run as root with CAP_SYS_ADMIN, or make "
+    "fusermount3 setuid root"
+)
+
 _MNT_DETACH = 2
 _CAP_SYS_ADMIN = 1 << 21
 
@@ -38,10 +43,7 @@ def why_impossible() -> str:
         )
     helper = shutil.which("fusermount3")
     if not _may_mount() and not (helper and os.stat(helper).st_mode & stat.S_ISUID):
-        return (
-            "no permission to mount a FUSE file system. Run as root with CAP_SYS_ADMIN, or "
-            "make fusermount3 setuid root"
-        )
+        return NO_PERMISSION
     return ""
 
 

@@ -1,0 +1,302 @@
+"""Runs a test in a child process that has entered a user namespace: ``--on netns`` without root.
+
+A process cannot leave a user namespace, and has no access to the machine's network from inside. The
+calling process therefore stays outside. The child records the history, checks it and writes the
+report. The caller receives the progress and the result, and forwards signals::
+
+    caller                                  child
+      on_directory(path)     <-- Path --
+      progress, stop_when    <-- Progress --
+                             -- str -->       the reason to stop
+      SIGINT or SIGTERM      -- Signals -->   handled as in any other run
+      returns or raises      <-- RunResult or _Failure --
+
+The child is a new interpreter if names describe the whole test. A test with Python objects needs a
+forked child instead, because closures and fixtures cannot be pickled. Forking is the exception,
+because it is unsafe while other threads hold locks, and impossible while gRPC is in use.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import os
+import pickle
+import signal
+import sys
+import threading
+import warnings
+from collections.abc import Callable
+from functools import partial
+from multiprocessing.connection import Connection, Pipe
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+import msgspec
+
+from splitbrain.env.signals import Signals
+from splitbrain.errors import HarnessError, HostError, SplitbrainError, report_unexpected
+from splitbrain.harness.driver import Progress
+from splitbrain.results.runs import read_run
+from splitbrain.runner.pool import WorkerProcess
+from splitbrain.runner.result import RunResult
+from splitbrain.substrates import user_namespace
+from splitbrain.substrates.heal import heal
+from splitbrain.substrates.tools.child import describe_exit
+
+Task = Callable[..., RunResult]
+"""Runs the test, given ``signals``, ``on_directory``, ``progress`` and ``stop_when``."""
+
+_GRPC_THREADS: Final = ("grpc_", "event_engine")
+_CANNOT_FORK: Final = (
+    "cannot run a test with Python objects on netns without root, because {library} is active in "
+    "this process, and would start threads in the test's child process. Define the objects in a "
+    "plugin file and pass their names with load=FILE, or run as root"
+)
+
+
+class Callbacks(msgspec.Struct, frozen=True, kw_only=True):
+    """The functions that are called in the calling process. See ``runner.run.run``."""
+
+    on_directory: Callable[[Path], None] | None
+    progress: Callable[[Progress], None] | None
+    stop_when: Callable[[Progress], str] | None
+
+
+class _Finished(msgspec.Struct, frozen=True):
+    result: RunResult
+    has_recording: bool
+
+
+class _Failure(msgspec.Struct, frozen=True):
+    """An error as plain data. Most of splitbrain's exceptions cannot be unpickled directly."""
+
+    kind: type[SplitbrainError]
+    message: str
+    attributes: dict[str, Any]
+
+    @classmethod
+    def of(cls, error: BaseException) -> _Failure:
+        if not isinstance(error, SplitbrainError):
+            return cls(HarnessError, report_unexpected(error), {})
+        attributes = {}
+        for name, value in vars(error).items():  # including the notes
+            with contextlib.suppress(Exception):
+                attributes[name] = pickle.loads(pickle.dumps(value))  # noqa: S301
+        own_kinds = (
+            kind
+            for kind in type(error).__mro__
+            if issubclass(kind, SplitbrainError) and kind.__module__.startswith("splitbrain.")
+        )
+        return cls(next(own_kinds), str(error), attributes)
+
+    def error(self) -> SplitbrainError:
+        error = self.kind.__new__(self.kind, self.message)
+        vars(error).update(self.attributes)
+        return error
+
+
+# --- in the calling process ---------------------------------------------------------------------
+
+
+def run_in_user_namespace(
+    task: Task, callbacks: Callbacks, signals: Signals, *, needs_fork: bool
+) -> RunResult:
+    """Run the task in a child process, and return its result or raise its error.
+
+    Args:
+        task: it must be picklable, unless ``needs_fork`` is true.
+    """
+    with signals, signals.hold():
+        heal()  # the child cannot inspect the processes of other user namespaces
+        connection, wait = _fork(task) if needs_fork else _spawn(task)
+        caller = _Caller(connection, callbacks)
+        try:
+            with contextlib.suppress(asyncio.CancelledError):  # the child reports the abort
+                asyncio.run(signals.run(caller.supervise))
+        finally:
+            connection.close()
+            exit_code = wait()
+    if caller.callback_error is not None:
+        raise caller.callback_error
+    if isinstance(caller.outcome, _Failure):
+        raise caller.outcome.error()
+    if caller.outcome is None:
+        heal()
+        error = HarnessError(
+            f"the process that ran the test exited unexpectedly ({describe_exit(exit_code)}), so "
+            "no verdict was produced"
+        )
+        if caller.directory is not None:
+            error.add_note(f"the partial history was saved in {caller.directory}")
+        raise error
+    result = caller.outcome.result
+    if caller.outcome.has_recording and result.directory is not None:
+        return msgspec.structs.replace(result, in_memory=read_run(result.directory))
+    return result
+
+
+def _spawn(task: Task) -> tuple[Connection, Callable[[], int]]:
+    """Start a new interpreter. Return its connection, and a function that waits for its exit."""
+    worker = WorkerProcess(user_namespace.__name__)
+    with contextlib.suppress(OSError):  # if the child has died, the caller reports that
+        worker.connection.send(partial(_serve, task))
+    return worker.connection, worker.stop
+
+
+def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
+    """Fork this process. Return the child's connection, and a function that waits for its exit."""
+    gc.collect()  # gRPC stops its threads when its last channel is freed
+    if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
+        raise HostError(_CANNOT_FORK.format(library="gRPC"))
+    _flush_output()
+    connection, child_end = Pipe()
+    with child_end:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", DeprecationWarning)  # about other threads
+            pid = os.fork()
+        if pid == 0:
+            connection.close()
+            _serve_forked(task, child_end)
+    return connection, lambda: os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+
+
+def _thread_names() -> list[str]:
+    """Return the names of all threads of this process, including those that C libraries started."""
+    names = []
+    for thread in Path("/proc/self/task").iterdir():
+        with contextlib.suppress(OSError):  # it has exited
+            names.append((thread / "comm").read_text(encoding="utf-8", errors="replace"))
+    return names
+
+
+def _flush_output() -> None:
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(AttributeError, OSError, ValueError):
+            stream.flush()
+
+
+class _Caller:
+    """The calling process's end of the connection.
+
+    Attributes:
+        outcome: the child's last message, or None if it exited without one.
+        callback_error: what a callback raised. The run was then aborted.
+    """
+
+    def __init__(self, connection: Connection, callbacks: Callbacks) -> None:
+        self.directory: Path | None = None
+        self.outcome: _Finished | _Failure | None = None
+        self.callback_error: BaseException | None = None
+        self._connection = connection
+        self._callbacks = callbacks
+        self._has_stop_reason = False
+        self._has_ended = asyncio.Event()
+
+    async def supervise(self, stop: asyncio.Event) -> None:
+        """Handle the child's messages until the run has ended. See ``Signals.run``."""
+        asyncio.get_running_loop().add_reader(self._connection.fileno(), self._receive)
+        first_signal = asyncio.ensure_future(self._forward_first_signal(stop))
+        try:
+            await self._has_ended.wait()
+        except asyncio.CancelledError:  # the second signal
+            self._abort()
+            await self._has_ended.wait()
+        finally:
+            first_signal.cancel()
+
+    async def _forward_first_signal(self, stop: asyncio.Event) -> None:
+        await stop.wait()
+        self._send(signal.SIGTERM)
+
+    def _abort(self) -> None:
+        """Send two signals. The child ignores any beyond the second while it heals its faults."""
+        self._send(signal.SIGTERM)
+        self._send(signal.SIGINT)
+
+    def _send(self, message: str | signal.Signals) -> None:
+        with contextlib.suppress(OSError):  # the child has exited
+            self._connection.send(message)
+
+    def _receive(self) -> None:
+        try:
+            message = self._connection.recv()
+        except (EOFError, OSError):
+            message = None
+        if not isinstance(message, Path | Progress):
+            self.outcome = message
+            asyncio.get_running_loop().remove_reader(self._connection.fileno())
+            self._has_ended.set()
+        elif self.callback_error is None:
+            try:
+                self._call_back(message)
+            except BaseException as error:  # noqa: BLE001 - raised once the child has cleaned up
+                self.callback_error = error
+                self._abort()
+
+    def _call_back(self, message: Path | Progress) -> None:
+        callbacks = self._callbacks
+        if isinstance(message, Path):
+            self.directory = message
+            if callbacks.on_directory is not None:
+                callbacks.on_directory(message)
+            return
+        if callbacks.progress is not None:
+            callbacks.progress(message)
+        if callbacks.stop_when is None or self._has_stop_reason:
+            return
+        if reason := callbacks.stop_when(message):
+            self._has_stop_reason = True
+            self._send(reason)
+
+
+# --- in the child -------------------------------------------------------------------------------
+
+
+def _serve_forked(task: Task, caller: Connection) -> NoReturn:
+    try:
+        os.setpgid(0, 0)  # signals from the terminal must arrive only through the caller
+        if len(_thread_names()) > 1:
+            raise HostError(_CANNOT_FORK.format(library="a library with background threads"))
+        user_namespace.enter()
+        user_namespace.exit_with_parent()
+        _serve(task, caller)
+    except HostError as error:
+        caller.send(_Failure.of(error))
+    finally:
+        os._exit(1)  # never return into the caller's code
+
+
+def _serve(task: Task, caller: Connection) -> NoReturn:
+    """Run the task, send its outcome, and exit."""
+    stop_reason = ""
+
+    def receive() -> None:
+        nonlocal stop_reason
+        with contextlib.suppress(EOFError, OSError):
+            while True:
+                message = caller.recv()
+                if isinstance(message, signal.Signals):
+                    signal.pthread_kill(main_thread, message)
+                else:
+                    stop_reason = message
+        os._exit(1)  # the caller has gone
+
+    main_thread = threading.get_ident()
+    with Signals(own_process=True).campaign() as signals:
+        threading.Thread(target=receive, daemon=True).start()
+        outcome: _Finished | _Failure
+        try:
+            result = task(
+                signals=signals,
+                on_directory=caller.send,
+                progress=caller.send,
+                stop_when=lambda _state: stop_reason,
+            )
+            outcome = _Finished(result.portable(), result.in_memory is not None)
+        except BaseException as error:  # noqa: BLE001 - the caller raises it
+            outcome = _Failure.of(error)
+        _flush_output()
+        caller.send(outcome)
+        os._exit(0)
