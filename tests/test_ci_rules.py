@@ -1,6 +1,7 @@
 """The rules that CI enforces: which skips fail, that every shard runs, and import cycles."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -51,3 +52,32 @@ def test_import_cycle_through_a_function_is_detected(tmp_path, monkeypatch):
     (package / "c.py").write_text("from tangled import a, b\n")
     monkeypatch.syspath_prepend(tmp_path)
     assert cycles("tangled") == [["tangled.a", "tangled.b"]]
+
+
+def test_a_second_machine_runs_every_test_that_did_not_pass_on_the_first(tmp_path):
+    (tmp_path / "test_plain.py").write_text(
+        "import os, pytest\n"
+        "def test_anywhere(): pass\n"
+        "@pytest.mark.skipif('SERVER' not in os.environ, reason='no server')\n"
+        "def test_server(): pass\n"
+    )
+    (tmp_path / "test_driver.py").write_text(
+        "import os, pytest\n"
+        "if 'SERVER' not in os.environ: pytest.skip('no driver', allow_module_level=True)\n"
+        "def test_driver(): pass\n"
+    )
+
+    def run(option, **variables):
+        argv = [sys.executable, "-m", "pytest", "-v", "-ptests.passed_elsewhere", option]
+        environment = {
+            **os.environ,
+            "PYTHONPATH": str(ROOT),
+            "PYTEST_ADDOPTS": "",
+            "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
+            **variables,
+        }
+        output = subprocess.check_output(argv, cwd=tmp_path, env=environment, text=True)
+        return re.findall(r"::(\w+) PASSED", output)
+
+    assert run("--record-passed=passed") == ["test_anywhere"]
+    assert run("--except-passed=passed", SERVER="1") == ["test_driver", "test_server"]

@@ -42,7 +42,7 @@ def test_the_error_ends_with_the_command_and_no_run_is_created(
     tmp_path, module, package, command
 ):
     (tmp_path / "hosts.txt").write_text("127.0.0.1\n")
-    shutil.copy(ROOT / "examples/own_service/own_service.py", tmp_path)
+    shutil.copytree(ROOT / "examples/own_service", tmp_path, dirs_exist_ok=True)
     argv = [sys.executable, "-c", WITHOUT_PACKAGE, module, *command.split()]
     result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True)
     assert result.returncode == 4, result.stderr
