@@ -119,7 +119,8 @@ def test_python_callers_keep_their_network(user):
         import grpc
 
         with grpc.insecure_channel("unix:unused.sock"):
-            assert splitbrain_run("register", load={str(PLUGIN)!r}, system="own-service", **SETTINGS).valid
+            names = dict(load={str(PLUGIN)!r}, system="own-service")
+            assert splitbrain_run("register", **names, **SETTINGS).valid
             with pytest.raises(sb.HostError, match="gRPC is active .* load=FILE"):
                 sb.run("register", system=OwnService, **SETTINGS)
     """

@@ -3,8 +3,8 @@
 from tests.commands.conftest import (  # noqa: F401
     invoke,
     network_namespaces,
-    ordinary_user,
     one_line_fixture,
+    ordinary_user,
     tool,
     wait_for_fixture,
 )
