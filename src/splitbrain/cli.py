@@ -30,6 +30,9 @@ _MODULES = {name: name for names in COMMAND_GROUPS.values() for name in names} |
 }
 """Maps each command to its module in ``splitbrain.commands``."""
 
+_NO_ARGUMENTS = getattr(click.exceptions, "NoArgsIsHelpError", ())
+"""The error for a command without arguments. click 8.1 has none, and prints the help itself."""
+
 
 class _LazyCommands(UserDict[str, Any]):
     """Commands by name. An entry that is a module name is imported on access."""
@@ -131,7 +134,7 @@ class Group(CommandGroup):
 def _print_error(error: BaseException, *, as_json: bool) -> int:
     """Print the error that ended a command, unless stdout is closed. Return the exit code."""
     try:
-        if isinstance(error, click.exceptions.NoArgsIsHelpError):
+        if isinstance(error, click.UsageError) and isinstance(error, _NO_ARGUMENTS):
             error.show()
             return EXIT_USAGE
         if _is_output_closed(error):

@@ -261,6 +261,12 @@ def test_error_replies_round_trip(method: Method, data: st.DataObject) -> None:
     assert round_trip(method, reply) == reply
 
 
+def is_repeated(field):
+    if hasattr(field, "is_repeated"):
+        return field.is_repeated
+    return field.label == field.LABEL_REPEATED  # protobuf 5
+
+
 @functools.cache
 def any_message(wire: Any, depth: int = 2) -> st.SearchStrategy[Any]:
     """Return a strategy for messages of a class with arbitrary field values."""
@@ -278,7 +284,7 @@ def any_message(wire: Any, depth: int = 2) -> st.SearchStrategy[Any]:
             one = PRIMITIVES[bytes if field.type == field.TYPE_BYTES else str]
         else:
             one = st.integers(0, 99)
-        fields[field.name] = st.lists(one, max_size=2) if field.is_repeated else one
+        fields[field.name] = st.lists(one, max_size=2) if is_repeated(field) else one
     return st.fixed_dictionaries({}, optional=fields).map(lambda values: wire(**values))
 
 
@@ -508,7 +514,7 @@ def test_messages_have_the_published_field_numbers() -> None:
         if rest[1:]:
             descriptor = descriptor.nested_types_by_name[rest[1]]
         our_fields = [
-            f"{one.name}={one.number}{'*' if one.is_repeated else ''}"
+            f"{one.name}={one.number}{'*' if is_repeated(one) else ''}"
             for one in descriptor.fields
         ]
         assert our_fields == published_fields.split(), path

@@ -324,8 +324,8 @@ def _default_retry() -> Any:
 
 
 def fallback_retry() -> Retry:
-    """Return a policy like that of redis-py 6, for older versions, which do not retry by default."""
-    return Retry(FullJitterBackoff(cap=10, base=1), retries=3)
+    """Return a policy like that of redis-py 8, for versions before 6, which have no default."""
+    return Retry(FullJitterBackoff(cap=1, base=0.01), retries=10)
 
 
 async def _next_reply(connection: Connection) -> Any:
