@@ -187,7 +187,7 @@ def _precommitted_reads(deliveries: Sequence[_Delivery]) -> Iterator[Anomaly]:
         return
     import networkx as nx
 
-    graph = nx.DiGraph(list(edges))
+    graph = nx.from_edgelist(edges, nx.DiGraph)
     for component in nx.strongly_connected_components(graph):
         first = min(component)
         if len(component) == 1 and (first, first) not in edges:

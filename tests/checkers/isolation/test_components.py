@@ -22,7 +22,7 @@ def test_components_match_networkx() -> None:
             (a, b) if times[a] <= times[b] or random.random() < back_chance else (b, a)
             for a, b in pairs
         ]
-        components = nx.strongly_connected_components(nx.DiGraph(pairs))
+        components = nx.strongly_connected_components(nx.from_edgelist(pairs, nx.DiGraph))
         expected = {frozenset(part) for part in components if len(part) > 1}
         source, target = (np.array(ends) for ends in zip(*pairs, strict=True))
         for vertex_times in (None, np.array(times), np.zeros(size, np.int64)):

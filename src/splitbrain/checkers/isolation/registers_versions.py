@@ -303,7 +303,7 @@ def _cyclic_versions(
     on_cycle = (numbers[source] >= 0) & (numbers[source] == numbers[target])
     for number in np.unique(key[on_cycle]).tolist():
         of_key, name = on_cycle & (key == number), registers.keys[number]
-        graph = nx.DiGraph(tuples(older[of_key], newer[of_key]))
+        graph = nx.from_edgelist(tuples(older[of_key], newer[of_key]), nx.DiGraph)
         cycle = [version for version, _ in nx.find_cycle(graph)]
         values = [
             json_excerpt(written(registers, version, number)) for version in (*cycle, cycle[0])
