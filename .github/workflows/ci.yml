@@ -1,0 +1,55 @@
+# Runs .ci/run, which requires root on Debian.  GitHub's runners have Ubuntu, so it runs in a privileged container.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+  workflow_dispatch:
+    inputs:
+      shard:
+        description: A shard of `make deep` to run instead of the usual tests, such as databases
+        default: ""
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.shard }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+
+      - uses: mamba-org/setup-micromamba@v3
+        with:
+          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+          init-shell: none
+
+      - name: Prepare the kernel
+        run: |
+          # Ubuntu forbids the user namespaces in which ordinary users inject network faults.
+          sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
+          if ! sudo modprobe sch_netem; then
+            sudo apt-get update
+            sudo apt-get install -y "linux-modules-extra-$(uname -r)"
+          fi
+          sudo modprobe -a sch_netem br_netfilter fuse
+
+      - name: Run .ci/run on Debian
+        env:
+          SHARD: ${{ inputs.shard }}
+        # The image is Debian 12, with a newer Python for .ci/elsewhere.  Docker's storage needs a volume,
+        # because overlay file systems cannot be nested.
+        run: |
+          docker run --rm --init --privileged --shm-size 2g \
+            --volume /var/lib/docker \
+            --volume "$GITHUB_WORKSPACE:/checkout:ro" \
+            --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \
+            python:3.13-bookworm /checkout/.github/in-container ${SHARD:+nightly "$SHARD"}
