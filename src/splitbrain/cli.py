@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import difflib
+import errno
 import json
 import os
 import select
@@ -160,9 +161,9 @@ def _is_output_closed(error: BaseException) -> bool:
     if isinstance(error, SystemExit):
         error = error.__context__ or error
     if not is_linux():  # poll is unreliable on macOS, and missing on Windows
-        if isinstance(error, BrokenPipeError):
-            return True
-        return isinstance(error, OSError) and _cannot_flush()  # Windows reports EINVAL
+        if isinstance(error, OSError) and error.errno == errno.EINVAL:
+            return _cannot_print()  # Windows reports a closed pipe in this way
+        return isinstance(error, BrokenPipeError)
     if not isinstance(error, BrokenPipeError):
         return False
     poll = select.poll()
@@ -173,10 +174,9 @@ def _is_output_closed(error: BaseException) -> bool:
         return False
 
 
-def _cannot_flush() -> bool:
-    """Return whether the output of an earlier write is stuck in the buffer of stdout."""
+def _cannot_print() -> bool:
     try:
-        sys.stdout.flush()
+        click.echo()
     except OSError:
         return True
     return False

@@ -21,7 +21,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from splitbrain.env.platforms import is_linux, require_platform
+from splitbrain.env.platforms import require_platform
 from splitbrain.errors import HostError, Unsupported
 from splitbrain.guest.channel import MARSHAL_VERSION
 from splitbrain.substrates.sim.python.affinity import Affinity, confine
@@ -211,8 +211,7 @@ def _forget_parents_zygotes() -> None:
     _Zygotes.__init__(_zygotes)
 
 
-if is_linux():
-    os.register_at_fork(after_in_child=_forget_parents_zygotes)
+os.register_at_fork(after_in_child=_forget_parents_zygotes)
 
 
 @lru_cache(maxsize=16)
