@@ -91,6 +91,7 @@ nav:
       - reference/cli.md
       - reference/options.md
       - reference/exit-codes.md
+      - reference/platforms.md
       - reference/workloads.md
       - reference/faults.md
       - reference/sequences.md
