@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+import splitbrain
+
 ROOT = Path(__file__).resolve().parent.parent
 SOURCE = ROOT / "src" / "splitbrain"
 BLOB_BYTES_MAX = 400_000
@@ -60,9 +62,9 @@ def test_exported_names_exist() -> None:
     assert not problems, "\n".join(problems)
 
 
-def test_changelog_has_an_unreleased_section() -> None:
+def test_changelog_has_a_section_for_this_version() -> None:
     text = (ROOT / "CHANGELOG.md").read_text()
-    assert re.search(r"^## Unreleased$", text, flags=re.MULTILINE)
+    assert f"\n## {splitbrain.__version__}\n" in text
     entries = [line for line in text.splitlines() if line.startswith("- ")]
     assert entries, "the changelog has no entries"
 
