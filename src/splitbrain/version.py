@@ -10,6 +10,7 @@ from __future__ import annotations
 import functools
 import os
 import re
+import sys
 from pathlib import Path
 
 import splitbrain
@@ -88,6 +89,8 @@ def _commit_from_git(root: Path) -> str | None:
     environment["GIT_CEILING_DIRECTORIES"] = str(root.parent)
     command = ["git", "--no-optional-locks", "status", "--porcelain=v2", "--branch"]
     command += ["--untracked-files=normal", "--", "src", "pyproject.toml", "setup.py"]
+    # On Windows, git.exe is a launcher, and killing it after a timeout would not end the wait.
+    timeout_s = None if sys.platform == "win32" else _GIT_TIMEOUT_S
     try:
         status = subprocess.run(
             command,
@@ -95,7 +98,7 @@ def _commit_from_git(root: Path) -> str | None:
             env=environment,
             stdin=subprocess.DEVNULL,
             capture_output=True,
-            timeout=_GIT_TIMEOUT_S,
+            timeout=timeout_s,
             check=True,
         )
     except (OSError, subprocess.SubprocessError):

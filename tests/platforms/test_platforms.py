@@ -270,6 +270,19 @@ def test_budgets_stop_a_checker_and_ignore_freed_memory(platform, tmp_path):
 
 
 @pytest.mark.processes
+def test_existing_server_is_hunted_from_macos(tmp_path):
+    assert splitbrain(LINUX, tmp_path, "new system mydb --sql --endpoints")[0] == 0
+    with stand_in.running(tmp_path) as address:
+        code, output = splitbrain(
+            MACOS,
+            tmp_path,
+            f"hunt register --load mydb.py --system mydb --endpoints {address} --nemesis none "
+            "--time-limit 2 --minutes 0.2 --seed 1",
+        )
+    assert code in (0, 3), output  # on a slow machine, no run may finish in time
+
+
+@pytest.mark.processes
 def test_existing_server_is_tested_from_macos_with_client_faults(tmp_path):
     assert splitbrain(LINUX, tmp_path, "new system mydb --sql --endpoints")[0] == 0
     with stand_in.running(tmp_path) as address:

@@ -285,8 +285,11 @@ def cpu_usage() -> tuple[float, float]:
     """Return the busy and the available CPU seconds of the usable cores, since some fixed time.
 
     Under a CPU quota, the figures are those of the cgroup. Time that the hypervisor gave to other
-    machines counts as busy.
+    machines counts as busy. macOS provides no such figures, so it always counts as busy.
     """
+    if not is_linux():
+        now_s = time.monotonic()
+        return now_s, now_s
     cores = os.sched_getaffinity(0)
     quota, _, period = _read_text(_CGROUP / "cpu.max").partition(" ")
     used = _read_text(_CGROUP / "cpu.stat").split()
