@@ -5,7 +5,7 @@ BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed-dev
 PYTEST := $(BIN)/pytest -n 3 --dist worksteal
 PYTEST_OPTIONS :=
-SHARDS := properties bugs simulation processes containers databases support published
+SHARDS := properties bugs simulation processes containers databases support published shipped shipped-nightly
 
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -39,6 +39,8 @@ SHARDS = (
     "databases",
     "support",
     "published",
+    "shipped",
+    "shipped-nightly",
 )
 PROPERTIES = (
     "checkers/",
@@ -58,6 +60,8 @@ def suite_of(item: pytest.Item) -> str:
         return "integration" if is_slow or markers & INTEGRATION_MARKERS else "test"
     if markers & {"docker", "ssh"}:
         return "containers"
+    if path.startswith("campaigns/test_bundled.py"):
+        return "shipped-nightly" if "nightly.toml" in item.name else "shipped"
     if path.startswith("databases/"):
         own_shards = {"test_support_table.py": "support", "test_published.py": "published"}
         return own_shards.get(item.path.name, "databases")

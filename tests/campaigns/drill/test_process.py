@@ -267,13 +267,3 @@ def test_concurrent_drills_use_separate_directories(
     assert len(remaining_names) in (2, 3), (
         "the link, its target, and the newest drill if that is a different one"
     )
-
-
-@pytest.mark.deep
-@pytest.mark.processes
-def test_the_smoke_drill_passes(tool: Any) -> None:
-    smoke = Path(__file__).parents[3] / "drills" / "smoke.toml"
-    completed = tool.call("drill", smoke, "--json", "--seeds", "seeds.toml", timeout_s=900)
-    assert completed.returncode == 0, completed.stderr
-    row = json.loads(completed.stdout)
-    assert row["counts"]["passed"] == len(row["scenarios"])
