@@ -147,7 +147,7 @@ def test_invalid_values_are_rejected(arguments: str, message: str) -> None:
     ("arguments", "message"),
     [
         ("--nemesis loss", "'loss' is not supported on local: the local substrate uses TCP"),
-        ("--nemesis kill,reordering", "Use --on sim, --on docker or --on ssh"),
+        ("--nemesis kill,reordering", "Use --on sim, --on netns, --on docker or --on ssh"),
         ("--nemesis partition -o proxies=false", "Remove --option proxies=false"),
         ("--nemesis delay -o proxies=false", "proxies, which are disabled"),
     ],

@@ -202,6 +202,11 @@ def _expand(
     for workload, on, nemesis, names in itertools.product(
         form.workload, form.on, form.nemesis, form.sequences
     ):
+        options = form.settings.get("options", {})
+        has_endpoints = "endpoints" in form.settings or "endpoints" in options
+        catalog.require_substrate(
+            on, has_endpoints=has_endpoints
+        )  # one error for the whole drill
         sequences = () if names == "none" else tuple(split_list(names))
         try:
             given = {

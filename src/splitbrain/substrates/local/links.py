@@ -57,7 +57,7 @@ _GRACE_S = 0.2
 
 PACKET_FAULTS_UNSUPPORTED = (
     "the local substrate uses TCP proxies, which cannot affect individual packets. Use --on "
-    "sim, --on docker or --on ssh"
+    "sim, --on netns, --on docker or --on ssh"
 )
 
 _CLEAN = Flow()

@@ -36,6 +36,11 @@ def why_impossible() -> str:
         return "the FUSE library libfuse3 is not installed. Install it with: apt install fuse3"
     try:
         os.close(os.open("/dev/fuse", os.O_RDWR))
+    except PermissionError:
+        return (
+            "no permission to open /dev/fuse. Run as root, or give your user access to it. In a "
+            "container, add the device (--device /dev/fuse)"
+        )
     except OSError as error:
         return (
             f"cannot open /dev/fuse: {error.strerror}. Load the kernel module (modprobe "
