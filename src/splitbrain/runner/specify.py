@@ -18,6 +18,7 @@ from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.env.platforms import is_linux
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
@@ -53,8 +54,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         values["system"] = "client-program"
     given_options = options_of(values["options"])
     options = catalog.stored_options(given_options)
-    has_endpoints = bool(values["endpoints"] or options.get("endpoints"))
-    catalog.require_substrate(values["on"], has_endpoints=has_endpoints)
+    require_platform_for(values, catalog)
     options |= _location_options(values, catalog)
     flags = {
         "client-program": values["client_program"],
@@ -203,6 +203,15 @@ def _all_faults(
     if len(follower_faults) > len(faults):
         return sparing_spec, follower_faults
     return spec, faults
+
+
+def require_platform_for(settings: Mapping[str, Any], catalog: Catalog) -> None:
+    """Raise Unsupported if the substrate in these settings requires another operating system."""
+    if is_linux():
+        return
+    draft = TestSpec(workload="", options=options_of(settings.get("options", {})))
+    has_endpoints = bool(settings.get("endpoints")) or draft.has_endpoints
+    catalog.require_substrate(settings["on"], has_endpoints=has_endpoints)
 
 
 def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, str | bool]:

@@ -46,7 +46,7 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import with_option_names
 from splitbrain.runner.resolve import resolve
-from splitbrain.runner.specify import make_spec, rerun_command
+from splitbrain.runner.specify import make_spec, require_platform_for, rerun_command
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -202,11 +202,8 @@ def _expand(
     for workload, on, nemesis, names in itertools.product(
         form.workload, form.on, form.nemesis, form.sequences
     ):
-        options = form.settings.get("options", {})
-        has_endpoints = "endpoints" in form.settings or "endpoints" in options
-        catalog.require_substrate(
-            on, has_endpoints=has_endpoints
-        )  # one error for the whole drill
+        # Raised here, so that the error is printed once instead of for each scenario.
+        require_platform_for({**form.settings, "on": on}, catalog)
         sequences = () if names == "none" else tuple(split_list(names))
         try:
             given = {
