@@ -88,5 +88,5 @@ def test_hunts_skip_the_front_ends_if_their_packages_are_missing(monkeypatch):
     workloads = {draw_configuration(seed, CATALOG).workload for seed in range(60)}
     assert "edge" in workloads
     assert workloads.isdisjoint((MYSQL, MONGODB))
-    with pytest.raises(NotInstalled, match="To install it, run: .*'sqlglot"):
+    with pytest.raises(NotInstalled, match=r"To install it, run: .*'sqlglot"):
         resolve(TestSpec(workload=MYSQL, substrate="sim"), CATALOG)
