@@ -75,6 +75,15 @@ def test_no_bundled_file_is_left_out() -> None:
     assert {path.name for path in (*DRILLS, PUBLISHED)} >= {*shipped("drills"), "faults.toml"}
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "path", [PUBLISHED, ROOT / "examples" / "faults.toml"], ids=lambda path: path.name
+)
+def test_drill_is_accepted_without_its_releases(tool: Tool, path: Path) -> None:
+    completed = tool.call("drill", path, "--dry-run")
+    assert completed.returncode in (0, 4), completed.stderr  # 4: no server is installed
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("path", EXPERIMENTS, ids=lambda path: path.name)
 def test_experiment_gives_the_documented_result(tool: Tool, path: Path) -> None:

@@ -25,16 +25,15 @@ pytestmark = [
 def test_published_findings_and_their_fixes(tool, tmp_path):
     # MongoDB 4.2 needs an older driver, which must not replace the one in this environment.
     drivers = str(CACHE / "drivers")
-    path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-    environment = {**os.environ, "PIP_TARGET": drivers, "PATH": path}
     CACHE.mkdir(parents=True, exist_ok=True)
+    if not os.path.exists(drivers):
+        pip = (sys.executable, "-m", "pip")
+        subprocess.run((*pip, "install", "--target", drivers, "pymongo<4.18"), check=True)
     for scenario in tomllib.loads(DRILL.read_text())["scenario"]:
         if "install" in scenario:
             stamp = CACHE / scenario["options"]["binaries"] / ".installed"
             if not stamp.exists():
-                subprocess.run(
-                    scenario["install"], shell=True, cwd=CACHE, env=environment, check=True
-                )
+                subprocess.run(scenario["install"], shell=True, cwd=CACHE, check=True)
                 stamp.touch()
     tool.directory = CACHE
     arguments = ("drill", DRILL.name, "--missing", "fail", "--jobs", 2)

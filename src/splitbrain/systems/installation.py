@@ -42,6 +42,8 @@ class Installation:
 
     def find(self, name: str) -> str | None:
         """Return the path of the program that the nodes start with, or None."""
+        if self.directory and not os.path.isdir(self.directory):
+            return None  # the version on the PATH must not be mistaken for the missing one
         return self.selected(name) or find_program(name)
 
     def upgrade(self, name: str, *successors: str) -> tuple[str, str] | None:
