@@ -20,6 +20,7 @@ pytestmark = pytest.mark.processes
 EXAMPLE = Path(__file__).parents[2] / "examples" / "own_service"
 PLUGIN = EXAMPLE / "own_service.py"
 SERVICE = ("--load", PLUGIN, "--system", "own-service", "--on", "netns", "--nodes", 3)
+PARAMETERS = {"delay": {"delay_ms": 50}, "corruption": {"corrupt": 0.2}}
 PREAMBLE = f"""
 import os, socket, sys
 import pytest
@@ -55,15 +56,17 @@ def start_long_run(user):
 
 
 def test_faults_of_the_network_and_the_disk_take_effect(user):
-    faults = ["partition", "delay", "kill"] + ([] if why_impossible() else ["power"])
+    faults = ["partition", "delay", "corruption", "kill"] + (
+        [] if why_impossible() else ["power"]
+    )
     rows = [
-        (at, at + 0.7, fault, "n1", {"delay_ms": 50} if fault == "delay" else {})
+        (at, at + 0.7, fault, "n1", PARAMETERS.get(fault, {}))
         for at, fault in enumerate(faults, 1)
     ]
     source = f"""
     @pytest.mark.splitbrain(
         "register", load={str(PLUGIN)!r}, system="own-service", on="netns", nodes=3, seed=1,
-        faults={rows!r}, time_limit=6,
+        faults={rows!r}, time_limit=7,
     )
     def test_valid(): pass
     """
@@ -76,7 +79,7 @@ def test_faults_of_the_network_and_the_disk_take_effect(user):
 
 
 def test_python_callers_keep_their_network(user):
-    source = f"""
+    source = """
     def test_objects_run_in_a_fork():
         is_stale = True
 
@@ -115,18 +118,44 @@ def test_python_callers_keep_their_network(user):
         with pytest.raises(ZeroDivisionError):
             sb.run("register", system=OwnService, progress=lambda _: 1 / 0, **SETTINGS)
 
-    def test_names_work_while_grpc_is_in_use(splitbrain_run):
+    def test_a_plugin_sees_the_patches_of_the_test(splitbrain_run, monkeypatch, tmp_path):
+        monkeypatch.setattr(Client, "get", lambda self, key: None)
+        plugin = tmp_path / "plugin.py"
+        plugin.write_text("from own_service import SYSTEMS")
+        assert splitbrain_run("register", load=plugin, system="own-service", **SETTINGS).invalid
+
+    def test_only_bundled_systems_run_while_grpc_is_in_use(splitbrain_run):
         import grpc
 
         with grpc.insecure_channel("unix:unused.sock"):
-            names = dict(load={str(PLUGIN)!r}, system="own-service")
-            assert splitbrain_run("register", **names, **SETTINGS).valid
-            with pytest.raises(sb.HostError, match="gRPC is active .* load=FILE"):
+            assert splitbrain_run("register", on="netns", nodes=1, nemesis="none", time_limit=1).valid
+            with pytest.raises(sb.Unsupported, match="other threads .gRPC"):
                 sb.run("register", system=OwnService, **SETTINGS)
     """
     run_pytest(user, source)
     assert not user.labelled()
     assert not user.links()
+
+
+def test_a_program_with_threads_is_rejected_with_a_command_that_runs_it(user):
+    source = """
+    import threading, time
+    threading.Thread(target=time.sleep, args=(1000,), name="janitor", daemon=True).start()
+    try:
+        print(sb.run("register", system=OwnService, **SETTINGS).verdict)
+    except sb.Unsupported as error:
+        print(error)
+    """
+    (user.directory / "program.py").write_text(PREAMBLE + textwrap.dedent(source))
+
+    def output_of(*argv):
+        return subprocess.check_output(
+            [*user.prefix, *argv], cwd=user.directory, env=user.environment(), text=True
+        )
+
+    message = output_of(sys.executable, "program.py")
+    assert "other threads (janitor)" in message
+    assert output_of("sh", "-c", message.rpartition(": ")[2]) == "valid\n"
 
 
 def test_the_first_signal_ends_the_run_with_a_verdict(user):

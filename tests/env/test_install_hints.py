@@ -52,6 +52,18 @@ def test_the_error_ends_with_the_command_and_no_run_is_created(
     assert not (tmp_path / "store").exists()
 
 
+def test_an_outdated_driver_is_reported_in_the_same_way(tmp_path):
+    metadata = tmp_path / "redis-3.5.3.dist-info" / "METADATA"
+    metadata.parent.mkdir()
+    metadata.write_text("Name: redis\nVersion: 3.5.3\n")
+    (tmp_path / "redis.py").touch()
+    argv = [sys.executable, "-m", "splitbrain", "run", "register", "--system", "redis"]
+    result = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True)
+    assert result.returncode == 4
+    assert re.search(rf"3\.5\.3 is installed\. {HINT_PREFIX}.* 'redis\S+'$", result.stderr)
+    assert not (tmp_path / "store").exists()
+
+
 def test_nothing_advises_installing_splitbrain_from_an_index():
     paths = [ROOT / "README.md"]
     for directory, pattern in (("docs", "*.md"), ("src", "*.py"), ("drills", "*.toml")):

@@ -13,6 +13,7 @@ fail, or download an unrelated package with that name.
 
 from __future__ import annotations
 
+import functools
 import importlib.util
 import os
 import re
@@ -28,6 +29,7 @@ HINT_PREFIX = "To install it, run: "
 
 _OWN_EXTRAS = re.compile(r"splitbrain\[([^\]]+)\]")
 _EXTRA_MARKER = re.compile(r"""extra == ["']([^"']+)["']""")
+_LOWER_BOUND = re.compile(r"([\w.-]+).*?>=([\d.]*\d)")
 _PIPX_HOMES = ("~/.local/pipx", "~/.local/share/pipx")
 """The default directories of old and new versions of pipx."""
 
@@ -35,6 +37,44 @@ _PIPX_HOMES = ("~/.local/pipx", "~/.local/share/pipx")
 def missing_package(package: str, requirement: str) -> str:
     """Return a message that the package is missing. It ends with the command that installs it."""
     return f"the Python package {package} is not installed. {install_hint(requirement)}"
+
+
+@functools.cache
+def outdated_package(requirement: str) -> str | None:
+    """Return a message if a package of splitbrain's extra is too old, which ends with the remedy.
+
+    An application's own packages can be older than the extra allows, because installers check only
+    the extras that the user names.
+    """
+    import importlib.metadata
+
+    if not _OWN_EXTRAS.fullmatch(requirement):
+        return None
+    for package in _expand_extras(requirement):
+        bound = _LOWER_BOUND.match(package)
+        if bound is None:
+            continue
+        name, lowest = bound.groups()
+        try:
+            installed = importlib.metadata.version(name)
+        except importlib.metadata.PackageNotFoundError:
+            continue
+        if _release(installed) < _release(lowest):
+            return (
+                f"the Python package {name} must be version {lowest} or newer, but {installed} is "
+                f"installed. {install_hint(requirement)}"
+            )
+    return None
+
+
+def _release(version: str) -> tuple[int, ...]:
+    """Return the first three numbers of a version.
+
+    >>> _release("4.6") == _release("4.6.0") < _release("4.13rc1")
+    True
+    """
+    numbers = [int(number) for number in re.findall(r"\d+", version)]
+    return (*numbers, 0, 0, 0)[:3]
 
 
 def install_hint(requirement: str) -> str:

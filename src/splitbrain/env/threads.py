@@ -21,7 +21,7 @@ class CallThread:
 
     def __init__(self) -> None:
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
-        threading.Thread(target=self._work, name="client", daemon=True).start()
+        threading.Thread(target=self._work, name="splitbrain-client", daemon=True).start()
 
     def submit(self, function: Callable[[], None]) -> None:
         """Run ``function`` in the thread without waiting for it. It must not raise an exception."""

@@ -151,7 +151,7 @@ class Request:
         spec: TestSpec | None = None,
     ) -> None:
         self._settings = {**DEFAULTS, **settings}
-        self._has_objects = False
+        self._is_from_python = self._has_objects = False
         load = spec.load if spec else self._settings["load"]
         catalog = catalog or catalogs.load(load, catalogs.builtin())
         self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
@@ -180,7 +180,7 @@ class Request:
         catalog = catalogs.load(settings["load"], catalogs.builtin())
         catalog, has_objects = _with_objects(settings, catalog)
         request = cls(settings, catalog=catalog)
-        request._has_objects = has_objects
+        request._is_from_python, request._has_objects = True, has_objects
         return request
 
     def test(self, seed: int) -> Test:
@@ -207,6 +207,7 @@ class Request:
             signals=signals,
             find_triggers=not self._has_objects,  # objects may keep state from the first run
             stop_on_anomaly=self._settings["stop_on_anomaly"],
+            from_python=self._is_from_python,
             has_objects=self._has_objects,
         )
         return msgspec.structs.replace(result, again="") if self._has_objects else result

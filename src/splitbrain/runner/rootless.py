@@ -11,9 +11,11 @@ report. The caller receives the progress and the result, and forwards signals::
       SIGINT or SIGTERM      -- Signals -->   handled as in any other run
       returns or raises      <-- RunResult or _Failure --
 
-The child is a new interpreter if names describe the whole test. A test with Python objects needs a
-forked child instead, because closures and fixtures cannot be pickled. Forking is the exception,
-because it is unsafe while other threads hold locks, and impossible while gRPC is in use.
+A test from Python must see the caller's objects, and the modules as the caller has patched them.
+Only a forked child does. But a fork has none of the caller's other threads, and a client that depends
+on one, for example to expire a cache, would get a wrong verdict. A caller with other threads is
+therefore rejected, unless its test runs none of its code. Such a test gets a new interpreter, as do
+the tests of commands.
 """
 
 from __future__ import annotations
@@ -23,11 +25,12 @@ import contextlib
 import gc
 import os
 import pickle
+import shlex
 import signal
 import sys
 import threading
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
@@ -36,7 +39,7 @@ from typing import Any, Final, NoReturn
 import msgspec
 
 from splitbrain.env.signals import Signals
-from splitbrain.errors import HarnessError, HostError, SplitbrainError, report_unexpected
+from splitbrain.errors import HarnessError, SplitbrainError, Unsupported, report_unexpected
 from splitbrain.harness.driver import Progress
 from splitbrain.results.runs import read_run
 from splitbrain.runner.pool import WorkerProcess
@@ -49,11 +52,9 @@ Task = Callable[..., RunResult]
 """Runs the test, given ``signals``, ``on_directory``, ``progress`` and ``stop_when``."""
 
 _GRPC_THREADS: Final = ("grpc_", "event_engine")
-_CANNOT_FORK: Final = (
-    "cannot run a test with Python objects on netns without root, because {library} is active in "
-    "this process, and would start threads in the test's child process. Define the objects in a "
-    "plugin file and pass their names with load=FILE, or run as root"
-)
+"""The names of gRPC's threads. It restarts them in a fork, which then cannot enter a namespace."""
+_UNRELATED_THREADS: Final = ("pytest_timeout", "splitbrain-client")
+"""The names of threads that no test depends on. The latter are blocked clients of earlier runs."""
 
 
 class Callbacks(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,17 +101,40 @@ class _Failure(msgspec.Struct, frozen=True):
 # --- in the calling process ---------------------------------------------------------------------
 
 
+def why_no_fork() -> str:
+    """Return why a fork would not behave like this process, with the remedy, or "" if it would."""
+    names = []
+    for thread in threading.enumerate():
+        is_started_by_c = isinstance(thread, threading._DummyThread)  # such as pytest-xdist's
+        is_unrelated = is_started_by_c or thread.name.startswith(_UNRELATED_THREADS)
+        if thread is not threading.current_thread() and not is_unrelated:
+            names.append(thread.name)
+    gc.collect()  # gRPC stops its threads when its last channel is freed
+    if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
+        names.append("gRPC")
+    return _explain_threads(names) if names else ""
+
+
+def _explain_threads(names: Sequence[str]) -> str:
+    return (
+        "without root, a test on netns runs in a forked process, which cannot have this program's "
+        f"other threads ({', '.join(sorted(set(names)))}). Stop them first, or run as root, or run "
+        "the whole program in a user namespace, where it has no access to the machine's network: "
+        + shlex.join((*user_namespace.IN_USER_NAMESPACE, sys.executable, *sys.orig_argv[1:]))
+    )
+
+
 def run_in_user_namespace(
-    task: Task, callbacks: Callbacks, signals: Signals, *, needs_fork: bool
+    task: Task, callbacks: Callbacks, signals: Signals, *, forks: bool
 ) -> RunResult:
     """Run the task in a child process, and return its result or raise its error.
 
     Args:
-        task: it must be picklable, unless ``needs_fork`` is true.
+        forks: whether to fork; see ``why_no_fork``. Otherwise, the task must be picklable.
     """
     with signals, signals.hold():
         heal()  # the child cannot inspect the processes of other user namespaces
-        connection, wait = _fork(task) if needs_fork else _spawn(task)
+        connection, wait = _fork(task) if forks else _spawn(task)
         caller = _Caller(connection, callbacks)
         try:
             with contextlib.suppress(asyncio.CancelledError):  # the child reports the abort
@@ -147,9 +171,6 @@ def _spawn(task: Task) -> tuple[Connection, Callable[[], int]]:
 
 def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
     """Fork this process. Return the child's connection, and a function that waits for its exit."""
-    gc.collect()  # gRPC stops its threads when its last channel is freed
-    if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
-        raise HostError(_CANNOT_FORK.format(library="gRPC"))
     _flush_output()
     connection, child_end = Pipe()
     with child_end:
@@ -159,7 +180,14 @@ def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
         if pid == 0:
             connection.close()
             _serve_forked(task, child_end)
-    return connection, lambda: os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    return connection, partial(_wait_for_exit, pid)
+
+
+def _wait_for_exit(pid: int) -> int:
+    try:
+        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
+    except ChildProcessError:  # this program ignores SIGCHLD, so the exit code is lost
+        return 0
 
 
 def _thread_names() -> list[str]:
@@ -258,11 +286,11 @@ def _serve_forked(task: Task, caller: Connection) -> NoReturn:
     try:
         os.setpgid(0, 0)  # signals from the terminal must arrive only through the caller
         if len(_thread_names()) > 1:
-            raise HostError(_CANNOT_FORK.format(library="a library with background threads"))
+            raise Unsupported(_explain_threads(["started by a C library"]))
         user_namespace.enter()
         user_namespace.exit_with_parent()
         _serve(task, caller)
-    except HostError as error:
+    except SplitbrainError as error:
         caller.send(_Failure.of(error))
     finally:
         os._exit(1)  # never return into the caller's code

@@ -63,12 +63,13 @@ _RESTRICTIONS: Final = (
 )
 """The sysctls that can forbid the namespaces, each with the values that forbid and allow them."""
 
-_has_entered = False
+_ENTERED: Final = "SPLITBRAIN_IN_USER_NAMESPACE"
+"""The environment variable that marks the processes inside the namespaces."""
 
 
 def has_entered() -> bool:
-    """Return whether this process has called ``enter``."""
-    return _has_entered
+    """Return whether this process or one of its ancestors has called ``enter``."""
+    return _ENTERED in os.environ
 
 
 def is_needed() -> bool:
@@ -101,7 +102,6 @@ def enter() -> None:
     Raises:
         HostError: the system forbids it.
     """
-    global _has_entered
     user, group = os.geteuid(), os.getegid()
     try:
         _call("unshare", _CLONE_NEWUSER | _CLONE_NEWNET | _CLONE_NEWNS)
@@ -113,7 +113,7 @@ def enter() -> None:
         _enable_loopback()
     except OSError as error:
         raise HostError(_explain(str(error.strerror))) from None
-    _has_entered = True
+    os.environ[_ENTERED] = "1"
 
 
 def serve(fd: int) -> None:

@@ -25,7 +25,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.variation import reject_unused_settings
 from splitbrain.contracts.workload import METHODS, Workload
-from splitbrain.env.install_hints import missing_package
+from splitbrain.env.install_hints import missing_package, outdated_package
 from splitbrain.errors import NotInstalled, RequestError, Unsupported, describe_origin
 from splitbrain.substrates.clocks.client import impossible_as_nobody
 from splitbrain.systems.cluster import prefixes_transactions
@@ -161,15 +161,22 @@ def require_programs(system: SystemUnderTest, spec: TestSpec) -> None:
 
 
 def need_driver(package: str, extra: str) -> None:
-    require_packages({package: f"splitbrain[{extra}]"})
+    _require_package(package, f"splitbrain[{extra}]")
 
 
 def require_packages(requirements: Mapping[str, str]) -> None:
+    """Raise NotInstalled if a system's driver is missing, or too old for a bundled system."""
     for package, requirement in requirements.items():
-        try:
-            importlib.import_module(package)
-        except ImportError as error:
-            raise NotInstalled(missing_package(package, requirement)) from error
+        _require_package(package, requirement)
+        if problem := outdated_package(requirement):
+            raise NotInstalled(problem)
+
+
+def _require_package(package: str, requirement: str) -> None:
+    try:
+        importlib.import_module(package)
+    except ImportError as error:
+        raise NotInstalled(missing_package(package, requirement)) from error
 
 
 def reject_missing_methods(system: SystemUnderTest, workload: Workload) -> None:

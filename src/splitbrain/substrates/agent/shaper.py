@@ -417,13 +417,15 @@ class Shaper:
         # A packet that is due now must not overtake earlier packets whose timers are late.
         must_wait = at_ns > now_ns or len(buffer.waiting) > buffer.held_count
         raw = must_wait and packet.hook == OUTPUT and packet.data[9] == _TCP
+        if data is not None and os.geteuid() != 0:
+            raw = True  # in a user namespace, recent kernels drop a queued packet that was modified
         flow = flow_of(packet.data)
         item = _WaitingPacket(number, packet, raw, data, fate.copy, flow)
+        if raw:
+            self._queue.drop(packet)
         if not must_wait:
             self._send(buffer, item)
             return
-        if raw:
-            self._queue.drop(packet)
         timer = self._loop.call_at(at_ns, lambda: self._release(buffer, number))
         buffer.waiting[number] = (item, timer)
         if fate.held_back:
