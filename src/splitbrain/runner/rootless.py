@@ -103,13 +103,13 @@ class _Failure(msgspec.Struct, frozen=True):
 
 def why_no_fork() -> str:
     """Return why a fork would not behave like this process, with the remedy, or "" if it would."""
+    gc.collect()  # gRPC stops its threads when its last channel is freed
     names = []
     for thread in threading.enumerate():
         is_started_by_c = isinstance(thread, threading._DummyThread)  # such as pytest-xdist's
         is_unrelated = is_started_by_c or thread.name.startswith(_UNRELATED_THREADS)
         if thread is not threading.current_thread() and not is_unrelated:
             names.append(thread.name)
-    gc.collect()  # gRPC stops its threads when its last channel is freed
     if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
         names.append("gRPC")
     return _explain_threads(names) if names else ""
