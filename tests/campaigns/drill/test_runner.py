@@ -307,6 +307,16 @@ def test_shard_skips_the_scenarios_of_other_shards(env: FakeEnvironment, make: A
     assert sorted(started_runs) == [("register", seed) for seed in range(4)]
 
 
+def test_a_scenario_that_is_not_run_here_has_not_missed_its_bug(
+    env: FakeEnvironment, make: Any
+) -> None:
+    finds = make.scenario("finds", seeds=(1, 2, 3), expect="invalid", seeds_needed=2)
+    uninstalled = msgspec.structs.replace(finds, name="uninstalled", missing="no server")
+    record = env.run_drill(make.drill(finds, uninstalled), shard=(2, 2))
+    assert statuses(record) == ["skipped", "skipped"]
+    assert exit_code(record) == 0
+
+
 def test_write_errors_are_reported_and_the_drill_continues(
     env: FakeEnvironment, make: Any
 ) -> None:

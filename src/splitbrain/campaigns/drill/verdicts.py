@@ -58,6 +58,8 @@ def scenario_status(
     scenario: Scenario, runs: Sequence[RunRecord], skipped_counts: Mapping[str, int]
 ) -> Status:
     """Return a finished scenario's status. ``skipped_counts`` counts skipped seeds by reason."""
+    if scenario.missing or ANOTHER_SHARD in skipped_counts:
+        return "skipped"  # no seed was planned, so none has missed the bug
     counts = Counter(run_status(run, scenario) for run in runs)
     skipped = sum(skipped_counts.values())
     if scenario.seeds_needed is not None:
