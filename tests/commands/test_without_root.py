@@ -20,7 +20,11 @@ pytestmark = pytest.mark.processes
 EXAMPLE = Path(__file__).parents[2] / "examples" / "own_service"
 PLUGIN = EXAMPLE / "own_service.py"
 SERVICE = ("--load", PLUGIN, "--system", "own-service", "--on", "netns", "--nodes", 3)
-PARAMETERS = {"delay": {"delay_ms": 50}, "corruption": {"corrupt": 0.2}}
+PARAMETERS = {
+    "delay": {"delay_ms": 50},
+    "corruption": {"corrupt": 0.2},
+    "client-delay": {"delay_ms": 100},
+}
 PREAMBLE = f"""
 import os, socket, sys
 import pytest
@@ -56,7 +60,7 @@ def start_long_run(user):
 
 
 def test_faults_of_the_network_and_the_disk_take_effect(user):
-    faults = ["partition", "delay", "corruption", "kill"] + (
+    faults = ["partition", "delay", "corruption", "client-delay", "kill"] + (
         [] if why_impossible() else ["power"]
     )
     rows = [
@@ -66,7 +70,7 @@ def test_faults_of_the_network_and_the_disk_take_effect(user):
     source = f"""
     @pytest.mark.splitbrain(
         "register", load={str(PLUGIN)!r}, system="own-service", on="netns", nodes=3, seed=1,
-        faults={rows!r}, time_limit=7,
+        faults={rows!r}, time_limit=8,
     )
     def test_valid(): pass
     """
@@ -124,11 +128,10 @@ def test_python_callers_keep_their_network(user):
         plugin.write_text("from own_service import SYSTEMS")
         assert splitbrain_run("register", load=plugin, system="own-service", **SETTINGS).invalid
 
-    def test_only_bundled_systems_run_while_grpc_is_in_use(splitbrain_run):
+    def test_an_open_grpc_channel_is_rejected():
         import grpc
 
         with grpc.insecure_channel("unix:unused.sock"):
-            assert splitbrain_run("register", on="netns", nodes=1, nemesis="none", time_limit=1).valid
             with pytest.raises(sb.Unsupported, match="other threads .gRPC"):
                 sb.run("register", system=OwnService, **SETTINGS)
     """

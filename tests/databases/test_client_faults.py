@@ -122,6 +122,7 @@ def test_retries_apply_a_write_twice_after_a_lost_reply(run: Any) -> None:
     result = run(
         f"register {REDIS} {BUSY_KEY} --option driver-retries=true",
         "lost-reply",
+        seconds=4,  # a second write is visible only if reads happen to enclose it
         ending="close",
         after_ms=100,
     )

@@ -409,6 +409,12 @@ class Earned:
                 reasons[name] = (
                     (why or "no effect was observed") if applications else "never injected"
                 )
+        for name in self._expectation.scheduled:
+            applications = [band for band in bands if band.fault == name]
+            is_unproven = set(map(effect_of, applications)) == {"unproven"}
+            if is_unproven and name not in self._expectation.faults:
+                why = _likely_reason(applications).removeprefix(": ")
+                reasons[name] = why or "no effect was observed"
         return reasons
 
     def _applications_of(self, name: str, bands: Sequence[Band]) -> list[Band]:

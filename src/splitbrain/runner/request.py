@@ -208,7 +208,6 @@ class Request:
             find_triggers=not self._has_objects,  # objects may keep state from the first run
             stop_on_anomaly=self._settings["stop_on_anomaly"],
             from_python=self._is_from_python,
-            has_objects=self._has_objects,
         )
         return msgspec.structs.replace(result, again="") if self._has_objects else result
 

@@ -14,8 +14,7 @@ report. The caller receives the progress and the result, and forwards signals::
 A test from Python must see the caller's objects, and the modules as the caller has patched them.
 Only a forked child does. But a fork has none of the caller's other threads, and a client that depends
 on one, for example to expire a cache, would get a wrong verdict. A caller with other threads is
-therefore rejected, unless its test runs none of its code. Such a test gets a new interpreter, as do
-the tests of commands.
+therefore rejected. Commands have no such state, so their tests get a new interpreter.
 """
 
 from __future__ import annotations
@@ -101,8 +100,8 @@ class _Failure(msgspec.Struct, frozen=True):
 # --- in the calling process ---------------------------------------------------------------------
 
 
-def why_no_fork() -> str:
-    """Return why a fork would not behave like this process, with the remedy, or "" if it would."""
+def _reject_other_threads() -> None:
+    """Raise Unsupported if this process has threads that a test may depend on."""
     gc.collect()  # gRPC stops its threads when its last channel is freed
     names = []
     for thread in threading.enumerate():
@@ -112,15 +111,21 @@ def why_no_fork() -> str:
             names.append(thread.name)
     if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
         names.append("gRPC")
-    return _explain_threads(names) if names else ""
+    if names:
+        raise Unsupported(_explain_threads(names))
 
 
 def _explain_threads(names: Sequence[str]) -> str:
+    arguments = sys.orig_argv[1:]
+    if (
+        "PYTEST_XDIST_WORKER" in os.environ
+    ):  # a worker has the user's arguments only in sys.argv
+        arguments = ["-m", "pytest", *sys.argv[1:]]
     return (
         "without root, a test on netns runs in a forked process, which cannot have this program's "
         f"other threads ({', '.join(sorted(set(names)))}). Stop them first, or run as root, or run "
         "the whole program in a user namespace, where it has no access to the machine's network: "
-        + shlex.join((*user_namespace.IN_USER_NAMESPACE, sys.executable, *sys.orig_argv[1:]))
+        + shlex.join((*user_namespace.IN_USER_NAMESPACE, sys.executable, *arguments))
     )
 
 
@@ -130,8 +135,13 @@ def run_in_user_namespace(
     """Run the task in a child process, and return its result or raise its error.
 
     Args:
-        forks: whether to fork; see ``why_no_fork``. Otherwise, the task must be picklable.
+        forks: whether to fork. Otherwise, the task must be picklable.
+
+    Raises:
+        Unsupported: this process has other threads, and ``forks`` is true.
     """
+    if forks:
+        _reject_other_threads()
     with signals, signals.hold():
         heal()  # the child cannot inspect the processes of other user namespaces
         connection, wait = _fork(task) if forks else _spawn(task)

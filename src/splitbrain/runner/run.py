@@ -126,7 +126,6 @@ def run(
     stop_when: StopCondition | None = None,
     check_after: tuple[type[BaseException], ...] = (),
     from_python: bool = False,
-    has_objects: bool = False,
 ) -> RunResult:
     """Run one test and check its history.
 
@@ -146,7 +145,6 @@ def run(
         check_after: if one of these errors ends an in-memory run, its partial history is checked.
             The error is raised unless that history is invalid.
         from_python: whether the caller is the user's program, whose state the test may depend on.
-        has_objects: whether that program passed objects instead of names.
 
     Raises:
         RequestError: the spec is invalid. Nothing was started.
@@ -172,13 +170,9 @@ def run(
         return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
     _require_substrate(test)
     if test.spec.substrate == "netns" and user_namespace.is_needed():
-        from splitbrain.runner.rootless import Callbacks, run_in_user_namespace, why_no_fork
+        from splitbrain.runner.rootless import Callbacks, run_in_user_namespace
 
-        obstacle = why_no_fork() if from_python else ""
-        if obstacle and (has_objects or catalog.loaded):
-            raise Unsupported(obstacle)
-        forks = from_python and not obstacle
-        if forks:
+        if from_python:
             task = partial(run, test, catalog)
         else:
             task = partial(_run_by_names, test.spec, catalog.loaded)
@@ -187,7 +181,7 @@ def run(
                 partial(task, store=store, stop_on_anomaly=stop_on_anomaly, report=report),
                 Callbacks(on_directory=on_directory, progress=progress, stop_when=stop_when),
                 signals or Signals(),
-                forks=forks,
+                forks=from_python,
             )
         except KeyboardInterrupt as error:
             raise Abandoned("interrupted") from error

@@ -480,7 +480,9 @@ class Duplication(_LinkFault):
     """Duplicates each message between a target and another node with probability ``duplicate``.
 
     To confirm that the fault took effect, splitbrain counts the messages that were delivered twice.
-    When the fault ends, messages are delivered normally again.
+    When the fault ends, messages are delivered normally again. On real nodes, a message is an IP
+    packet. The receiver's kernel discards the copies of TCP segments and of IP fragments, so a
+    program sees only those of UDP datagrams that fit in one packet.
     """
 
     name = "duplication"
@@ -668,7 +670,7 @@ class _ClientLinkFault(_LinkFault):
         if urgent := self.context.urgent.get(injection.id):
             urgent.struck.set_result(None)
         after_ms = await self._connection_ms(names[0], 1 if urgent else _CONNECTIONS)
-        mean_delay_ms = shape.delay_ms * len(links) / (2 * len(names))
+        mean_delay_ms = shape.delay_ms / 2  # the probe is delayed only on its way to the client
         return [self._connection_proof(names[0], mean_delay_ms, before_ms, after_ms)]
 
     async def _choose_targets(self, injection: Injection) -> tuple[str, ...]:
