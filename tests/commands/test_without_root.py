@@ -42,9 +42,9 @@ def user(tool, ordinary_user):
     return tool
 
 
-def run_pytest(user, source):
+def run_pytest(user, source, *options):
     (user.directory / "test_it.py").write_text(PREAMBLE + textwrap.dedent(source))
-    argv = [*user.prefix, sys.executable, "-m", "pytest", "-q", "-W", "error", "-rs"]
+    argv = [*user.prefix, sys.executable, "-m", "pytest", "-q", "-W", "error", "-rs", *options]
     completed = subprocess.run(
         argv, cwd=user.directory, env=user.environment(), capture_output=True, text=True
     )
@@ -74,7 +74,7 @@ def test_faults_of_the_network_and_the_disk_take_effect(user):
     )
     def test_valid(): pass
     """
-    run_pytest(user, source)
+    run_pytest(user, source, "-n", "1")  # a worker of pytest-xdist has another thread
     result = json.loads((user.run_directory() / "result.json").read_text())
     counts = result["checkers"]["earned"]["stats"]["faults"]
     assert [fault for fault in faults if counts[fault]["effective"]] == faults
@@ -100,6 +100,17 @@ def test_python_callers_keep_their_network(user):
         assert result.invalid and result.history and result.anomalies[0].kind
         assert any(state.faults == ("partition",) for state in states)
         assert os.readlink("/proc/self/ns/net") == network
+
+    def test_files_that_clients_write_are_flushed(tmp_path):
+        class Logging(Client):
+            def close(self):
+                log.write("closed;")
+
+        with open(tmp_path / "log", "w") as log:
+            log.write("header;")
+            system = type("S", (OwnService,), dict(client=Logging))
+            sb.run("register", system=system, on="netns", nodes=1, nemesis="none", time_limit=0.5)
+        assert (tmp_path / "log").read_text().startswith("header;closed;")
 
     def test_errors_keep_their_class():
         class Broken(OwnService):
@@ -132,7 +143,7 @@ def test_python_callers_keep_their_network(user):
         import grpc
 
         with grpc.insecure_channel("unix:unused.sock"):
-            with pytest.raises(sb.Unsupported, match="other threads .gRPC"):
+            with pytest.raises(sb.Unsupported, match="processes .gRPC"):
                 sb.run("register", system=OwnService, **SETTINGS)
     """
     run_pytest(user, source)
@@ -142,7 +153,8 @@ def test_python_callers_keep_their_network(user):
 
 def test_a_program_with_threads_is_rejected_with_a_command_that_runs_it(user):
     source = """
-    import threading, time
+    import _thread, threading, time
+    _thread.start_new_thread(time.sleep, (1000,))
     threading.Thread(target=time.sleep, args=(1000,), name="janitor", daemon=True).start()
     try:
         print(sb.run("register", system=OwnService, **SETTINGS).verdict)
@@ -157,7 +169,7 @@ def test_a_program_with_threads_is_rejected_with_a_command_that_runs_it(user):
         )
 
     message = output_of(sys.executable, "program.py")
-    assert "other threads (janitor)" in message
+    assert "(janitor, native thread python" in message
     assert output_of("sh", "-c", message.rpartition(": ")[2]) == "valid\n"
 
 

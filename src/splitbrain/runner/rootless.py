@@ -12,35 +12,31 @@ report. The caller receives the progress and the result, and forwards signals::
       returns or raises      <-- RunResult or _Failure --
 
 A test from Python must see the caller's objects, and the modules as the caller has patched them.
-Only a forked child does. But a fork has none of the caller's other threads, and a client that depends
-on one, for example to expire a cache, would get a wrong verdict. A caller with other threads is
-therefore rejected. Commands have no such state, so their tests get a new interpreter.
+Only a forked child does, and ``fork_safety`` rejects the callers for which a fork is not enough.
+Commands have no such state, so their tests get a new interpreter.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import os
 import pickle
-import shlex
 import signal
-import sys
 import threading
-import warnings
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
-from typing import Any, Final, NoReturn
+from typing import Any, NoReturn
 
 import msgspec
 
 from splitbrain.env.signals import Signals
-from splitbrain.errors import HarnessError, SplitbrainError, Unsupported, report_unexpected
+from splitbrain.errors import HarnessError, SplitbrainError, report_unexpected
 from splitbrain.harness.driver import Progress
 from splitbrain.results.runs import read_run
+from splitbrain.runner import fork_safety
 from splitbrain.runner.pool import WorkerProcess
 from splitbrain.runner.result import RunResult
 from splitbrain.substrates import user_namespace
@@ -49,11 +45,6 @@ from splitbrain.substrates.tools.child import describe_exit
 
 Task = Callable[..., RunResult]
 """Runs the test, given ``signals``, ``on_directory``, ``progress`` and ``stop_when``."""
-
-_GRPC_THREADS: Final = ("grpc_", "event_engine")
-"""The names of gRPC's threads. It restarts them in a fork, which then cannot enter a namespace."""
-_UNRELATED_THREADS: Final = ("pytest_timeout", "splitbrain-client")
-"""The names of threads that no test depends on. The latter are blocked clients of earlier runs."""
 
 
 class Callbacks(msgspec.Struct, frozen=True, kw_only=True):
@@ -100,35 +91,6 @@ class _Failure(msgspec.Struct, frozen=True):
 # --- in the calling process ---------------------------------------------------------------------
 
 
-def _reject_other_threads() -> None:
-    """Raise Unsupported if this process has threads that a test may depend on."""
-    gc.collect()  # gRPC stops its threads when its last channel is freed
-    names = []
-    for thread in threading.enumerate():
-        is_started_by_c = isinstance(thread, threading._DummyThread)  # such as pytest-xdist's
-        is_unrelated = is_started_by_c or thread.name.startswith(_UNRELATED_THREADS)
-        if thread is not threading.current_thread() and not is_unrelated:
-            names.append(thread.name)
-    if any(name.startswith(_GRPC_THREADS) for name in _thread_names()):
-        names.append("gRPC")
-    if names:
-        raise Unsupported(_explain_threads(names))
-
-
-def _explain_threads(names: Sequence[str]) -> str:
-    arguments = sys.orig_argv[1:]
-    if (
-        "PYTEST_XDIST_WORKER" in os.environ
-    ):  # a worker has the user's arguments only in sys.argv
-        arguments = ["-m", "pytest", *sys.argv[1:]]
-    return (
-        "without root, a test on netns runs in a forked process, which cannot have this program's "
-        f"other threads ({', '.join(sorted(set(names)))}). Stop them first, or run as root, or run "
-        "the whole program in a user namespace, where it has no access to the machine's network: "
-        + shlex.join((*user_namespace.IN_USER_NAMESPACE, sys.executable, *arguments))
-    )
-
-
 def run_in_user_namespace(
     task: Task, callbacks: Callbacks, signals: Signals, *, forks: bool
 ) -> RunResult:
@@ -138,10 +100,10 @@ def run_in_user_namespace(
         forks: whether to fork. Otherwise, the task must be picklable.
 
     Raises:
-        Unsupported: this process has other threads, and ``forks`` is true.
+        Unsupported: this process has other threads or processes, and ``forks`` is true.
     """
     if forks:
-        _reject_other_threads()
+        fork_safety.require_faithful_fork()
     with signals, signals.hold():
         heal()  # the child cannot inspect the processes of other user namespaces
         connection, wait = _fork(task) if forks else _spawn(task)
@@ -181,38 +143,13 @@ def _spawn(task: Task) -> tuple[Connection, Callable[[], int]]:
 
 def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
     """Fork this process. Return the child's connection, and a function that waits for its exit."""
-    _flush_output()
     connection, child_end = Pipe()
     with child_end:
-        with warnings.catch_warnings():
-            warnings.simplefilter("ignore", DeprecationWarning)  # about other threads
-            pid = os.fork()
+        pid = fork_safety.fork()
         if pid == 0:
             connection.close()
             _serve_forked(task, child_end)
-    return connection, partial(_wait_for_exit, pid)
-
-
-def _wait_for_exit(pid: int) -> int:
-    try:
-        return os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1])
-    except ChildProcessError:  # this program ignores SIGCHLD, so the exit code is lost
-        return 0
-
-
-def _thread_names() -> list[str]:
-    """Return the names of all threads of this process, including those that C libraries started."""
-    names = []
-    for thread in Path("/proc/self/task").iterdir():
-        with contextlib.suppress(OSError):  # it has exited
-            names.append((thread / "comm").read_text(encoding="utf-8", errors="replace"))
-    return names
-
-
-def _flush_output() -> None:
-    for stream in (sys.stdout, sys.stderr):
-        with contextlib.suppress(AttributeError, OSError, ValueError):
-            stream.flush()
+    return connection, partial(fork_safety.wait_for_exit, pid)
 
 
 class _Caller:
@@ -295,8 +232,8 @@ class _Caller:
 def _serve_forked(task: Task, caller: Connection) -> NoReturn:
     try:
         os.setpgid(0, 0)  # signals from the terminal must arrive only through the caller
-        if len(_thread_names()) > 1:
-            raise Unsupported(_explain_threads(["started by a C library"]))
+        if len(fork_safety.kernel_threads()) > 1:  # a library has restarted its threads
+            raise fork_safety.unsupported(["native threads"])
         user_namespace.enter()
         user_namespace.exit_with_parent()
         _serve(task, caller)
@@ -335,6 +272,6 @@ def _serve(task: Task, caller: Connection) -> NoReturn:
             outcome = _Finished(result.portable(), result.in_memory is not None)
         except BaseException as error:  # noqa: BLE001 - the caller raises it
             outcome = _Failure.of(error)
-        _flush_output()
+        fork_safety.flush_files()
         caller.send(outcome)
         os._exit(0)
