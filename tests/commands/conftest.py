@@ -86,11 +86,12 @@ def ordinary_user(network_namespaces: None) -> Iterator[tuple[str, ...]]:
         yield ()
         return
     # All commands share one user namespace, so that they can inspect each other's processes.
+    # PostgreSQL needs a user that has a name, and all distributions name the user 1.
     argv = (
         "unshare",
         "--user",
-        "--map-user=20160",
-        "--map-group=20160",
+        "--map-user=1",
+        "--map-group=1",
         "sh",
         "-c",
         "echo; cat",

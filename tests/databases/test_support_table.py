@@ -1,6 +1,7 @@
 """One short run for each "Yes" in the README's table of databases and faults."""
 
 import asyncio
+import os
 import re
 import secrets
 import subprocess
@@ -105,7 +106,8 @@ def test_faults_take_effect(row, faults, tmp_path, request):
 def test_network_faults_need_no_root(row, ordinary_user, tmp_path):
     test = f"{__file__}::test_faults_take_effect[{row.system}-{Fault.PARTITION}]"
     argv = [*ordinary_user, sys.executable, "-m", "pytest", f"--basetemp={tmp_path}/0", test]
-    completed = subprocess.run(argv, capture_output=True, text=True)
+    environment = {**os.environ, "XDG_CACHE_HOME": str(tmp_path / "cache")}  # not root's
+    completed = subprocess.run(argv, env=environment, capture_output=True, text=True)
     assert completed.returncode == 0, completed.stdout
     if skip := re.search(r"^SKIPPED .*", completed.stdout, flags=re.MULTILINE):
         pytest.skip(skip[0])
