@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import json
 import os
 import signal
@@ -20,11 +21,17 @@ from splitbrain.env.control import control_call
 __all__ = ["Cluster", "find_port"]
 
 
+_PORTS = range(21_000, 25_000)
+"""These lie below the range from which the kernel gives ports to other processes' sockets."""
+_port_numbers = itertools.count(os.getpid() * 397)  # pytest's workers start far apart
+
+
 def find_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
+    while True:
+        port = _PORTS[next(_port_numbers) % len(_PORTS)]
+        with socket.socket() as probe, contextlib.suppress(OSError):
+            probe.bind(("127.0.0.1", port))
+            return port
 
 
 class Cluster:
