@@ -82,6 +82,7 @@ def test_no_bundled_file_is_left_out() -> None:
 def test_drill_is_accepted_without_its_releases(tool: Tool, path: Path) -> None:
     completed = tool.call("drill", path, "--dry-run")
     assert completed.returncode in (0, 4), completed.stderr  # 4: no server is installed
+    assert "unexpected" not in completed.stderr
 
 
 @pytest.mark.deep

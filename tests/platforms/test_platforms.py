@@ -153,7 +153,12 @@ def test_every_command_declares_its_platforms_and_is_tested_here():
 
 @pytest.mark.parametrize(
     ("platform", "name"),
-    [(it, name) for it in SUPPORTED for name in ARGUMENTS if name not in SUPPORTED[it]],
+    [
+        (platform, name)
+        for platform, names in SUPPORTED.items()
+        for name in ARGUMENTS
+        if name not in names
+    ],
 )
 def test_unsupported_command_stops_with_one_sentence(platform, name, tmp_path):
     arguments = ARGUMENTS[name].format(run="store/latest", files=".")
@@ -179,7 +184,10 @@ def test_macos_rejects_tests_that_need_linux(line, tmp_path):
     ("platform", "name"),
     [
         *((WINDOWS, name) for name in SUPPORTED[WINDOWS]),
-        *(pytest.param(MACOS, it, marks=pytest.mark.integration) for it in SUPPORTED[MACOS]),
+        *(
+            pytest.param(MACOS, name, marks=pytest.mark.integration)
+            for name in SUPPORTED[MACOS]
+        ),
     ],
 )
 def test_supported_command_works(platform, name, files, tmp_path):
@@ -301,7 +309,7 @@ import pytest
 import splitbrain as sb
 
 def test_check():
-    events = [sb.Op(process=0, type=it, f="read", value=7) for it in ("invoke", "ok")]
+    events = [sb.Op(process=0, type=kind, f="read", value=7) for kind in ("invoke", "ok")]
     assert sb.check(events, model="register").verdict == "invalid"
 
 def test_every_public_name_can_be_imported():

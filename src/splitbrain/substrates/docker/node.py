@@ -594,8 +594,8 @@ def pid_mismatch(container: str, pid: int) -> str:
 
     Docker reports the PID. If Docker runs on another machine or in another PID namespace, the same
     PID refers to an unrelated local process. Adding firewall rules in that process's namespace
-    could disconnect this machine. A rootless engine also fails this check if its containers have no
-    cgroups of their own.
+    could disconnect this machine. A rootless engine also fails this check if it does not create a
+    separate cgroup for each container.
     """
     try:
         is_container_process = container in Path(f"/proc/{pid}/cgroup").read_text(
