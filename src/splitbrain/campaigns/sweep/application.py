@@ -7,7 +7,7 @@ import contextlib
 import os
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, NodeState, Observation
@@ -28,6 +28,20 @@ class Process(Protocol):
     async def resume(self) -> None: ...
     async def observe(self) -> Observation: ...
     async def log_tail(self, lines: int = 20) -> Sequence[str]: ...
+
+
+class Bypass(NamedTuple):
+    """Traffic that the kernel has seen, and the proxy has not.
+
+    Attributes:
+        caller: a service, ``client``, or "" if the kernel no longer shows who connected.
+        callee: a service, or else an address such as ``10.0.0.7:443`` or the path of a socket.
+        route: how the callee was reached, as in ``at its own port`` or ``over UDP``.
+    """
+
+    caller: str
+    callee: str
+    route: str
 
 
 class Application(Protocol):
@@ -74,6 +88,15 @@ class Application(Protocol):
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
         """Return whether any of these nodes is computing, or waits for a CPU or the disk."""
+
+    async def bypasses(self) -> Collection[Bypass]:
+        """Return what has bypassed the proxy since the previous call, or since ``start``.
+
+        That is each connection that was opened, or on which the caller sent data, in that time.
+        """
+
+    def remarks(self) -> Sequence[tuple[str, str]]:
+        """Return the labels and texts of the lines that the verdict must have, such as the roles."""
 
     def value(self, placeholder: str) -> str:
         """Return what ``web``, ``web-2`` or ``db.port`` means for the test, or raise RequestError."""

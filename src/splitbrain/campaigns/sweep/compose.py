@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from splitbrain.campaigns.sweep.application import are_busy
+from splitbrain.campaigns.sweep.application import Bypass, are_busy
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.roles import Roles
 from splitbrain.campaigns.sweep.servers import login
@@ -283,6 +283,12 @@ class ComposeApplication:
     async def is_busy(self, nodes: Collection[str]) -> bool:
         running = (each for each in map(self.node, nodes) if each.state().status == "running")
         return await are_busy(_with_descendants(each.pid for each in running))
+
+    async def bypasses(self) -> Collection[Bypass]:
+        return ()
+
+    def remarks(self) -> Sequence[tuple[str, str]]:
+        return ()
 
     def value(self, placeholder: str) -> str:
         name, _, field = placeholder.partition(".")

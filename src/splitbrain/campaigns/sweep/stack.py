@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final, cast
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.application import are_busy
+from splitbrain.campaigns.sweep.application import Bypass, are_busy
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.deployment import accepts_connections
@@ -188,6 +188,12 @@ class StackApplication:
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
         return await are_busy(pid for name in nodes for pid in self._bed.node(name).host.pids())
+
+    async def bypasses(self) -> Collection[Bypass]:
+        return ()
+
+    def remarks(self) -> Sequence[tuple[str, str]]:
+        return ()
 
     def value(self, placeholder: str) -> str:
         return self._view.value(placeholder)

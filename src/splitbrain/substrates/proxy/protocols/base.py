@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 Outcome = Literal["", "data", "empty", "error"]
@@ -11,15 +11,24 @@ Outcome = Literal["", "data", "empty", "error"]
 
 @dataclass(eq=False, slots=True)
 class Call:
-    """One request and its reply. It contains no values and no credentials.
+    """One request and its reply.
+
+    Only ``content`` and ``result`` contain values. They never leave the proxy, which reports digests.
 
     Attributes:
-        protocol: ``postgres``, ``mysql``, ``redis`` or ``http``. Traffic that cannot be parsed is
-            divided into exchanges of bytes, and has ``tls`` or ``bytes``.
+        protocol: such as ``postgres`` or ``http``. Traffic that cannot be parsed is divided into
+            exchanges of bytes, and has ``tls`` or ``bytes``.
         shape: the request without its values, such as ``POST /orders/?``.
         writes: whether the call seems to have a lasting effect. The reply may correct this guess.
         outcome: the class of the reply, or "" until it arrives.
         status: a short description of the reply, such as ``200`` or ``UPDATE 1``.
+        may_write: false only if the protocol rules out that the call has a lasting effect by itself,
+            as for a plain read, or a statement that awaits its commit. The reply may rule it out.
+        has_reply: false for a message that the server does not answer.
+        content: the request's values, which distinguish it from others of the same shape. It omits
+            what the protocol changes by itself, such as sequence numbers. None means that the
+            values are unknown, or too long to keep.
+        result: the reply's values, or a part of them.
     """
 
     protocol: str
@@ -27,6 +36,10 @@ class Call:
     writes: bool = True
     outcome: Outcome = ""
     status: str = ""
+    may_write: bool = True
+    has_reply: bool = True
+    content: bytes | None = field(default=None, repr=False)
+    result: bytes | None = field(default=None, repr=False)
 
 
 class Parser(Protocol):
@@ -37,6 +50,9 @@ class Parser(Protocol):
 
     - by ``from_client``, before the bytes without which the server does not execute it;
     - by ``from_server``, before the bytes from which the client learns its result.
+
+    A message without a reply is returned only by ``from_client``. One that the server sends by
+    itself, such as a delivery to a consumer, is returned only by ``from_server``.
     """
 
     def from_client(self, data: bytes) -> Sequence[bytes | Call]:
