@@ -109,6 +109,8 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         remaining: the attempts that were planned, but have not run.
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
+        command: that command without the flags that select an attempt. Older sweeps have none.
+        working_directory: where both commands run. Older sweeps have none.
         seconds: the duration of the sweep.
         format: the version of this file's layout.
         recorded_by: the version of splitbrain that ran the sweep; null or absent before 0.2.0.
@@ -126,6 +128,8 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     remaining: tuple[AttemptRecord, ...] = ()
     failure: int | None = None
     repeat_command: str = ""
+    command: str = ""
+    working_directory: str = ""
     seconds: float = 0.0
     format: int = 1
     recorded_by: Build | None = None

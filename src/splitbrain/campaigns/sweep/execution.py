@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import shutil
 import time
 from collections.abc import Callable, Generator, Sequence
 from contextlib import ExitStack
@@ -76,6 +77,7 @@ class Sweeper:
     Args:
         only: a single attempt to make after the first recording.
         repeat: returns the command that makes only one attempt, given the texts of its schedule.
+        working_directory: where that command runs. The default is the current directory.
         progress: called with a line of text and the elapsed seconds before each attempt.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
 
@@ -94,6 +96,7 @@ class Sweeper:
         store: Path,
         only: Schedule | None = None,
         repeat: Callable[[Sequence[str]], str] = " ".join,
+        working_directory: Path | None = None,
         progress: Callable[[str, float], None] = lambda *_: None,
         kills_client: bool = False,
     ) -> None:
@@ -118,6 +121,8 @@ class Sweeper:
             name=name,
             services=tuple(application.services),
             faults=settings.faults,
+            command=repeat(()),
+            working_directory=str(working_directory or Path.cwd()),
             recorded_by=current_build(),
         )
 
@@ -197,11 +202,24 @@ class Sweeper:
     def end(self, error: BaseException | None) -> None:
         """End the attempt, given the exception that the test has raised."""
         assert self._current is not None
-        assert self._next is not None
-        assert self.directory is not None
-        (attempt, sweep, log_offsets), (schedule, purpose) = self._current, self._next
+        attempt, sweep, _ = self._current
         is_new = error is not None and error is not sweep._reported
         self._loop.run(attempt.finish(failure_of(error) if error and is_new else None))
+        self._store_attempt()
+
+    def amend(self, error: BaseException) -> None:
+        """Add an exception from the test's teardown to the attempt that has just ended."""
+        assert self._current is not None
+        assert self.directory is not None
+        self._current[1]._record_failure(error)
+        shutil.rmtree(attempt_directory(self.directory, self._attempts.pop().number))
+        self._store_attempt()
+
+    def _store_attempt(self) -> None:
+        assert self._current is not None
+        assert self._next is not None
+        assert self.directory is not None
+        (attempt, _, log_offsets), (schedule, purpose) = self._current, self._next
         number = len(self._attempts) + 1
         result = store_attempt(attempt, attempt_directory(self.directory, number), log_offsets)
         outcome: AttemptResult = "missed" if result.reason == NO_EFFECT else "error"

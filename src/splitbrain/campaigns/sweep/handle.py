@@ -12,7 +12,8 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
@@ -46,19 +47,30 @@ class Outcome:
 
 
 def is_assertion(error: BaseException) -> bool:
-    """Whether an exception is a failed check, including one from ``pytest.fail``."""
-    return isinstance(error, AssertionError) or type(error).__name__ == "Failed"
+    """Whether an exception is a failed check, one from ``pytest.fail``, or a group that has one."""
+    return _assertion_in(error) is not None
+
+
+def _assertion_in(error: BaseException) -> BaseException | None:
+    if isinstance(error, BaseExceptionGroup):
+        found = (_assertion_in(member) for member in error.exceptions)
+        return next((member for member in found if member is not None), None)
+    # The subclasses of Failed, such as that of pytest.xfail, end a test for other reasons.
+    if isinstance(error, AssertionError) or type(error).__name__ == "Failed":
+        return error
+    return None
 
 
 def failure_of(error: BaseException) -> tuple[OpType, str]:
     """Return the type and the text with which the history records an exception of a check."""
-    if not is_assertion(error):
+    assertion = _assertion_in(error)
+    if assertion is None:
         return "info", _describe(error)
-    text = str(error).strip()
-    if text not in ("", "assert False"):
-        return "fail", text
+    text = str(assertion).strip()
+    if text not in ("", "assert False") or assertion.__traceback__ is None:
+        return "fail", text or "AssertionError"
     # pytest does not show the values in a conditional expression, nor in a helper module.
-    *_, (frame, number) = traceback.walk_tb(error.__traceback__)
+    *_, (frame, number) = traceback.walk_tb(assertion.__traceback__)
     line = linecache.getline(frame.f_code.co_filename, number).strip()
     names = [name for name in dict.fromkeys(re.findall(r"\w+", line)) if name in frame.f_locals]
     values = [f"  where {name} = {reprlib.repr(frame.f_locals[name])}" for name in names]
@@ -80,6 +92,8 @@ class Sweep:
         self._attempt, self._loop = attempt, loop
         self._reported: BaseException | None = None
         """The exception of a check that is already in the history."""
+        self._around_check: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Encloses each try of a check. The pytest plugin makes it raise soft failures."""
 
     def url(self, service: str) -> str:
         """Return the URL of a service such as ``web``, or of one of its nodes such as ``web-2``.
@@ -153,7 +167,7 @@ class Sweep:
         self._record(0, "invoke", CHECK, {"name": name})
         while True:
             self._loop.run(attempt.await_quiet(wait))
-            outcome = _call(partial(_checked, check))
+            outcome = _call(partial(self._try, check))
             if self._loop.run(attempt.is_decided(wait, has_passed=outcome.ok)):
                 break
         value = {"name": name, "waited_s": attempt.waited_s(wait)}
@@ -164,6 +178,15 @@ class Sweep:
         self._record(0, kind, CHECK, value, text)
         self._reported = outcome.error
         raise outcome.error
+
+    def _try(self, check: Callable[[], Any]) -> Any:
+        """Call a check. One that returns a false condition instead of asserting must not pass."""
+        __tracebackhide__ = True
+        with self._around_check():
+            value = _completed(check())
+        if value is not None and not value:
+            raise AssertionError(f"the check returned {reprlib.repr(value)}")
+        return value
 
     def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
         __tracebackhide__ = True
@@ -178,6 +201,17 @@ class Sweep:
     def _record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
         self._loop.call_soon(self._attempt.record, process, kind, f, value, error)
 
+    def _record_failure(self, error: BaseException) -> None:
+        """Record an exception from outside the test's body, and wait until it is in the history."""
+        kind, text = failure_of(error)
+
+        async def record() -> None:
+            self._attempt.record(0, "invoke", CHECK, {"name": "the teardown"})
+            self._attempt.record(0, kind, CHECK, {"name": "the teardown"}, text)
+
+        if error is not self._reported:
+            self._loop.run(record())
+
 
 def _require_functions(method: str, *values: object) -> None:
     for value in values:
@@ -191,14 +225,6 @@ def _require_functions(method: str, *values: object) -> None:
 def _name_of(function: object, default: str) -> str:
     name = getattr(function, "__name__", "<")
     return default if name.startswith("<") else name
-
-
-def _checked(check: Callable[[], Any]) -> Any:
-    """Call a check. One that returns a false condition instead of asserting must not pass."""
-    __tracebackhide__ = True
-    if (value := _completed(check())) is not None and not value:
-        raise AssertionError(f"the check returned {reprlib.repr(value)}")
-    return value
 
 
 def _call(function: Callable[[], Any]) -> Outcome:
@@ -216,10 +242,19 @@ def _call(function: Callable[[], Any]) -> Outcome:
 def _completed(value: Any) -> Any:
     """Await the result of an ``async def``, in a thread because the test may have its own loop."""
 
-    async def result(awaitable: Awaitable[Any]) -> Any:
-        return await awaitable
-
     if not inspect.isawaitable(value):
         return value
-    with ThreadPoolExecutor(1) as pool:
-        return pool.submit(asyncio.run, result(value)).result()
+    result = Future[Any]()
+
+    async def wait(awaitable: Awaitable[Any]) -> Any:
+        return await awaitable
+
+    def complete() -> None:
+        try:
+            result.set_result(asyncio.run(wait(value)))
+        except BaseException as error:  # noqa: BLE001 - raised again in the test's thread
+            result.set_exception(error)
+
+    # The thread is never joined, so that a time limit or Ctrl-C ends the wait.
+    threading.Thread(target=complete, daemon=True).start()
+    return result.result()
