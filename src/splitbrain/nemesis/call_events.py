@@ -1,7 +1,7 @@
 """Waits for calls between the nodes of ``local``, and holds each one until its fault has struck.
 
-While any fault waits, the proxies stop every call on the links that it watches
-(``substrates.proxy.gates``). ``CallGates`` passes each call to all waiting faults, and releases it at
+While any fault waits, the proxies hold the requests or replies on the links that it watches
+(``substrates.proxy.watch``). ``CallGates`` passes each call to all waiting faults, and releases it at
 once unless one of them takes hold of it.
 """
 
@@ -15,15 +15,17 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from splitbrain.contracts.test import RunContext
+from splitbrain.nemesis.call_actions import FORWARD
+from splitbrain.nemesis.call_points import PROXY_SIDES, Name, Point
 from splitbrain.nemesis.event_watch import Occurrence
 from splitbrain.nemesis.events import Event
 from splitbrain.substrates.local.links import proxy_name
-from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 if TYPE_CHECKING:
     from splitbrain.substrates.local.testbed import LocalTestbed
 
-_SIDES: Final = {"request": "before", "reply": "after"}
+_SIDES: Final = {held: side for side, held in PROXY_SIDES.items()}
 
 
 class _Call(NamedTuple):
@@ -53,6 +55,7 @@ class CallGates:
         }
         self._waits: list[CallWait] = []
         self._holders = Counter[HeldCall]()
+        self.trigger_ids = itertools.count(1)
         self._probing_count = 0
         self._probes: set[int] = set()
 
@@ -74,6 +77,7 @@ class CallGates:
 
     async def _watch(self) -> None:
         links = {link for wait in self._waits for link in wait.links}
+        self._net.proxies.set_triggers([each for wait in self._waits for each in wait.triggers])
         await self._net.proxies.watch(sorted(links), self._on_call)
 
     @contextlib.contextmanager
@@ -92,22 +96,29 @@ class CallGates:
         self._probes.discard(held.number)
         if held.side == "abandoned":
             return
-        if is_probe and held.side == "request":
+        if is_probe and held.side == "request" and held.has_reply:
             self._probes.add(held.number)
         call = _Call(_SIDES[held.side], *self.links[held.link], held.shape, held.outcome)
-        if count := 0 if is_probe else sum(wait.offer(held, call) for wait in self._waits):
-            self._holders[held] = count
-        else:
+        if not is_probe:
+            for wait in self._waits:
+                wait.offer(held, call)
+        if held not in self._holders:
             self._net.proxies.release(held)
 
-    def let_go(self, held: HeldCall, *, drop: bool) -> None:
-        """End one hold. The call continues after the last one, unless it has been dropped."""
+    def take_hold(self, held: HeldCall) -> bool:
+        """Begin one hold, unless the call has continued already."""
+        is_held = self._net.proxies.keep(held)
+        if is_held:
+            self._holders[held] += 1
+        return is_held
+
+    def let_go(self, held: HeldCall, action: Action) -> None:
+        """End one hold. The call is forwarded only after the last one, but fails at once."""
         self._holders[held] -= 1
-        if drop:
-            self._net.proxies.drop(held)
         if not self._holders[held]:
             del self._holders[held]
-            self._net.proxies.release(held)  # has no effect after a drop
+        if action.ending != "forward" or held not in self._holders:
+            self._net.proxies.act(held, Action(ending=action.ending))
 
 
 class Hold:
@@ -117,6 +128,7 @@ class Hold:
         self._gates, self._held = gates, held
         self.caller, self.callee = gates.links[held.link]
         self.services = gates.service(self.caller), gates.service(self.callee)
+        self.accepts_error = held.accepts_error
         self.is_active = True
         self._timer = asyncio.get_running_loop().call_later(limit_s, self.end)
 
@@ -125,13 +137,13 @@ class Hold:
         self._timer.cancel()
         self._timer = asyncio.get_running_loop().call_later(limit_s, self.end)
 
-    def end(self, *, drop: bool = False) -> None:
-        """Let the call continue, or reset its connection. A killed caller's call is dropped."""
+    def end(self, action: Action = FORWARD) -> None:
+        """End the hold in the way that an action does. A killed caller's call is dropped."""
         self._timer.cancel()
         if self.is_active:
             self.is_active = False
             is_killed = self._gates.testbed.node(self.caller).state().status == "killed"
-            self._gates.let_go(self._held, drop=drop or is_killed)
+            self._gates.let_go(self._held, Action(ending="reset") if is_killed else action)
 
 
 class CallWait:
@@ -167,6 +179,10 @@ class CallWait:
                 it.may_match(gates.names(a), gates.names(b)) for it in self._patterns.values()
             )
         }
+        self.triggers = [
+            Trigger(id=next(gates.trigger_ids), links=frozenset(self.links), side=side)
+            for side in {PROXY_SIDES[event.side] for event in events}
+        ]
         self.hold: Hold | None = None
         self._calls = Counter[_Call]()
         self._counts = Counter[tuple[Event, str]]()
@@ -187,13 +203,13 @@ class CallWait:
             self.hold.end()
         await self._gates.remove(self)
 
-    def offer(self, held: HeldCall, call: _Call) -> bool:
-        """Count a call, and return whether it is now held for the fault."""
+    def offer(self, held: HeldCall, call: _Call) -> None:
+        """Count a call, and take hold of it if it triggers the fault."""
         if self._occurrence.done() or held.link not in self.links:
-            return False
+            return
         events = [event for event in self._patterns if self._matches(event, call)]
         if not events:
-            return False
+            return
         service = self._gates.service(call.caller)
         self._calls[call] += 1
         self._counts.update((event, service) for event in events)
@@ -201,11 +217,11 @@ class CallWait:
             all(self._counts[event, service] < event.count for event in events)
             or call.caller not in self._nodes
             or self._gates.testbed.node(call.caller).state().status != "running"
+            or not self._gates.take_hold(held)
         ):
-            return False
+            return
         self.hold = Hold(self._gates, held, self._hold_s)
         self._occurrence.set_result(Occurrence(self._point(call), call.caller, _text(call)))
-        return True
 
     def _matches(self, event: Event, call: _Call) -> bool:
         pattern, names = self._patterns.get(event) or event.call_pattern, self._gates.names
@@ -216,10 +232,10 @@ class CallWait:
     def _point(self, call: _Call) -> str:
         """Return the trigger point with which a replay waits for the same call."""
         caller, callee = map(self._gates.service, (call.caller, call.callee))
-        outcome = call.outcome and f" => {call.outcome}"
-        exact = Event(f"{call.side}-request", f"{caller}->{callee} {call.shape}{outcome}", 1)
-        count = sum(count for it, count in self._calls.items() if self._matches(exact, it))
-        return f"{exact.name}({exact.pattern})#{count}"
+        first = Point(call.side, Name(caller, callee, call.shape), call.outcome, 1)
+        exact = Event.parse(str(first))
+        count = sum(count for seen, count in self._calls.items() if self._matches(exact, seen))
+        return str(first._replace(occurrence=count))
 
 
 def _text(call: _Call) -> str:

@@ -6,21 +6,18 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.nemesis.base import FaultInjector
+from splitbrain.nemesis.call_actions import CALL_FAULTS, action_of, describe
+from splitbrain.nemesis.call_points import AFTER
 from splitbrain.nemesis.events import is_request
 
 if TYPE_CHECKING:
     from splitbrain.nemesis.call_events import Hold
-
-CALL_FAULTS: Final = {
-    "lost-reply": "after-request",
-    "late-request": "before-request",
-    "dropped-request": "before-request",
-}
-"""The faults that affect a single call, each with the event at which it can do so."""
 
 _STALL_T: Final = 2.5
 """For how many election timeouts a call is withheld, so that its caller may give up."""
@@ -29,11 +26,13 @@ _STALL_S_MAX: Final = 30.0
 
 def side_problem(fault: str, point: str) -> str | None:
     """Return why a fault cannot wait for this side of a call, or None if it can."""
-    event = CALL_FAULTS.get(fault)
-    if event is None or not is_request(point) or point.startswith(event):
+    side = CALL_FAULTS.get(fault)
+    if side is None or not is_request(point) or point.startswith(side):
         return None
-    reason = "there is no reply yet" if fault == "lost-reply" else "the request has arrived"
-    return f"{fault} cannot wait for '{point}', because {reason} at that point. Use {event}"
+    reason = "there is no reply yet" if side == AFTER else "the request has arrived"
+    return (
+        f"{fault} cannot wait for '{point}', because {reason} at that point. Use {side}-request"
+    )
 
 
 def is_targeted(
@@ -53,33 +52,34 @@ def is_targeted(
 
 
 async def strike_call(injection: Injection, hold: Hold, election_s: float) -> Sequence[Proof]:
-    """Lose or delay a held call. The fault is over when this returns."""
+    """Apply a fault to a held call. The fault is over when this returns."""
     caller, callee = hold.services
     is_between_services = caller not in (hold.caller, callee)
     injection.targets = (f"{caller}/{callee}" if is_between_services else caller,)
-    parameters, is_late = injection.parameters, injection.fault == "late-request"
+    fault, parameters = injection.fault, injection.parameters
     parameters.pop("share", None)
-    stalls = is_late or parameters.get("ending") == "stall"
     stall_s = min(_STALL_T * election_s, _STALL_S_MAX)
-    held_s = stall_s if stalls else parameters.get("after_ms", 0) / 1000
-    hold.extend(held_s + _STALL_S_MAX)
-    await asyncio.sleep(held_s)
-    was_held = hold.is_active
-    hold.end(drop=not is_late)
-    part = "reply" if injection.fault == "lost-reply" else "request"
-    duration = f" for {held_s:g} s" if held_s else ""
-    ending = "forwarded it" if is_late else "reset the connection"
-    observed = f"the proxy held the {part}{duration}, and then {ending}"
+    action = action_of(fault, stall_s)
+    if not action.hold_s:
+        stalls = parameters.get("ending") == "stall"
+        action = replace(
+            action, hold_s=stall_s if stalls else parameters.get("after_ms", 0) / 1000
+        )
     target = f"{hold.caller}->{hold.callee}"
-    return [Proof(target=target, effective=was_held, observed=observed if was_held else "")]
+    if action.ending == "error" and not hold.accepts_error:
+        observed = "only calls of HTTP and gRPC can be answered with an error"
+        return [Proof(target=target, effective=False, observed=observed)]
+    hold.extend(action.hold_s + _STALL_S_MAX)
+    await asyncio.sleep(action.hold_s)  # other faults may hold the same call for longer
+    was_held = hold.is_active
+    hold.end(action)
+    observed = describe(action, CALL_FAULTS[fault]) if was_held else ""
+    return [Proof(target=target, effective=was_held, observed=observed)]
 
 
-class DroppedRequest(FaultInjector):
-    """Resets the connection of the call that triggers it, before the request arrives."""
+class _SingleCallFault(FaultInjector):
+    """A fault that has no effect other than ``strike_call``."""
 
-    name = "dropped-request"
-    description = "Drops the request of one call between services."
-    legend = "request dropped"
     scheduled_only = True
 
     @classmethod
@@ -88,5 +88,30 @@ class DroppedRequest(FaultInjector):
             at = start.parameters.get("at")
             points = at if at and isinstance(at, list | tuple) else [at]
             if not all(is_request(str(point)) for point in points):
-                return "must wait for a call. Set its parameter at to before-request(PATTERN)"
+                side = CALL_FAULTS[cls.name]
+                return f"must wait for a call. Set its parameter at to {side}-request(PATTERN)"
         return None
+
+
+class DroppedRequest(_SingleCallFault):
+    """Resets the connection of the call that triggers it, before the request arrives."""
+
+    name = "dropped-request"
+    description = "Drops the request of one call between services."
+    legend = "request dropped"
+
+
+class RejectedRequest(_SingleCallFault):
+    """Answers the call that triggers it with an error, before the request arrives."""
+
+    name = "rejected-request"
+    description = "Answers one call between services with an error, without executing it."
+    legend = "request rejected"
+
+
+class ErrorReply(_SingleCallFault):
+    """Replaces the reply to the call that triggers it with an error."""
+
+    name = "error-reply"
+    description = "Answers one call between services with an error, after executing it."
+    legend = "reply replaced with an error"

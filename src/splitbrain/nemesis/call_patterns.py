@@ -21,6 +21,20 @@ _LINK: Final = re.compile(r"([^\s>]+)->([^\s>]+)(?: |$)")
 _SQL_ASTERISK: Final = re.compile(r"(?<=SELECT )\*(?= FROM )|(?<=\w\()\*(?=\))")
 
 
+def split_call(text: str) -> tuple[str, str, str, str]:
+    """Return the caller, the callee, the shape and the outcome. Any of them may be missing.
+
+    >>> split_call("web->db INSERT orders => data")
+    ('web', 'db', 'INSERT orders', 'data')
+    """
+    caller = callee = outcome = ""
+    if ending := _OUTCOME.search(text):
+        text, outcome = text[: ending.start()], ending[1]
+    if link := _LINK.match(text):
+        text, caller, callee = text[link.end() :], link[1], link[2]
+    return caller, callee, text, outcome
+
+
 class CallPattern(NamedTuple):
     """A parsed pattern.
 
@@ -43,16 +57,14 @@ class CallPattern(NamedTuple):
         A recorded point has a link and a count. Its ``SELECT * FROM`` and ``count(*)`` are literal,
         so that it does not match the queries for other columns.
         """
-        outcome = _OUTCOME.search(text)
-        text = text[: outcome.start()] if outcome else text
-        link = _LINK.match(text)
-        caller, callee = (
-            "" if "*" in it else it for it in (link.groups() if link else ("", ""))
-        )
+        caller, callee, _, outcome = split_call(text)
+        if outcome:
+            text = _OUTCOME.sub("", text)
+        caller, callee = ("" if "*" in name else name for name in (caller, callee))
         glob = re.sub(r"[?\[]", r"[\g<0>]", text) or "*"
         if caller and callee and is_counted:
             glob = _SQL_ASTERISK.sub("[*]", glob)
-        return cls(glob, caller, callee, outcome[1] if outcome else "")
+        return cls(glob, caller, callee, outcome)
 
     def problem(self, side: str) -> str:
         """Return why an event on this side of a request cannot have the pattern, or ""."""

@@ -28,7 +28,8 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
-from splitbrain.nemesis.call_faults import CALL_FAULTS, strike_call
+from splitbrain.nemesis.call_actions import CALL_FAULTS
+from splitbrain.nemesis.call_faults import strike_call
 from splitbrain.nemesis.chains import chain_schedule
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
 from splitbrain.nemesis.ledger import HOLDS

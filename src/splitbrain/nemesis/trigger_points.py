@@ -34,7 +34,8 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
-from splitbrain.nemesis.call_faults import CALL_FAULTS, is_targeted
+from splitbrain.nemesis.call_actions import CALL_FAULTS
+from splitbrain.nemesis.call_faults import is_targeted
 from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, is_request, split_points
 from splitbrain.nemesis.targets import LEADER_ROLES, SystemFaults, exchange_names, resolve_roles
 

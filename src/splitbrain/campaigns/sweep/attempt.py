@@ -22,7 +22,7 @@ from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
+from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState, Trigger
 
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test, to learn its idle calls."""
@@ -123,6 +123,7 @@ class Attempt:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
         self._is_first = is_first
         links, has_programs = list(self.application.links), bool(self.application.programs)
+        self.application.proxies.set_triggers([Trigger(id=1, links=frozenset(links))])
         await self.application.proxies.watch(links, self._on_call, connections=has_programs)
         recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
         startup = Startup(
@@ -141,6 +142,7 @@ class Attempt:
         if self._is_over or (held.shape == CONNECT and caller not in self.traffic.starting):
             self.application.proxies.release(held)
             return
+        self.application.proxies.keep(held)
         call, point = self.traffic.observe(held)
         proceed = partial(self._proceed, held, call, point)
         if self._race is not None and not call.is_observer:

@@ -13,7 +13,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet
-from splitbrain.nemesis.call_faults import DroppedRequest
+from splitbrain.nemesis.call_faults import DroppedRequest, ErrorReply, RejectedRequest
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.nemesis.stacks.calls import StackLateRequest, StackLostReply, StackPartition
@@ -104,5 +104,6 @@ def stack_faults(system: Composite, generic: FaultSet) -> FaultSet:
     kinds = {name: fault.kind for name, fault in generic.injectors.items() if fault.kind}
     kinds |= {name: Fault.CLIENT_LINKS for name in kinds if name.startswith("client-")}
     targets = StackTargets(system, {**kinds, "restart": Fault.KILL}, own)
-    injectors = {**generic.injectors, **own, DroppedRequest.name: DroppedRequest}
+    at_calls = {fault.name: fault for fault in (DroppedRequest, RejectedRequest, ErrorReply)}
+    injectors = {**generic.injectors, **own, **at_calls}
     return FaultSet({**generic.nemeses, **own}, injectors, targets)

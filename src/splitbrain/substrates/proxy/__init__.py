@@ -3,7 +3,8 @@
 ``__main__`` is that process, ``relay`` handles its connections, and ``client`` controls it. The
 ``local`` substrate uses one process for the links between nodes. For faults between clients and
 servers, ``routes`` uses another one, and ``traps`` holds single requests and replies in it.
-A link can also recognize the calls in its connections (``protocols``), and hold each one (``gates``).
+A link can also recognize the calls in its connections (``protocols``), and stop at each one
+(``gates``). ``watch`` decides which of them are held.
 
 This module defines the protocol of the process, which uses one JSON object per line::
 
@@ -13,20 +14,23 @@ This module defines the protocol of the process, which uses one JSON object per 
     <- {"id":2}
 
 ``set`` carries complete states rather than changes, so it is idempotent. Messages with the ID 0
-get no reply. They report a held call, and decide what happens to it::
+get no reply. They report a call, and decide what happens to one that is held::
 
-    <- {"id":0,"call":{"number":7,"side":"request","link":"n1->n2","shape":"GET k", ...}}
-    -> {"id":0,"op":"release","call":7,"side":"request"}
+    <- {"id":0,"call":{"number":7,"side":"request","link":"n1->n2","state":"held", ...}}
+    -> {"id":0,"op":"act","call":7,"side":"request","action":{"ending":"reset"}}
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal
 
 import msgspec
 
 CONNECT: Final = "connect"
 """The shape with which a new connection is held. It is like a request that has no reply."""
+UNCONFIRMED_HOLD_S: Final = 5.0
+"""How long a call is held if the proxy's client does not respond to its report."""
 
 
 class Flow(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -86,11 +90,17 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A call that waits at a gate. ``protocols.base.Call`` describes the remaining attributes.
+    """A call that has reached a gate. ``protocols.base.Call`` describes the remaining attributes.
 
     Attributes:
         number: identifies the call, and is the same for its request and its reply.
-        side: what is held. A call is ``abandoned``, and not held, if its connection has ended.
+        side: what has reached the gate. A call is ``abandoned`` if it will get no reply.
+        time_ns: when that happened, on the machine's monotonic clock.
+        state: ``held`` if the gate waits for a decision, and ``struck`` if the proxy has begun the
+            action of a trigger.
+        triggers: the IDs of the triggers that have counted it.
+        accepts_error: whether the proxy can answer it with an error.
+        request_digests: stand for its values (see ``digests``), like ``reply_digests``.
     """
 
     number: int
@@ -101,6 +111,70 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     writes: bool
     outcome: str = ""
     status: str = ""
+    may_write: bool = True
+    has_reply: bool = True
+    time_ns: int = 0
+    state: Literal["forwarded", "held", "struck"] = "forwarded"
+    triggers: tuple[int, ...] = ()
+    accepts_error: bool = False
+    request_digests: tuple[str, ...] = ()
+    reply_digests: tuple[str, ...] = ()
+
+
+class Likeness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """Selects calls by the digests of their requests and replies. None accepts any values."""
+
+    requests: frozenset[str] | None = None
+    replies: frozenset[str] | None = None
+
+    def includes(self, request: Iterable[str], reply: Iterable[str]) -> bool:
+        if self.requests is not None and self.requests.isdisjoint(request):
+            return False
+        return self.replies is None or not self.replies.isdisjoint(reply)
+
+
+class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """What happens to a held call. The default forwards it immediately.
+
+    Attributes:
+        hold_s: how much longer it is held.
+        ending: whether it is then forwarded, its connection is reset, or the caller gets an error.
+        cuts: the links that have ``cut_state`` while it is held.
+    """
+
+    hold_s: float = 0.0
+    ending: Literal["forward", "reset", "error"] = "forward"
+    cuts: tuple[str, ...] = ()
+    cut_state: LinkState = LinkState()
+
+
+class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The calls that a fault or a race waits for. An empty side, shape or outcome matches any.
+
+    Attributes:
+        unlike: the calls that do not match, although they have the shape.
+        first: the number of the first match that is held. All later ones are also held.
+        action: if given, the proxy applies it to that match by itself, and holds no other.
+    """
+
+    id: int
+    links: frozenset[str]
+    side: str = ""
+    shape: str = ""
+    outcome: str = ""
+    unlike: Likeness | None = None
+    first: int = 1
+    action: Action | None = None
+
+    def matches(self, call: HeldCall) -> bool:
+        if self.unlike and self.unlike.includes(call.request_digests, call.reply_digests):
+            return False
+        return (
+            call.link in self.links
+            and self.side in ("", call.side)
+            and self.shape in ("", call.shape)
+            and self.outcome in ("", call.outcome)
+        )
 
 
 class TrapSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -141,18 +215,20 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A request to the proxy process.
 
     Attributes:
-        op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``release``, ``drop``, ``counts`` or
-            ``ping``.
+        op: ``open``, ``set``, ``arm``, ``disarm``, ``watch``, ``triggers``, ``keep``, ``act``,
+            ``counts`` or ``ping``.
         links: the links to create, for ``open``.
         seed: the seed for jitter, for ``open``.
         states: the new link states, for ``set``.
         trap_id: identifies a trap, for ``arm`` and ``disarm``.
         trap: what the trap does, for ``arm``.
         names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
-            are held from now on.
-        connections: for ``watch``, whether new connections are also held.
-        call: the number of a held call, for ``release`` and ``drop``.
+            are reported from now on.
+        connections: for ``watch``, whether new connections are also reported.
+        triggers: all calls that are held from now on, for ``triggers``.
+        call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
+        action: what happens to it, for ``act``.
     """
 
     id: int
@@ -164,8 +240,10 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
     connections: bool = False
+    triggers: tuple[Trigger, ...] = ()
     call: int = 0
     side: str = ""
+    action: Action = Action()
 
 
 class Counts(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -197,3 +275,4 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     counts: dict[str, Counts] = {}
     report: TrapReport = TrapReport()
     call: HeldCall | None = None
+    plumbing: int = 0

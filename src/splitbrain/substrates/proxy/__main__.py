@@ -11,23 +11,27 @@ import asyncio
 import os
 import signal
 import sys
+from collections.abc import Callable
 
 import msgspec
 
 from splitbrain.env.real import reuse_large_blocks
 from splitbrain.substrates.proxy import Reply, Request, TrapReport
-from splitbrain.substrates.proxy.gates import Watch
 from splitbrain.substrates.proxy.relay import Link
 from splitbrain.substrates.proxy.traps import Trap
+from splitbrain.substrates.proxy.watch import Watch
 
 
 class _Server:
     """All links of one run."""
 
-    def __init__(self) -> None:
+    def __init__(self, send: Callable[[Reply], None]) -> None:
         self._links: dict[str, Link] = {}
         self._traps: dict[int, tuple[Trap, list[Link]]] = {}
-        self._watch = Watch(lambda call: _send(Reply(id=0, call=call)))
+        self._watch = Watch(
+            report=lambda call: send(Reply(id=0, call=call)),
+            set_state=lambda name, state: self._links[name].set(state),
+        )
 
     async def handle(self, line: bytes) -> Reply:
         request = msgspec.json.decode(line, type=Request)
@@ -54,11 +58,8 @@ class _Server:
             self._arm(request)
         elif request.op == "disarm":
             return Reply(id=request.id, report=self._disarm(request.trap_id))
-        elif request.op == "watch":
-            self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
-            self._watch.connections = request.connections
-        elif request.op in ("release", "drop"):
-            self._watch.decide(request.call, request.side, drop=request.op == "drop")
+        elif request.op in ("watch", "triggers", "keep", "act"):
+            self._control_calls(request)
         elif request.op == "counts":
             return Reply(
                 id=request.id,
@@ -66,7 +67,19 @@ class _Server:
             )
         elif request.op != "ping":
             raise ValueError(f"unknown operation {request.op!r}")
-        return Reply(id=request.id)
+        return Reply(id=request.id, plumbing=self._watch.plumbing)
+
+    def _control_calls(self, request: Request) -> None:
+        if request.op == "watch":
+            self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
+            self._watch.connections = request.connections
+            self._watch.plumbing = 0
+        elif request.op == "triggers":
+            self._watch.set_triggers(request.triggers)
+        elif request.op == "keep":
+            self._watch.keep(request.call, request.side)
+        else:
+            self._watch.act(request.call, request.side, request.action)
 
     def _arm(self, request: Request) -> None:
         trap, links = Trap(request.trap), [self._links[name] for name in request.names]
@@ -85,18 +98,20 @@ class _Server:
         return trap.report
 
 
-def _send(reply: Reply) -> None:
-    os.write(1, msgspec.json.encode(reply) + b"\n")
-
-
 async def _serve() -> None:
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=1 << 22)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
-    server = _Server()
+    # A blocking write would stop all links while the client does not read the reports.
+    output, _ = await loop.connect_write_pipe(asyncio.Protocol, sys.stdout)
+
+    def send(reply: Reply) -> None:
+        output.write(msgspec.json.encode(reply) + b"\n")
+
+    server = _Server(send)
     while (line := await reader.readline()).endswith(b"\n"):
         if (reply := await server.handle(line)).id:
-            _send(reply)
+            send(reply)
 
 
 def main() -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
+import time
 from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
@@ -13,6 +14,8 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import HarnessError, HostError
 from splitbrain.substrates.proxy import (
+    UNCONFIRMED_HOLD_S,
+    Action,
     Counts,
     HeldCall,
     LinkSpec,
@@ -21,10 +24,13 @@ from splitbrain.substrates.proxy import (
     Request,
     TrapReport,
     TrapSpec,
+    Trigger,
 )
 from splitbrain.substrates.tools.child import PipedProcess, describe_exit
 
 _TIMEOUT_S = 10.0
+_CONFIRMATION_S = UNCONFIRMED_HOLD_S - 1
+"""Leaves time for a confirmation to reach the proxy."""
 _CALL_PREFIX = b'{"id":0,'
 _DECODER = msgspec.json.Decoder(Reply)
 
@@ -79,23 +85,49 @@ class Proxies:
         *,
         connections: bool = False,
     ) -> None:
-        """Hold the calls of these links, and of no others. The links must have ``parses``.
+        """Report the calls of these links, and of no others. The links must have ``parses``.
 
-        ``listener`` gets each held call, and must see that it is eventually released or dropped.
-        With ``connections``, that includes each new connection.
+        ``listener`` gets each call, and must answer a held one with ``keep``, ``act``, ``release``
+        or ``drop``. With ``connections``, each new connection is also reported.
         """
         self._listener = listener
         await self._request(
             Request(id=0, op="watch", names=tuple(names), connections=connections)
         )
 
+    def set_triggers(self, triggers: Sequence[Trigger]) -> None:
+        """Select the reported calls that are held. This has taken effect after ``catch_up``."""
+        self._send(Request(id=0, op="triggers", triggers=tuple(triggers)))
+
+    async def catch_up(self) -> int:
+        """Wait until the listener has received every call so far.
+
+        Return how many exchanges since ``watch`` were not calls.
+        """
+        return (await self._request(Request(id=0, op="ping"))).plumbing
+
+    def keep(self, call: HeldCall) -> bool:
+        """Hold a call until it is acted on. Return False if it is not held, or may not be any more."""
+        if call.state != "held":
+            return False
+        if time.monotonic_ns() - call.time_ns > _CONFIRMATION_S * 1e9:
+            self.release(call)
+            return False
+        self._send(Request(id=0, op="keep", call=call.number, side=call.side))
+        return True
+
+    def act(self, call: HeldCall, action: Action) -> None:
+        """Begin an action on a held request or reply. It replaces any action in progress."""
+        if call.state != "forwarded":
+            self._send(Request(id=0, op="act", call=call.number, side=call.side, action=action))
+
     def release(self, call: HeldCall) -> None:
         """Forward the held request or reply."""
-        self._send(Request(id=0, op="release", call=call.number, side=call.side))
+        self.act(call, Action())
 
     def drop(self, call: HeldCall) -> None:
         """Reset the connection, so that the held request or reply never arrives."""
-        self._send(Request(id=0, op="drop", call=call.number, side=call.side))
+        self.act(call, Action(ending="reset"))
 
     async def counts(self) -> Mapping[str, Counts]:
         """Return the proxies' counts. They are supporting evidence, not proof of effect."""

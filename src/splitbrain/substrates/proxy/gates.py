@@ -1,45 +1,26 @@
-"""Gates, which hold each call of a connection until the proxy's client has decided its fate.
+"""Gates, at which the calls of a connection can be held. ``watch`` decides which ones are.
 
-A watched call is held twice: before the server receives its request, and before the client receives
-its reply. Everything behind it in the same direction waits too, so the order of bytes is kept.
+A call passes two gates: before the server receives its request, and before the client receives
+its reply. Everything behind a held call in the same direction waits too, so the order of bytes is kept.
 """
 
 from __future__ import annotations
 
 import asyncio
-import itertools
+import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
 from splitbrain.substrates.proxy import CONNECT, HeldCall
+from splitbrain.substrates.proxy.digests import digests_of
 from splitbrain.substrates.proxy.pipe import REPLAY_GAP_S, Ending, Item
 from splitbrain.substrates.proxy.protocols.base import Call, Parser
+from splitbrain.substrates.proxy.watch import Watch
 
 Side = Literal["request", "reply"]
 _PENDING_MAX: Final = 100_000
 """How many calls without a reply a connection remembers."""
-
-
-class Watch:
-    """The calls that one proxy process holds.
-
-    Attributes:
-        links: the names of the links whose calls are held.
-        connections: whether their new connections are also held, at the client's first bytes.
-    """
-
-    def __init__(self, report: Callable[[HeldCall], None]) -> None:
-        self.report = report
-        self.links: frozenset[str] = frozenset()
-        self.connections = False
-        self.numbers = itertools.count(1)
-        self.held: dict[tuple[int, str], Gate] = {}
-
-    def decide(self, number: int, side: str, *, drop: bool) -> None:
-        """Release a held call, or reset its connection. The connection may have ended meanwhile."""
-        if gate := self.held.pop((number, side), None):
-            gate.connection.reset() if drop else gate.release()
 
 
 class ParsedConnection:
@@ -55,44 +36,56 @@ class ParsedConnection:
         self.watch, self.reset = watch, reset
         self._link = link
         self._pending: dict[Call, int] = {}
+        self._has_sent_plumbing = False
         self.requests = Gate(self, "request", parser.from_client)
         self.replies = Gate(self, "reply", parser.from_server)
         if watch.connections:
-            self.requests.begin_with(Call("tcp", CONNECT, writes=False))
+            connect = Call("tcp", CONNECT, writes=False, may_write=False, has_reply=False)
+            self.requests.begin_with(connect)
 
     def hold(self, call: Call, gate: Gate) -> bool:
         """Report a call if its link is watched, and return whether the gate must wait."""
         number = self._pending.pop(call, 0) or next(self.watch.numbers)
-        if (
-            gate is self.requests
-            and call.shape != CONNECT
-            and len(self._pending) < _PENDING_MAX
-        ):
+        if gate is self.requests and call.has_reply and len(self._pending) < _PENDING_MAX:
             self._pending[call] = number
         if self._link not in self.watch.links:
             return False
-        self.watch.held[number, gate.side] = gate
-        self._report(call, number, gate.side)
-        return True
+        return self.watch.offer(self._describe(call, number, gate.side), gate)
 
     def abandon(self) -> None:
         """Report the calls that will get no reply, because the connection has ended."""
         pending, self._pending = self._pending, {}
-        for call, number in pending.items() if self._link in self.watch.links else ():
-            self._report(call, number, "abandoned")
+        if self._link in self.watch.links:
+            for call, number in pending.items():
+                self.watch.offer(self._describe(call, number, "abandoned"), None)
 
-    def _report(self, call: Call, number: int, side: Side | Literal["abandoned"]) -> None:
-        self.watch.report(
-            HeldCall(
-                number=number,
-                side=side,
-                link=self._link,
-                protocol=call.protocol,
-                shape=call.shape,
-                writes=call.writes,
-                outcome=call.outcome if side == "reply" else "",
-                status=call.status if side == "reply" else "",
-            )
+    def count_plumbing(self, side: Side, *, has_call: bool) -> None:
+        """Count the exchanges in which the parser has found no call, given each chunk of bytes."""
+        is_plumbing = not (has_call or self._pending)
+        if side == "request":
+            self._has_sent_plumbing = is_plumbing
+        elif self._has_sent_plumbing:
+            self._has_sent_plumbing = False
+            if is_plumbing and self._link in self.watch.links:
+                self.watch.plumbing += 1
+
+    def _describe(self, call: Call, number: int, side: Side | Literal["abandoned"]) -> HeldCall:
+        is_reply = side == "reply"
+        return HeldCall(
+            number=number,
+            side=side,
+            link=self._link,
+            protocol=call.protocol,
+            shape=call.shape,
+            writes=call.writes,
+            outcome=call.outcome if is_reply else "",
+            status=call.status if is_reply else "",
+            may_write=call.may_write,
+            has_reply=call.has_reply,
+            time_ns=time.monotonic_ns(),
+            accepts_error=call.protocol in ("http", "grpc"),
+            request_digests=digests_of(call.content),
+            reply_digests=digests_of(call.result) if is_reply else (),
         )
 
 
@@ -127,6 +120,9 @@ class Gate:
             parts = self._parse(item if isinstance(item, bytes) else b"")
             self.queued_bytes += sum(len(part) for part in parts if isinstance(part, bytes))
             self._queue.extend(parts)
+            if not self._has_ended:
+                has_call = any(isinstance(part, Call) for part in parts)
+                self.connection.count_plumbing(self.side, has_call=has_call)
         if isinstance(item, Ending):
             self._queue.append(item)
         if not self._is_holding:
@@ -137,6 +133,10 @@ class Gate:
         # If a late request arrived together with its sender's FIN, a server might not execute it.
         is_late = self._has_ended and loop.time() - self._held_since > REPLAY_GAP_S
         self._advance(delays_ending=is_late and self.side == "request")
+
+    def answer_with_error(self) -> None:
+        """Give the caller an error instead of forwarding the held request or reply."""
+        self.connection.reset()
 
     def close(self) -> None:
         self._queue.clear()

@@ -18,10 +18,11 @@ from collections.abc import Callable, Sequence
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
-from splitbrain.substrates.proxy.gates import Gate, ParsedConnection, Watch
+from splitbrain.substrates.proxy.gates import Gate, ParsedConnection
 from splitbrain.substrates.proxy.pipe import END, RESET, Ending, Item, Pipe, Wire
 from splitbrain.substrates.proxy.redirection import bound_socket, original_port
 from splitbrain.substrates.proxy.traps import Trap
+from splitbrain.substrates.proxy.watch import Watch
 
 BUFFER_BYTES_MAX = 1 << 20
 """How many bytes one direction of a connection buffers before the proxy stops reading."""

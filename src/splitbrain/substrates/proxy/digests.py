@@ -1,0 +1,47 @@
+"""Digests of a call's values, with which calls of one shape are compared outside the proxy."""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from typing import Final
+
+_TOKEN: Final = re.compile(rb"[A-Za-z0-9_+.-]+")
+_DIGIT: Final = re.compile(rb"\d")
+_SHORT_BYTES_MAX: Final = 4
+_WORD_BYTES_MIN: Final = 3
+_EXAMINED_BYTES_MAX: Final = 4096
+
+
+def digests_of(content: bytes | None) -> tuple[str, ...]:
+    """Return three digests, each of which ignores more than the previous one.
+
+    The first covers every byte. The second ignores long numbers and IDs, such as timestamps. The
+    third covers only the words. Unknown content has no digests.
+
+    >>> one, other = digests_of(b"pay 5 at 1700000001"), digests_of(b"pay 5 at 1700000002")
+    >>> [a == b for a, b in zip(one, other)]
+    [False, True, True]
+    >>> [a == b for a, b in zip(one, digests_of(b"pay 7 at 1700000001"))]
+    [False, False, True]
+    """
+    if content is None:
+        return ()
+    start = content[:_EXAMINED_BYTES_MAX]
+    without_ids = _TOKEN.sub(_mask_id, start)
+    words = b" ".join(filter(_is_word, _TOKEN.findall(start)))
+    return _digest(b"all", content), _digest(b"short", without_ids), _digest(b"words", words)
+
+
+def _mask_id(token: re.Match[bytes]) -> bytes:
+    is_id = len(token[0]) > _SHORT_BYTES_MAX and _DIGIT.search(token[0])
+    return b"?" if is_id else token[0]
+
+
+def _is_word(token: bytes) -> bool:
+    """Binary numbers often contain one or two letters by chance."""
+    return len(token) >= _WORD_BYTES_MIN and not _DIGIT.search(token)
+
+
+def _digest(kind: bytes, data: bytes) -> str:
+    return hashlib.blake2b(data, digest_size=8, person=kind).hexdigest()

@@ -1,0 +1,135 @@
+"""Decides which calls the gates hold, and performs the actions that faults take on them.
+
+Every call of a watched link is reported, but only those that a trigger waits for are held. The
+proxy's client may be unable to respond, for example while a native library holds Python's global
+interpreter lock. A trigger can therefore carry its own action, and a hold that is not confirmed
+in time ends by itself.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import Counter
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from splitbrain.substrates.proxy import UNCONFIRMED_HOLD_S, Action, HeldCall, LinkState, Trigger
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.proxy.gates import Gate
+
+
+@dataclass
+class _Hold:
+    gate: Gate
+    timer: asyncio.TimerHandle | None = None
+    cuts: tuple[str, ...] = ()
+
+
+class Watch:
+    """The calls that one proxy process reports and holds.
+
+    Args:
+        set_state: changes the faults of a link, given its name.
+
+    Attributes:
+        links: the names of the links whose calls are reported.
+        connections: whether their new connections are also reported, at the client's first bytes.
+        plumbing: how many exchanges on these links were not calls, such as logins.
+    """
+
+    def __init__(
+        self, report: Callable[[HeldCall], None], set_state: Callable[[str, LinkState], None]
+    ) -> None:
+        self.links: frozenset[str] = frozenset()
+        self.connections = False
+        self.plumbing = 0
+        self.numbers = itertools.count(1)
+        self._report, self._set_state = report, set_state
+        self._triggers: Sequence[Trigger] = ()
+        self._matches = Counter[int]()
+        self._expired: set[int] = set()
+        self._holds: dict[tuple[int, str], _Hold] = {}
+        self._cuts = Counter[str]()
+
+    def set_triggers(self, triggers: Sequence[Trigger]) -> None:
+        """Replace the triggers. One that keeps its ID continues to count."""
+        self._triggers = triggers
+        self._matches = Counter({each.id: self._matches[each.id] for each in triggers})
+        self._expired.intersection_update(self._matches)
+
+    def offer(self, call: HeldCall, gate: Gate | None) -> bool:
+        """Report a call, and return whether its gate must wait. An abandoned call has no gate."""
+        if gate is None:
+            self._report(call)
+            return False
+        matching = [trigger for trigger in self._triggers if trigger.matches(call)]
+        ids = tuple(trigger.id for trigger in matching)
+        self._matches.update(ids)
+        acting = next(filter(self._is_acting, matching), None)
+        holding = [trigger.id for trigger in matching if self._is_holding(trigger)]
+        loop, key = asyncio.get_running_loop(), (call.number, call.side)
+        if acting is not None and acting.action is not None:
+            self._report(replace(call, triggers=ids, state="struck"))
+            self._holds[key] = _Hold(gate)
+            loop.call_soon(self.act, *key, acting.action)  # once the gate has begun to wait
+        elif holding:
+            self._report(replace(call, triggers=ids, state="held"))
+            timer = loop.call_later(UNCONFIRMED_HOLD_S, self._expire, key, holding)
+            self._holds[key] = _Hold(gate, timer)
+        else:
+            self._report(replace(call, triggers=ids))
+        return key in self._holds
+
+    def _is_acting(self, trigger: Trigger) -> bool:
+        return trigger.action is not None and self._matches[trigger.id] == trigger.first
+
+    def _is_holding(self, trigger: Trigger) -> bool:
+        if trigger.action is not None or trigger.id in self._expired:
+            return False
+        return self._matches[trigger.id] >= trigger.first
+
+    def _expire(self, key: tuple[int, str], trigger_ids: Sequence[int]) -> None:
+        self._expired.update(trigger_ids)
+        self.act(*key, Action())
+
+    def keep(self, number: int, side: str) -> None:
+        """Hold a call until ``act`` is called."""
+        hold = self._holds.get((number, side))
+        if hold is not None and hold.timer is not None:
+            hold.timer.cancel()
+
+    def act(self, number: int, side: str, action: Action) -> None:
+        """Begin an action, which replaces any earlier one. The hold may have ended already."""
+        hold = self._holds.get((number, side))
+        if hold is None:
+            return
+        self.keep(number, side)
+        self._change_cuts(hold, action)
+        if action.hold_s:
+            loop = asyncio.get_running_loop()
+            ending = Action(ending=action.ending)
+            hold.timer = loop.call_later(action.hold_s, self.act, number, side, ending)
+            return
+        del self._holds[number, side]
+        if action.ending == "reset":
+            hold.gate.connection.reset()
+        elif action.ending == "error":
+            hold.gate.answer_with_error()
+        else:
+            hold.gate.release()
+
+    def _change_cuts(self, hold: _Hold, action: Action) -> None:
+        """A link is restored when the last action that has cut it ends."""
+        previous, hold.cuts = hold.cuts, action.cuts
+        for link in previous:
+            self._cuts[link] -= 1
+            if not self._cuts[link]:
+                self._set_state(link, LinkState())
+        for link in action.cuts:
+            self._cuts[link] += 1
+            self._set_state(link, action.cut_state)
