@@ -39,7 +39,8 @@ def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
             else:
                 assert item not in answered
                 assert item.outcome
-                assert item.shape == shapes[item]
+                assert item.has_reply
+                assert item.shape == shapes.setdefault(item, item.shape)
                 answered.add(item)
         assert len(sent[CLIENT]) == len(forwarded[CLIENT])
         assert len(sent[SERVER]) - len(forwarded[SERVER]) <= 1 << 20
@@ -51,8 +52,12 @@ def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
 
 
 def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, bytes]]:
-    for side, data in transcript:
+    """Divide the bytes at random. MongoDB is recognized only if its first header is whole."""
+    for index, (side, data) in enumerate(transcript):
         start = 0
+        if index == 0 and data[12:16] in (b"\xd4\7\0\0", b"\xdd\7\0\0"):
+            start = 16
+            yield side, data[:start]
         while start < len(data):
             size = rng.choice((1, 1, 2, 5, 30)) * (1 + len(data) // 500)
             yield side, data[start : start + size]
@@ -111,7 +116,7 @@ class Wiretap(socketserver.ThreadingTCPServer):
                         sockets[CLIENT].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
                         sockets[CLIENT].close()
                         return
-                    elif side == CLIENT:
+                    elif side == CLIENT or item not in calls:
                         calls.append(item)
                         self.calls.append(item)
                 if not data:

@@ -5,7 +5,15 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from splitbrain.substrates.proxy.protocols import http, mysql, postgres, redis
+from splitbrain.substrates.proxy.protocols import (
+    amqp,
+    http,
+    mongodb,
+    mongodb_messages,
+    mysql,
+    postgres,
+    redis,
+)
 from splitbrain.substrates.proxy.protocols.base import Call
 from splitbrain.substrates.proxy.protocols.exchanges import Exchanges
 from splitbrain.substrates.proxy.protocols.stream import (
@@ -75,6 +83,8 @@ class ConnectionParser:
 def _detect(client: Stream) -> Reading[Conversation]:
     """Choose among the protocols in which the client sends first."""
     first = yield from client.peek(1)
+    if mongodb_messages.begins_with_request(client):
+        return mongodb.MongoDB()
     if first == b"\x16" and (yield from client.peek(2)) == b"\x16\x03":
         raise Unreadable("tls")
     if first == b"\0" and postgres.is_startup((yield from client.peek(8))):
@@ -85,6 +95,8 @@ def _detect(client: Stream) -> Reading[Conversation]:
     while _WORD.fullmatch(start := (yield from client.peek(size))):
         size += 1
     word = start[:-1].decode()
+    if word == "AMQP" and (yield from client.peek(8)) in amqp.PROTOCOL_HEADERS:
+        return amqp.Amqp()
     if start[-1:].isspace() and (word in http.METHODS or redis.is_command(word)):
         if http.is_request_line((yield from client.peek_line())):
             return http.Http()

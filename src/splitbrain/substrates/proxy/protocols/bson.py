@@ -1,0 +1,105 @@
+"""Divides a BSON document into its fields. Malformed input raises ``ValueError``."""
+
+from __future__ import annotations
+
+import math
+import struct
+from collections.abc import Iterator
+from typing import NamedTuple
+
+_DOUBLE, _STRING, _DOCUMENT, _ARRAY = 1, 2, 3, 4
+_BOOLEAN, _REGEX, _INT32, _INT64 = 8, 11, 16, 18
+_FIXED_SIZES = {
+    1: 8,
+    6: 0,
+    7: 12,
+    8: 1,
+    9: 8,
+    10: 0,
+    16: 4,
+    17: 8,
+    18: 8,
+    19: 16,
+    127: 0,
+    255: 0,
+}
+_UNCOUNTED_BYTES = {2: 4, 3: 0, 4: 0, 5: 5, 12: 16, 13: 4, 14: 4, 15: 0}
+"""For the types that begin with a length: how many of their bytes it does not include."""
+_EMPTY_DOCUMENT_BYTES = 5
+
+
+class Value(NamedTuple):
+    """An encoded value. The methods return a neutral result if it has another type."""
+
+    kind: int = 0
+    data: bytes = b""
+
+    def text(self) -> bytes:
+        return self.data[4:-1] if self.kind == _STRING else b""
+
+    def number(self) -> int | None:
+        if self.kind in (_BOOLEAN, _INT32, _INT64):
+            return int.from_bytes(self.data, "little", signed=True)
+        if self.kind == _DOUBLE:
+            (number,) = struct.unpack("<d", self.data)
+            return int(number) if math.isfinite(number) else None
+        return None
+
+    def fields(self) -> Document:
+        """Return the fields of a document, or the elements of an array."""
+        return parse(self.data) if self.kind in (_DOCUMENT, _ARRAY) else Document()
+
+    def is_empty_array(self) -> bool:
+        return self.kind == _ARRAY and len(self.data) == _EMPTY_DOCUMENT_BYTES
+
+
+class Document(dict[str, Value]):
+    """The fields in their order. A missing field has a value of no type."""
+
+    def __missing__(self, name: str) -> Value:
+        return Value()
+
+
+def parse(data: bytes) -> Document:
+    """Return the fields of the document at the start of ``data``."""
+    document = Document()
+    end = length_at(data, 0) - 1
+    position = 4
+    while position < end:
+        kind = data[position]
+        start = data.index(0, position + 1) + 1
+        name = data[position + 1 : start - 1].decode("latin-1")
+        position = start + _size(kind, data, start)
+        if name in document:
+            raise ValueError("a field is repeated")
+        document[name] = Value(kind, data[start:position])
+    if position != end:
+        raise ValueError("a field extends beyond its document")
+    return document
+
+
+def sequence(data: bytes) -> Iterator[Value]:
+    """Divide concatenated documents."""
+    start = 0
+    while start < len(data):
+        end = start + length_at(data, start)
+        yield Value(_DOCUMENT, data[start:end])
+        start = end
+
+
+def length_at(data: bytes, start: int) -> int:
+    """Return the length with which a document or a section begins."""
+    length = int.from_bytes(data[start : start + 4], "little")
+    if not _EMPTY_DOCUMENT_BYTES <= length <= len(data) - start:
+        raise ValueError("a length is out of range")
+    return length
+
+
+def _size(kind: int, data: bytes, start: int) -> int:
+    if kind in _FIXED_SIZES:
+        return _FIXED_SIZES[kind]
+    if kind in _UNCOUNTED_BYTES:
+        return int.from_bytes(data[start : start + 4], "little") + _UNCOUNTED_BYTES[kind]
+    if kind == _REGEX:
+        return data.index(0, data.index(0, start) + 1) + 1 - start
+    raise ValueError("a field has an unknown type")
