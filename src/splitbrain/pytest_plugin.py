@@ -381,11 +381,12 @@ def _expected_verdict(item: pytest.Item) -> str | None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
     """Run all attempts of a sweep. A project's own marker ``sweep`` has no stack, and is ignored."""
-    kinds = (type(it) for marker in item.iter_markers("sweep") for it in marker.args)
-    has_project = any("compose" in marker.kwargs for marker in item.iter_markers("sweep"))
-    if not has_project and not any(
-        base.__module__.startswith("splitbrain.") for it in kinds for base in it.__mro__
-    ):
+    markers = list(item.iter_markers("sweep"))
+    kinds = (type(argument) for marker in markers for argument in marker.args)
+    modules = (base.__module__ for kind in kinds for base in kind.__mro__)
+    has_stack = any(module.startswith("splitbrain.") for module in modules)
+    has_project = any("compose" in marker.kwargs for marker in markers)
+    if not (has_stack or has_project) or item.config.getoption("setupplan", False):
         return None
     from splitbrain.pytest_sweeps import SweptTest
 
@@ -439,8 +440,6 @@ def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the verdict and the commands that repeat the run to a failure report."""
-    if _SWEEP_KEY in item.stash:
-        item.stash[_SWEEP_KEY].observe(call)
     report = yield
     if report.failed and call.when in ("setup", "call"):
         for result in item.stash.get(_RESULTS_KEY, []):

@@ -56,16 +56,12 @@ def test_incomplete_or_damaged_results_are_never_valid(sweep: Path, tmp_path: Pa
         assert [invoke(name, path).exit_code for name in ("check", "report")] == [2, 2]
 
 
-@pytest.mark.parametrize("command", ["replay", "shrink", "run", "compare"])
+@pytest.mark.parametrize("command", ["shrink", "run", "compare"])
 def test_commands_that_need_a_workload_explain_how_to_repeat(sweep: Path, command: str) -> None:
-    for name, advice in (
-        ("", REPEAT),
-        ("runs/2", REPEAT),
-        ("runs/1", "'--attempt=kill at p0'"),
-    ):
+    for name in ("", "runs/1"):
         result = invoke(command, *[sweep / name] * (1 + (command == "compare")))
         assert result.exit_code == 2
-        assert advice in result.stderr
+        assert f"splitbrain replay {sweep / name}" in result.stderr
 
 
 def test_prune_removes_whole_sweeps_of_each_test_but_no_unfinished_one(sweep: Path) -> None:

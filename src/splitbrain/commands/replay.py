@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from pathlib import Path
 
 import click
@@ -9,9 +10,10 @@ import msgspec
 
 from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
 from splitbrain.commands.help import Command
-from splitbrain.commands.output import exit_with, print_finished
+from splitbrain.commands.output import exit_with, print_finished, sweep_row
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.results.text import plural
+from splitbrain.errors import EXIT_CANNOT, RequestError
+from splitbrain.results.text import plural, visible
 
 
 @click.command(
@@ -19,7 +21,11 @@ from splitbrain.results.text import plural
     cls=Command,
     short_help="Repeat a stored run and compare the results.",
     platforms=LINUX_AND_MACOS,
-    exit_codes={0: "The replay matches the stored run.", 1: "The replay differs."},
+    exit_codes={
+        0: "The replay matches the stored run. For a sweep, the attempt is valid.",
+        1: "The replay differs. For a sweep, the attempt is invalid.",
+        3: "The verdict of a sweep's attempt is unknown.",
+    },
     examples=("splitbrain replay store/latest", "splitbrain replay store/latest --pdb n2@3.07"),
 )
 @RUN
@@ -40,15 +46,26 @@ def command(
     Replaying a simulated run must produce exactly the stored history. If the two histories differ,
     the first differing event is shown. For a run on real nodes, the same faults and operations are
     replayed, and only the verdicts are compared.
+
+    RUN can also be a sweep or one of its attempts. The stored pytest or `splitbrain sweep` command
+    then repeats the failing or given attempt, in the directory where the sweep ran. This executes
+    the sweep's test, so replay only directories that you trust.
     """
     from splitbrain.campaigns.replay import replay, stored_catalog
-    from splitbrain.results.stored_sweeps import reject_sweep
+    from splitbrain.results.stored_sweeps import is_attempt, is_sweep
 
+    if is_sweep(run) or is_attempt(run):
+        if pdb is not None:
+            raise RequestError(f"--pdb requires a simulated run, but {run} belongs to a sweep")
+        if load:
+            raise RequestError("--load does not apply to a sweep, which has its own command")
+        source = click.get_current_context().get_parameter_source("store")
+        is_default = source is click.core.ParameterSource.DEFAULT
+        exit_with(_replay_attempt(run, None if is_default else store, as_json=as_json))
     if as_json and pdb is not None:
         raise click.UsageError(
             "--pdb cannot be combined with --json, because both use standard output"
         )
-    reject_sweep(run, "replay")
     replayed = replay(run, stored_catalog(run, load), store, pdb)
     difference = replayed.difference
     if as_json:
@@ -71,3 +88,23 @@ def command(
         click.echo(f"now     {difference.repeated or '(end of history)'}")
         click.echo(f"cause   {difference.why}")
     exit_with(0 if replayed.outcome == "same" else 1)
+
+
+def _replay_attempt(path: Path, store: Path | None, *, as_json: bool) -> int:
+    """Repeat an attempt of a sweep, and return the exit code of its verdict."""
+    from splitbrain.campaigns.sweep.replay import repetition_of, run_pytest, run_sweep_command
+    from splitbrain.results.stored_sweeps import read_sweep
+    from splitbrain.runner.evaluation import EXIT_CODES
+
+    repetition = repetition_of(path)
+    click.echo(f"repeat  {visible(shlex.join(repetition.words))}", err=as_json)
+    click.echo(f"in      {visible(str(repetition.directory or Path.cwd()))}", err=as_json)
+    if not repetition.is_pytest:
+        return run_sweep_command(repetition, store, as_json=as_json)
+    directory = run_pytest(repetition, store, as_json=as_json)
+    record = read_sweep(directory)
+    if as_json:
+        click.echo(msgspec.json.encode(sweep_row(record, directory)))
+    if record.reason == "error":
+        return EXIT_CANNOT
+    return EXIT_CODES[record.verdict or "unknown"]

@@ -174,20 +174,12 @@ def repeat_command(record: SweepRecord, name: str) -> str:
 def reject_sweep(path: Path, command: str) -> None:
     """Raise RequestError if the argument of a command is a sweep or one of its attempts."""
     if is_sweep(path):
-        what, record = "a sweep", read_sweep(path)
-        name = str(record.failure)
+        what, repeated = "a sweep", "its failure"
     elif is_attempt(path):
-        what, sweep, name = "an attempt of a sweep", sweep_of(path), path.resolve().name
-        record = read_sweep(sweep) if sweep else SweepRecord(name="")
+        what, repeated = "an attempt of a sweep", "it"
     else:
         return
-    attempt = next((it for it in record.attempts if str(it.number) == name), None)
-    advice = "To repeat it, run its pytest or `splitbrain sweep` command again"
-    if repeat := repeat_command(record, name):
-        advice = f"To repeat attempt {name}, run: {repeat}"
-    elif attempt is not None:
-        flags = shlex.join(f"--attempt={step}" for step in steps_of(attempt))
-        advice += f" with {flags} (in pytest, the flag is --splitbrain-attempt)"
     raise RequestError(
-        f"{path} is {what}, which `splitbrain {command}` does not support. {visible(advice)}"
+        f"{path} is {what}, which `splitbrain {command}` does not support. To repeat {repeated}, "
+        f"run: splitbrain replay {shlex.quote(str(path))}"
     )

@@ -241,7 +241,6 @@ def _call(function: Callable[[], Any]) -> Outcome:
 
 def _completed(value: Any) -> Any:
     """Await the result of an ``async def``, in a thread because the test may have its own loop."""
-
     if not inspect.isawaitable(value):
         return value
     result = Future[Any]()

@@ -1,0 +1,186 @@
+"""Repeats one attempt of a stored sweep, by running the sweep's command again."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from xml.etree import ElementTree
+
+from splitbrain.env.signals import take_signals
+from splitbrain.errors import CannotError, MalformedFile, RequestError
+from splitbrain.results.stored_sweeps import is_sweep, read_sweep, steps_of, sweep_of
+from splitbrain.results.sweeps import SWEEP_FILE, SweepRecord
+from splitbrain.results.text import visible
+
+PYTEST_ATTEMPT: Final = "--splitbrain-attempt"
+_PYTEST_CONFIGURATION: Final = (
+    *("-c", "--config-file", "--rootdir", "--confcutdir", "--import-mode"),
+    *("-o", "--override-ini", "-p", "-W", "--pythonwarnings", "--ds", "--dc", "--asyncio-mode"),
+)
+"""The options that a repeat command keeps, because a test may behave differently without them."""
+
+
+def split_configuration(arguments: Sequence[str]) -> tuple[list[str], list[str]]:
+    """Return the arguments of pytest that a repeat command keeps, and all others."""
+    kept, others = list[str](), list[str]()
+    words = iter(arguments)
+    for word in words:
+        name = word.partition("=")[0] if word.startswith("--") else word[:2]
+        if word in _PYTEST_CONFIGURATION:
+            kept += [word, next(words, "")]
+        elif name in _PYTEST_CONFIGURATION:
+            kept.append(word)
+        else:
+            others.append(word)
+    return kept, others
+
+
+@dataclass(frozen=True)
+class Repetition:
+    """A command that makes one attempt.
+
+    Attributes:
+        words: its arguments, starting with ``pytest`` or ``splitbrain``.
+        directory: where the sweep ran, or None if that is not recorded or does not exist here.
+    """
+
+    words: tuple[str, ...]
+    directory: Path | None
+
+    @property
+    def is_pytest(self) -> bool:
+        return self.words[0] == "pytest"
+
+
+def repetition_of(path: Path) -> Repetition:
+    """Return the command for an attempt's directory, or for the failure of a sweep's directory.
+
+    Raises:
+        RequestError: there is no such attempt, or no command that repeats it.
+    """
+    sweep = path if is_sweep(path) else sweep_of(path)
+    if sweep is None:
+        raise RequestError(
+            f"{path} is an attempt that was copied out of its sweep. Replay it in the sweep's "
+            f"directory, whose {SWEEP_FILE} has the command"
+        )
+    record = read_sweep(sweep)
+    if sweep == path and record.failure is None:
+        raise RequestError(_without_failure(path, record))
+    try:
+        words = shlex.split(record.command or record.repeat_command)
+        if sweep == path or path.resolve().name == str(record.failure):
+            words = shlex.split(record.repeat_command)
+        elif words:
+            words = _with_attempt(words, _steps(path, record))
+    except ValueError as error:
+        raise MalformedFile(sweep / SWEEP_FILE, None, f"invalid command: {error}") from error
+    if not words:
+        raise RequestError(
+            f"{sweep} has no command, because an older version of splitbrain recorded it. Run "
+            "the sweep again"
+        )
+    if not _is_repeat_command(words):
+        problem = f"not a command that repeats an attempt: {visible(shlex.join(words))}"
+        raise MalformedFile(sweep / SWEEP_FILE, None, problem)
+    directory = Path(record.working_directory)
+    is_usable = directory.is_absolute() and directory.is_dir()
+    return Repetition(tuple(words), directory if is_usable else None)
+
+
+def _without_failure(path: Path, record: SweepRecord) -> str:
+    state = f"its verdict is {record.verdict}" if record.verdict else "it has not finished"
+    return (
+        f"the sweep in {path} has no failure to replay ({state}). To repeat one of its attempts, "
+        f"pass that attempt's directory, such as {path / 'runs' / '1'}"
+    )
+
+
+def _steps(path: Path, record: SweepRecord) -> tuple[str, ...]:
+    for attempt in record.attempts:
+        if str(attempt.number) == path.resolve().name:
+            return steps_of(attempt)
+    raise RequestError(f"{path} is not among the attempts that its {SWEEP_FILE} lists")
+
+
+def _with_attempt(words: Sequence[str], steps: Sequence[str]) -> list[str]:
+    """Replace the flags that select an attempt, with which a repeat command ends."""
+    if words[0] == "pytest":
+        result = [word for word in words if not word.startswith(f"{PYTEST_ATTEMPT}=")]
+        return [*result, *(f"{PYTEST_ATTEMPT}={step}" for step in steps)]
+    result = list(words)
+    while result[-2:-1] == ["--attempt"]:
+        del result[-2:]
+    for step in steps:
+        result += ["--attempt", step]
+    return result
+
+
+def _is_repeat_command(words: Sequence[str]) -> bool:
+    if any("\0" in word for word in words):
+        return False
+    match words:
+        case ["splitbrain", "sweep", *_, "--attempt", _]:
+            return True
+        case ["pytest", test, *arguments] if "::" in test and not test.startswith(("-", "@")):
+            _, others = split_configuration(arguments)
+            return bool(others) and all(
+                word.startswith(f"{PYTEST_ATTEMPT}=") for word in others
+            )
+    return False
+
+
+def run_sweep_command(repetition: Repetition, store: Path | None, *, as_json: bool) -> int:
+    """Run ``splitbrain sweep``, which prints its own verdict, and return its exit code."""
+    arguments = ["-P", "-m", *repetition.words]
+    if store is not None:
+        arguments.append(f"--results-dir={store.absolute()}")
+    if as_json:
+        arguments.append("--json")
+    status = _run_python(arguments, repetition.directory, None)
+    if status < 0:
+        raise CannotError(f"the sweep was killed by signal {-status}")
+    return status
+
+
+def run_pytest(repetition: Repetition, store: Path | None, *, as_json: bool) -> Path:
+    """Run pytest, and return the directory of the new sweep.
+
+    pytest's exit code does not distinguish between verdicts, so this reads its JUnit report.
+
+    Raises:
+        CannotError: pytest did not start the sweep.
+    """
+    with tempfile.TemporaryDirectory(prefix="splitbrain-replay-") as scratch:
+        junit = Path(scratch, "junit.xml")
+        arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
+        if store is not None:
+            arguments.append(f"--splitbrain-results-dir={store.absolute()}")
+        output = sys.stderr.fileno() if as_json else None
+        status = _run_python(arguments, repetition.directory, output)
+        if junit.is_file():
+            tree = ElementTree.parse(junit)  # noqa: S314 - written by the child process
+            report = tree.find(".//property[@name='splitbrain_report']")
+            if report is not None:
+                return Path(report.attrib["value"]).parent
+    advice = "" if repetition.directory else ". Replay it in the directory where the sweep ran"
+    raise CannotError(f"pytest exited with {status} and produced no verdict{advice}")
+
+
+def _run_python(arguments: Sequence[str], directory: Path | None, output: int | None) -> int:
+    """Run this interpreter. After a signal, wait until it has stopped its services and reported."""
+    argv = [sys.executable, *arguments]
+    with subprocess.Popen(argv, cwd=directory, stdout=output) as process:
+        handlers = take_signals(lambda *_: process.send_signal(signal.SIGINT))
+        try:
+            return process.wait()
+        finally:
+            for kind, handler in handlers.items():
+                signal.signal(kind, handler)
