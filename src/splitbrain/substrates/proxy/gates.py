@@ -14,11 +14,18 @@ from typing import Final, Literal
 
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 from splitbrain.substrates.proxy.digests import digests_of
-from splitbrain.substrates.proxy.pipe import REPLAY_GAP_S, Ending, Item
-from splitbrain.substrates.proxy.protocols.base import Call, Parser
+from splitbrain.substrates.proxy.pipe import END, REPLAY_GAP_S, Ending, Item
+from splitbrain.substrates.proxy.protocols.base import (
+    Call,
+    Cancellation,
+    Delivery,
+    Parser,
+    Part,
+    Side,
+    Timeout,
+)
 from splitbrain.substrates.proxy.watch import Watch
 
-Side = Literal["request", "reply"]
 _PENDING_MAX: Final = 100_000
 """How many calls without a reply a connection remembers."""
 
@@ -35,6 +42,7 @@ class ParsedConnection:
     ) -> None:
         self.watch, self.reset = watch, reset
         self._link = link
+        self._parser = parser
         self._pending: dict[Call, int] = {}
         self._has_sent_plumbing = False
         self.requests = Gate(self, "request", parser.from_client)
@@ -45,6 +53,9 @@ class ParsedConnection:
 
     def hold(self, call: Call, gate: Gate) -> bool:
         """Report a call if its link is watched, and return whether the gate must wait."""
+        responder = self._parser.responder
+        if responder and responder.discards(call, gate.side):
+            return False
         number = self._pending.pop(call, 0) or next(self.watch.numbers)
         if gate is self.requests and call.has_reply and len(self._pending) < _PENDING_MAX:
             self._pending[call] = number
@@ -52,12 +63,38 @@ class ParsedConnection:
             return False
         return self.watch.offer(self._describe(call, number, gate.side), gate)
 
+    def send(self, data: bytes, side: Side) -> None:
+        """Send bytes that have passed a gate, unless an error has taken their place."""
+        responder = self._parser.responder
+        self._deliver(responder.edit(data, side) if responder else [(side, data)])
+
+    def fail(self, call: Call, side: Side) -> bool:
+        """Answer a held call with an error, and return whether that is possible."""
+        responder = self._parser.responder
+        deliveries = responder.fail(call, side) if responder and call.accepts_error else None
+        if deliveries is None:
+            return False
+        self._deliver(deliveries)
+        self.cancel(call)
+        return True
+
+    def _deliver(self, deliveries: Sequence[Delivery]) -> None:
+        for side, data in deliveries:
+            gate = self.requests if side == "request" else self.replies
+            gate.send(data or END)
+
+    def cancel(self, call: Call) -> None:
+        """Report a call that will get no reply."""
+        number = self._pending.pop(call, None)
+        if number is None:
+            call.has_reply = False  # its request may still be waiting at the other gate
+        elif self._link in self.watch.links:
+            self.watch.offer(self._describe(call, number, "abandoned"), None)
+
     def abandon(self) -> None:
         """Report the calls that will get no reply, because the connection has ended."""
-        pending, self._pending = self._pending, {}
-        if self._link in self.watch.links:
-            for call, number in pending.items():
-                self.watch.offer(self._describe(call, number, "abandoned"), None)
+        for call in list(self._pending):
+            self.cancel(call)
 
     def count_plumbing(self, side: Side, *, has_call: bool) -> None:
         """Count the exchanges in which the parser has found no call, given each chunk of bytes."""
@@ -83,7 +120,7 @@ class ParsedConnection:
             may_write=call.may_write,
             has_reply=call.has_reply,
             time_ns=time.monotonic_ns(),
-            accepts_error=call.protocol in ("http", "grpc"),
+            accepts_error=call.accepts_error,
             request_digests=digests_of(call.content),
             reply_digests=digests_of(call.result) if is_reply else (),
         )
@@ -99,17 +136,16 @@ class Gate:
     forward: Callable[[Sequence[Item]], None]
 
     def __init__(
-        self,
-        connection: ParsedConnection,
-        side: Side,
-        parse: Callable[[bytes], Sequence[bytes | Call]],
+        self, connection: ParsedConnection, side: Side, parse: Callable[[bytes], Sequence[Part]]
     ) -> None:
         self.connection, self.side = connection, side
         self.queued_bytes = 0
         self._parse = parse
-        self._queue: deque[Item | Call] = deque()
-        self._is_holding = self._has_ended = False
+        self._queue: deque[Item | Call | Cancellation] = deque()
+        self._passed: list[Item] = []
+        self._held: Call | None = None
         self._held_since = 0.0
+        self._is_holding = self._has_ended = self._has_passed_ending = self._is_closed = False
 
     def begin_with(self, call: Call) -> None:
         self._queue.append(call)
@@ -117,42 +153,83 @@ class Gate:
     def put(self, item: Item) -> None:
         if not self._has_ended:
             self._has_ended = isinstance(item, Ending)
-            parts = self._parse(item if isinstance(item, bytes) else b"")
-            self.queued_bytes += sum(len(part) for part in parts if isinstance(part, bytes))
-            self._queue.extend(parts)
-            if not self._has_ended:
-                has_call = any(isinstance(part, Call) for part in parts)
-                self.connection.count_plumbing(self.side, has_call=has_call)
+            self._enqueue(self._parse(item if isinstance(item, bytes) else b""))
         if isinstance(item, Ending):
             self._queue.append(item)
         if not self._is_holding:
             self._advance()
 
+    def _enqueue(self, parts: Sequence[Part]) -> None:
+        for part in parts:
+            if isinstance(part, Timeout):
+                asyncio.get_running_loop().call_later(part.seconds, self._expire, part)
+                continue
+            if isinstance(part, bytes):
+                self.queued_bytes += len(part)
+            self._queue.append(part)
+        if parts and not self._has_ended:
+            has_call = any(isinstance(part, Call) for part in parts)
+            self.connection.count_plumbing(self.side, has_call=has_call)
+
+    def _expire(self, timeout: Timeout) -> None:
+        if self._is_closed or self._has_ended:
+            return
+        self._enqueue(timeout.expire())
+        if not self._is_holding:
+            self._advance()
+
     def release(self) -> None:
-        loop = asyncio.get_running_loop()
-        # If a late request arrived together with its sender's FIN, a server might not execute it.
-        is_late = self._has_ended and loop.time() - self._held_since > REPLAY_GAP_S
+        # If a late request arrived together with its sender's FIN or cancellation, a server might
+        # not execute it.
+        is_late = asyncio.get_running_loop().time() - self._held_since > REPLAY_GAP_S
         self._advance(delays_ending=is_late and self.side == "request")
 
     def answer_with_error(self) -> None:
-        """Give the caller an error instead of forwarding the held request or reply."""
-        self.connection.reset()
+        """Give the caller an error instead of forwarding the held request or reply.
+
+        If the protocol has no way to do that, the connection is reset.
+        """
+        if self._held and self.connection.fail(self._held, self.side):
+            self._advance()
+        else:
+            self.connection.reset()
 
     def close(self) -> None:
+        self._is_closed = True
         self._queue.clear()
         self.queued_bytes = 0
 
+    def send(self, item: Item) -> None:
+        """Add to what the next ``flush`` forwards, even if the gate is holding a call."""
+        if isinstance(item, Ending):
+            self._has_passed_ending = True
+        elif self._has_passed_ending:
+            return
+        self._passed.append(item)
+
+    def flush(self) -> None:
+        passed, self._passed = self._passed, []
+        if passed:
+            self.forward(passed)
+
     def _advance(self, *, delays_ending: bool = False) -> None:
-        loop, passed = asyncio.get_running_loop(), list[Item]()
+        loop = asyncio.get_running_loop()
         self._is_holding = False
         while self._queue and not self._is_holding:
-            if delays_ending and isinstance(self._queue[0], Ending):
+            if delays_ending and isinstance(self._queue[0], Ending | Cancellation):
                 self._is_holding = True
                 loop.call_later(REPLAY_GAP_S, self._advance)
-            elif isinstance(item := self._queue.popleft(), Call):
+                break
+            item = self._queue.popleft()
+            if isinstance(item, Call):
+                self._held, self._held_since = item, loop.time()
                 self._is_holding = self.connection.hold(item, self)
-                self._held_since = loop.time()
+            elif isinstance(item, Cancellation):
+                self.connection.cancel(item.call)
+            elif isinstance(item, Ending):
+                self.send(item)
             else:
-                self.queued_bytes -= len(item) if isinstance(item, bytes) else 0
-                passed.append(item)
-        self.forward(passed)
+                self.queued_bytes -= len(item)
+                self.connection.send(item, self.side)
+        self.connection.requests.flush()
+        self.connection.replies.flush()

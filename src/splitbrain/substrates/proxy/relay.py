@@ -40,6 +40,7 @@ class _End(asyncio.Protocol):
         self.fed_by: _Direction | None = None
         """The direction whose target is this end."""
         self.is_closed = False
+        self.has_eof = False
         self.is_full = False
         """True while the transport's write buffer is full."""
 
@@ -54,6 +55,7 @@ class _End(asyncio.Protocol):
             self.feeds.feed(data)
 
     def eof_received(self) -> bool:
+        self.has_eof = True
         if self._relay.closed_early(self):
             return False
         self._relay.on_closing(self)
@@ -270,8 +272,12 @@ class _Relay:
             self._link.remove_relay(self)
 
     def ended(self) -> None:
-        """Close the connection once both directions have ended."""
-        if self.forward.ended and self.backward.ended:
+        """Close the connection once both directions have ended.
+
+        After an injected error, the client may still be sending. Closing would then reset it.
+        """
+        is_sending = not (self._client_end.has_eof or self._client_end.is_closed)
+        if self.forward.ended and self.backward.ended and not is_sending:
             for end in (self._client_end, self._server_end):
                 if end.transport is not None:
                     end.transport.close()

@@ -9,30 +9,60 @@ import socket
 import socketserver
 import struct
 import threading
+import time
 from collections.abc import Iterable, Iterator
 
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Timeout
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
 
 CLIENT, SERVER = 0, 1
-Transcript = list[tuple[int, bytes]]
+Transcript = list[tuple[int, bytes | None]]
+"""The bytes that each side sent. None is a pause, in which that side's timeouts expire."""
 SECRET = "hunter"
 """Tests use this word in values and credentials, so it must not appear in any call."""
 
 
-def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
+class TimedParser:
+    """A parser whose timeouts expire when it is given None instead of bytes."""
+
+    def __init__(self) -> None:
+        self._parser = ConnectionParser()
+        self._timeouts: tuple[list[Timeout], list[Timeout]] = ([], [])
+        self._deadlines = [0.0, 0.0]
+
+    def is_due(self, side: int) -> bool:
+        return bool(self._timeouts[side]) and time.monotonic() > self._deadlines[side]
+
+    def feed(self, side: int, data: bytes | None) -> list[bytes | Call | Cancellation]:
+        timeouts = self._timeouts[side]
+        if data is None:
+            parts = [part for timeout in timeouts for part in timeout.expire()]
+            timeouts.clear()
+        else:
+            parts = (self._parser.from_client, self._parser.from_server)[side](data)
+        for part in parts:
+            if isinstance(part, Timeout):
+                timeouts.append(part)
+                self._deadlines[side] = time.monotonic() + part.seconds
+        return [part for part in parts if not isinstance(part, Timeout)]
+
+
+def parse(transcript: Iterable[tuple[int, bytes | None]]) -> list[Call]:
     """Return a transcript's calls, after checking all that must hold for any input."""
-    parser = ConnectionParser()
+    parser = TimedParser()
     sent, forwarded = (bytearray(), bytearray()), (bytearray(), bytearray())
     shapes: dict[Call, str] = {}
     answered: set[Call] = set()
     for side, data in [*transcript, (CLIENT, b""), (SERVER, b"")]:
-        sent[side].extend(data)
-        output = (parser.from_client, parser.from_server)[side](data)
+        sent[side].extend(data or b"")
+        output = parser.feed(side, data)
         assert not output or isinstance(output[-1], bytes), "a mark must precede some bytes"
         for item in output:
             if isinstance(item, bytes):
                 forwarded[side].extend(item)
+            elif isinstance(item, Cancellation):
+                assert item.call not in answered
+                answered.add(item.call)
             elif side == CLIENT:
                 assert item not in shapes
                 shapes[item] = item.shape
@@ -42,8 +72,7 @@ def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
                 assert item.has_reply
                 assert item.shape == shapes.setdefault(item, item.shape)
                 answered.add(item)
-        assert len(sent[CLIENT]) == len(forwarded[CLIENT])
-        assert len(sent[SERVER]) - len(forwarded[SERVER]) <= 1 << 20
+        assert len(sent[side]) - len(forwarded[side]) <= 1 << 22
     assert forwarded == sent
     for call in shapes:
         assert 0 < len(call.shape) <= 100
@@ -51,9 +80,12 @@ def parse(transcript: Iterable[tuple[int, bytes]]) -> list[Call]:
     return list(shapes)
 
 
-def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, bytes]]:
+def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, bytes | None]]:
     """Divide the bytes at random. MongoDB is recognized only if its first header is whole."""
     for index, (side, data) in enumerate(transcript):
+        if data is None:
+            yield side, None
+            continue
         start = 0
         if index == 0 and data[12:16] in (b"\xd4\7\0\0", b"\xdd\7\0\0"):
             start = 16
@@ -79,6 +111,7 @@ class Wiretap(socketserver.ThreadingTCPServer):
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.port = self.server_address[1]
         self.calls: list[Call] = []
+        self.cancelled: list[Call] = []
         self.reset_at: tuple[int, str] | None = None
         self._target = target
         self._connections: list[tuple[Transcript, list[Call]]] = []
@@ -100,17 +133,21 @@ class Wiretap(socketserver.ThreadingTCPServer):
                 self._errors.append(error)
 
     def _relay(self, sockets: tuple[socket.socket, socket.socket]) -> None:
-        parser, transcript, calls = ConnectionParser(), [], []
+        parser, transcript, calls = TimedParser(), [], []
         for end in sockets:
             end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         while not self._closing:
-            for source in select.select(sockets, [], [], 0.05)[0]:
-                side = sockets.index(source)
-                data = source.recv(1 << 18)
+            readable = select.select(sockets, [], [], 0.05)[0]
+            for side, source in enumerate(sockets):
+                if source not in readable and not parser.is_due(side):
+                    continue
+                data = source.recv(1 << 18) if source in readable else None
                 transcript.append((side, data))
-                for item in (parser.from_client, parser.from_server)[side](data):
+                for item in parser.feed(side, data):
                     if isinstance(item, bytes):
                         sockets[1 - side].sendall(item)
+                    elif isinstance(item, Cancellation):
+                        self.cancelled.append(item.call)
                     elif self._resets(side, item):
                         linger = struct.pack("ii", 1, 0)
                         sockets[CLIENT].setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, linger)
@@ -119,7 +156,7 @@ class Wiretap(socketserver.ThreadingTCPServer):
                     elif side == CLIENT or item not in calls:
                         calls.append(item)
                         self.calls.append(item)
-                if not data:
+                if data == b"":
                     self._connections.append((transcript, calls))
                     return
 

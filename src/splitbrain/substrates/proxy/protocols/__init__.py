@@ -1,6 +1,7 @@
 """Parsers that find the calls in a connection's bytes.
 
 ``base`` defines their interface, and ``detection`` chooses one for each connection. ``postgres``,
-``mysql``, ``redis`` and ``http`` read a ``stream`` in each direction. ``shapes`` and ``sql`` remove
-the values from requests, and ``transactions`` names commits after their writes.
+``mysql``, ``mongodb``, ``redis``, ``amqp``, ``http`` and ``http2`` read a ``stream`` in each
+direction. ``shapes`` and ``sql`` remove the values from requests, and ``transactions`` names commits
+after their writes. ``http_errors`` and ``http2_errors`` answer held calls with errors.
 """

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 Outcome = Literal["", "data", "empty", "error"]
+Side = Literal["request", "reply"]
 
 
 @dataclass(eq=False, slots=True)
@@ -29,6 +30,8 @@ class Call:
             what the protocol changes by itself, such as sequence numbers. None means that the
             values are unknown, or too long to keep.
         result: the reply's values, or a part of them.
+        accepts_error: whether a ``Responder`` can answer the call with an error.
+        stream_id: the HTTP/2 stream that carries the call, or 0.
     """
 
     protocol: str
@@ -40,6 +43,45 @@ class Call:
     has_reply: bool = True
     content: bytes | None = field(default=None, repr=False)
     result: bytes | None = field(default=None, repr=False)
+    accepts_error: bool = field(default=False, repr=False)
+    stream_id: int = field(default=0, repr=False)
+
+
+@dataclass(frozen=True, slots=True)
+class Cancellation:
+    """Marks the bytes after which a call will get no reply, although its connection continues."""
+
+    call: Call
+
+
+@dataclass(frozen=True, slots=True)
+class Timeout:
+    """Limits how long a parser withholds bytes whose sender might be waiting for a response.
+
+    Attributes:
+        expire: must be called after ``seconds``. It returns more output for the same direction.
+    """
+
+    seconds: float
+    expire: Callable[[], Sequence[Part]]
+
+
+Part = bytes | Call | Cancellation | Timeout
+Delivery = tuple[Side, bytes]
+"""Bytes to send in the direction of requests or of replies. Empty bytes end that stream."""
+
+
+class Responder(Protocol):
+    """Answers held calls with errors. All bytes that have passed the marks go through ``edit``."""
+
+    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+        """Replace the request or reply at a mark with an error. Return None if it is too late."""
+
+    def discards(self, call: Call, side: Side) -> bool:
+        """Return whether an earlier error keeps the bytes after this mark from being delivered."""
+
+    def edit(self, data: bytes, side: Side) -> list[Delivery]:
+        """Return what to send instead of ``data``, which is unchanged until the first error."""
 
 
 class Parser(Protocol):
@@ -52,11 +94,16 @@ class Parser(Protocol):
     - by ``from_server``, before the bytes from which the client learns its result.
 
     A message without a reply is returned only by ``from_client``. One that the server sends by
-    itself, such as a delivery to a consumer, is returned only by ``from_server``.
+    itself, such as a delivery to a consumer, is returned only by ``from_server``. A call
+    that is cancelled is returned in a ``Cancellation`` instead of a second time.
     """
 
-    def from_client(self, data: bytes) -> Sequence[bytes | Call]:
+    @property
+    def responder(self) -> Responder | None:
+        """What answers this connection's calls with errors, if its protocol has one."""
+
+    def from_client(self, data: bytes) -> Sequence[Part]:
         """Take bytes from the client. Empty ``data`` ends the stream, and returns what is left."""
 
-    def from_server(self, data: bytes) -> Sequence[bytes | Call]:
+    def from_server(self, data: bytes) -> Sequence[Part]:
         """Take bytes from the server. Empty ``data`` ends the stream, and returns what is left."""

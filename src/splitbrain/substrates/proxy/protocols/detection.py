@@ -8,15 +8,18 @@ from collections.abc import Sequence
 from splitbrain.substrates.proxy.protocols import (
     amqp,
     http,
+    http2,
+    http2_frames,
     mongodb,
     mongodb_messages,
     mysql,
     postgres,
     redis,
 )
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import Part, Responder
 from splitbrain.substrates.proxy.protocols.exchanges import Exchanges
 from splitbrain.substrates.proxy.protocols.stream import (
+    TEXT_BYTES_MAX,
     Conversation,
     Reading,
     Stream,
@@ -37,23 +40,30 @@ class ConnectionParser:
         self._requests = self._read_requests()
         self._replies = self._read_replies()
 
-    def from_client(self, data: bytes) -> Sequence[bytes | Call]:
+    @property
+    def responder(self) -> Responder | None:
+        if isinstance(self._conversation, http.Http | http2.Http2):
+            return self._conversation.responder
+        return None
+
+    def from_client(self, data: bytes) -> Sequence[Part]:
         self._client_started = True
         output, rest = self._parse(self._client, self._requests, data)
-        return output + self._exchanges.from_client(rest) if self._exchanges else output
+        return [*output, *self._exchanges.from_client(rest)] if self._exchanges else output
 
-    def from_server(self, data: bytes) -> Sequence[bytes | Call]:
+    def from_server(self, data: bytes) -> Sequence[Part]:
         output, rest = self._parse(self._server, self._replies, data)
-        return output + self._exchanges.from_server(rest) if self._exchanges else output
+        return [*output, *self._exchanges.from_server(rest)] if self._exchanges else output
 
     def _parse(
         self, stream: Stream, reader: Reading[None], data: bytes
-    ) -> tuple[list[bytes | Call], bytes]:
+    ) -> tuple[list[Part], bytes]:
         """Return the parser's output, and the bytes that are left for the exchanges."""
         if self._exchanges:
             output, rest = stream.abandon()
             return output, rest + data
         if not data:
+            stream.finish_waits()
             stream.release()
             return stream.drain(), b""
         stream.feed(data)
@@ -61,6 +71,7 @@ class ConnectionParser:
             next(reader)
         except Exception as error:  # noqa: BLE001 - malformed traffic must still be forwarded
             protocol = error.protocol if isinstance(error, Unreadable) else "bytes"
+            stream.finish_waits()
             unanswered = self._conversation.unanswered() if self._conversation else ()
             self._exchanges = Exchanges(protocol, unanswered)
             return stream.abandon()
@@ -68,16 +79,26 @@ class ConnectionParser:
 
     def _read_requests(self) -> Reading[None]:
         if not self._conversation:
-            self._conversation = yield from _detect(self._client)
+            detected = yield from _detect(self._client)
+            self._conversation = self._conversation or detected
         yield from self._conversation.requests(self._client)
 
     def _read_replies(self) -> Reading[None]:
+        if not self._conversation and (yield from _begins_with_settings(self._server)):
+            self._conversation = self._conversation or http2.Http2()
         if not self._conversation:
             start = yield from self._server.peek(1 if self._client_started else 5)
             if self._client_started or not mysql.is_greeting(start):
                 raise Unreadable
             self._conversation = mysql.MySQL()
         yield from self._conversation.replies(self._server)
+
+
+def _begins_with_settings(server: Stream) -> Reading[bool]:
+    """An HTTP/2 server need not wait for the client's preface."""
+    if (yield from server.peek(1)) != b"\0":
+        return False
+    return http2_frames.is_settings((yield from server.peek(http2_frames.HEAD_BYTES)))
 
 
 def _detect(client: Stream) -> Reading[Conversation]:
@@ -97,7 +118,10 @@ def _detect(client: Stream) -> Reading[Conversation]:
     word = start[:-1].decode()
     if word == "AMQP" and (yield from client.peek(8)) in amqp.PROTOCOL_HEADERS:
         return amqp.Amqp()
+    if start == b"PRI ":
+        return http2.Http2()
     if start[-1:].isspace() and (word in http.METHODS or redis.is_command(word)):
+        client.hold(TEXT_BYTES_MAX)  # some servers execute a truncated request line
         if http.is_request_line((yield from client.peek_line())):
             return http.Http()
         if redis.is_command(word):

@@ -1,6 +1,7 @@
 """HTTP/1.x. A call is a request and its final response.
 
-h11 parses the heads. Bodies are only counted, so that they are never copied or delayed.
+h11 parses the heads. A message is withheld until it is complete, so that its call has a content. If
+its body is long or late, the call is marked without it, and the rest of the body is only counted.
 """
 
 from __future__ import annotations
@@ -8,25 +9,31 @@ from __future__ import annotations
 import re
 from collections import deque
 from collections.abc import Iterable
+from functools import partial
 
 import h11
 
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.shapes import mask_path, shorten
+from splitbrain.substrates.proxy.protocols import http2, http_calls
+from splitbrain.substrates.proxy.protocols.base import Call, Responder
+from splitbrain.substrates.proxy.protocols.http_calls import READS, WAIT_S, Body
+from splitbrain.substrates.proxy.protocols.http_errors import HttpResponder
 from splitbrain.substrates.proxy.protocols.stream import (
+    HELD_BYTES_MAX,
     TEXT_BYTES_MAX,
     Reading,
     Stream,
     Unreadable,
+    Wait,
 )
 
-_READS = frozenset({"GET", "HEAD", "OPTIONS"})
-METHODS = _READS | {
+METHODS = READS | {
     *("POST", "PUT", "PATCH", "DELETE", "CONNECT", "TRACE", "QUERY", "PURGE", "SEARCH"),
     *("PROPFIND", "PROPPATCH", "MKCOL", "COPY", "MOVE", "LOCK", "UNLOCK", "REPORT"),
 }
+_BODY_BYTES_MAX = 1 << 16
+_ANNOUNCED_WAIT_S = 0.5
+"""How long a request waits for a short body of known length, which is unlikely to be a stream."""
 _REQUEST_LINE = re.compile(rb"[A-Z-]{1,24} \S+ HTTP/1\.[01]\r?\n")
-_PATH = re.compile(r"(?:[A-Za-z]+://[^/?#]*)?([^?#]*)")
 # h11 accepts a response only after a request, and status 101 only after an offer to upgrade.
 _ANY_REQUEST = h11.Request(method="GET", target="/", headers=[("Host", "-"), ("Upgrade", "-")])
 
@@ -38,69 +45,101 @@ def is_request_line(line: bytes) -> bool:
 class Http:
     def __init__(self) -> None:
         self._pending: deque[tuple[str, Call]] = deque()
+        self._last_reply_end: int | None = 0  # None while a response is being read
+        self._responder = HttpResponder(self._reply_position)
+        self._upgraded: http2.Http2 | None = None
+
+    @property
+    def responder(self) -> Responder:
+        if self._upgraded and not self._responder.has_failed:
+            return self._upgraded.responder
+        return self._responder
 
     def unanswered(self) -> Iterable[Call]:
+        if self._upgraded:
+            return self._upgraded.unanswered()
         return (call for _, call in self._pending)
 
     def requests(self, client: Stream) -> Reading[None]:
         while True:
             client.release()
-            if (yield from client.peek(1)) in b"\r\n":
+            first = yield from client.peek(1)
+            if self._upgraded:
+                yield from self._upgraded.requests(client)
+            elif first in b"\r\n":
                 yield from client.skip(1)
-                continue
-            if not is_request_line((yield from client.peek_line())):
-                raise Unreadable
-            request = yield from _read_head(client, h11.Connection(h11.SERVER))
-            if not isinstance(request, h11.Request):
-                raise Unreadable
-            method = request.method.decode()
-            call = Call("http", _shape(method, request.target.decode()), method not in _READS)
-            self._pending.append((method, call))
-            client.mark(call)
-            yield from _skip_body(client, request)
+            else:
+                yield from self._read_request(client)
+
+    def _read_request(self, client: Stream) -> Reading[None]:
+        client.hold(HELD_BYTES_MAX)
+        if not is_request_line((yield from client.peek_line())):
+            raise Unreadable
+        request = yield from _read_head(client, h11.Connection(h11.SERVER))
+        if not isinstance(request, h11.Request):
+            raise Unreadable
+        headers, body = dict(request.headers), Body(_BODY_BYTES_MAX)
+        seconds = WAIT_S if b"transfer-encoding" in headers else _ANNOUNCED_WAIT_S
+        wait = client.wait(seconds, partial(self._mark_request, client, request, body))
+        yield from _read_body(client, headers, body, wait)
+        wait.finish()
+
+    def _mark_request(self, client: Stream, request: h11.Request, body: Body) -> None:
+        method = request.method.decode()
+        call = http_calls.new_call(method, request.target)
+        call.content = body.content(http_calls.head_values(request.target, request.headers))
+        self._pending.append((method, call))
+        client.mark(call)
+        client.release()
 
     def replies(self, server: Stream) -> Reading[None]:
         while True:
             server.release()
+            self._last_reply_end = server.position
+            yield from server.peek(1)
+            self._last_reply_end = None
+            server.hold(HELD_BYTES_MAX)
             if (yield from server.peek(5)) != b"HTTP/":
                 raise Unreadable
-            server.hold(TEXT_BYTES_MAX)
             connection = h11.Connection(h11.CLIENT)
             connection.send(_ANY_REQUEST)
             response = yield from _read_head(server, connection)
             if not isinstance(response, h11.Response | h11.InformationalResponse):
                 raise Unreadable
-            status = response.status_code
-            if status < 200 and status != 101:
-                continue
-            method = self._answer(server, status)
+            status, headers = response.status_code, dict(response.headers)
+            if status == 101 and headers.get(b"upgrade") == b"h2c" and len(self._pending) == 1:
+                self._upgraded = http2.Http2.upgrade(*self._pending.pop())
+                yield from self._upgraded.replies(server)
+            elif status >= 200 or status == 101:
+                yield from self._read_response(server, status, headers)
+
+    def _read_response(
+        self, server: Stream, status: int, headers: dict[bytes, bytes]
+    ) -> Reading[None]:
+        # No call is pending if, for example, an idle connection gets status 408.
+        method, call = self._pending.popleft() if self._pending else ("", None)
+        body = Body(_BODY_BYTES_MAX)
+
+        def mark() -> None:
+            if call:
+                http_calls.set_reply(call, method, status, body)
+                server.mark(call)
             server.release()
-            if status == 101 or (method == "CONNECT" and status < 300):
-                raise Unreadable
-            if method == "HEAD" or status in (204, 304):
-                continue
-            if not (yield from _skip_body(server, response)):
-                yield from server.skip(1 << 62)  # the body ends with the connection
 
-    def _answer(self, server: Stream, status: int) -> str:
-        """Mark the oldest call, and return its method."""
-        if not self._pending:  # such as status 408 on an idle connection
-            return ""
-        method, call = self._pending.popleft()
-        call.status = str(status)
-        if status == 404 or (status == 204 and method == "GET"):
-            call.outcome = "empty"
-        else:
-            call.outcome = "error" if status >= 400 else "data"
-        server.mark(call)
-        return method
+        wait = server.wait(WAIT_S, mark)
+        if status == 101 or (method == "CONNECT" and status < 300):
+            raise Unreadable
+        if method != "HEAD" and status not in (204, 304):
+            yield from _read_body(server, headers, body, wait)
+            if not headers.keys() & {b"content-length", b"transfer-encoding"}:
+                yield from _read_until_closed(server, body, wait)
+        wait.finish()
 
-
-def _shape(method: str, target: str) -> str:
-    path = _PATH.match(target)
-    if method == "CONNECT" or not path:
-        return f"{method} ?"
-    return shorten(f"{method} {mask_path(path[1] or '/')}")
+    def _reply_position(self, call: Call) -> int | None:
+        """Return where the response to a call would begin, once all earlier ones are complete."""
+        if self._pending and self._pending[0][1] is call:
+            return self._last_reply_end
+        return None
 
 
 def _read_head(stream: Stream, connection: h11.Connection) -> Reading[object]:
@@ -113,20 +152,38 @@ def _read_head(stream: Stream, connection: h11.Connection) -> Reading[object]:
     return connection.next_event()
 
 
-def _skip_body(
-    stream: Stream, head: h11.Request | h11.Response | h11.InformationalResponse
-) -> Reading[bool]:
-    """Skip a message's body. Return False if the head does not delimit one."""
-    headers = dict(head.headers)
+def _read_body(
+    stream: Stream, headers: dict[bytes, bytes], body: Body, wait: Wait
+) -> Reading[None]:
+    """Read as much as the head delimits. Finish the wait early if the body is long or may be late."""
+    if http_calls.body_may_be_late(headers):
+        wait.finish()
     if b"transfer-encoding" in headers:  # h11 rejects all encodings but chunked
         while size := int((yield from stream.line()).partition(b";")[0], 16):
             if size < 0:
                 raise Unreadable
-            yield from stream.skip(size)
+            yield from _read_part(stream, size, body, wait)
             if (yield from stream.line()):
                 raise Unreadable
         while (yield from stream.line()):  # trailers
             pass
-        return True
-    yield from stream.skip(int(headers.get(b"content-length", 0)))
-    return b"content-length" in headers
+    else:
+        yield from _read_part(stream, int(headers.get(b"content-length", 0)), body, wait)
+    body.is_complete = True
+
+
+def _read_until_closed(stream: Stream, body: Body, wait: Wait) -> Reading[None]:
+    while not wait.is_over:
+        yield from stream.peek(1)
+        yield from _read_part(stream, len(stream.available(_BODY_BYTES_MAX)), body, wait)
+    yield from stream.skip(1 << 62)
+
+
+def _read_part(stream: Stream, size: int, body: Body, wait: Wait) -> Reading[None]:
+    body.expect(size)
+    if body.is_too_long:
+        wait.finish()
+    if wait.is_over:
+        yield from stream.skip(size)
+    else:
+        body.add((yield from stream.read(size, keep=size)))

@@ -3,14 +3,16 @@
 A parser is a pair of generators, which yield when they need more bytes. Reading does not delay
 forwarding: an incomplete message is forwarded as it arrives, because its receiver cannot act on it.
 A call is then marked before the bytes that complete the message. Only ``Stream.hold`` withholds bytes.
+If their sender might not continue before they arrive, ``Stream.wait`` limits the delay.
 """
 
 from __future__ import annotations
 
-from collections.abc import Generator, Iterable
+from collections.abc import Callable, Generator, Iterable
+from functools import partial
 from typing import Protocol, TypeVar
 
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import Call, Part, Timeout
 
 T = TypeVar("T")
 Reading = Generator[None, None, T]
@@ -44,6 +46,24 @@ class Conversation(Protocol):
         """Return the calls that have been marked only once."""
 
 
+class Wait:
+    """A decision that a parser postpones until more bytes arrive, but only for a limited time."""
+
+    def __init__(self, seconds: float, decide: Callable[[], None]) -> None:
+        self.seconds = seconds
+        self._decide: Callable[[], None] | None = decide
+
+    @property
+    def is_over(self) -> bool:
+        return self._decide is None
+
+    def finish(self) -> None:
+        """Make the decision with what is known now, unless it has been made."""
+        decide, self._decide = self._decide, None
+        if decide:
+            decide()
+
+
 class Stream:
     """The bytes of one direction. All positions are offsets from the start of the connection."""
 
@@ -57,25 +77,54 @@ class Stream:
             0  # where the next call is marked, unless later bytes have been forwarded
         )
         self._hold_bytes = 0
-        self._output: list[bytes | Call] = []
+        self._output: list[Part] = []
+        self._new_waits: list[Wait] = []
+        self._timed_waits: dict[Wait, None] = {}
+
+    @property
+    def position(self) -> int:
+        """How many bytes have been read."""
+        return self._read
 
     def feed(self, data: bytes) -> None:
         self._buffer += data
         self._end += len(data)
 
-    def drain(self) -> list[bytes | Call]:
+    def drain(self) -> list[Part]:
         """Return the marked calls, and all bytes that are not withheld."""
         is_held = self._end - self._anchor <= self._hold_bytes
         self._forward(self._anchor if is_held else self._end)
         done = min(self._read, self._forwarded)
         del self._buffer[: done - self._base]
         self._base = done
+        for wait in self._new_waits:
+            if not wait.is_over:
+                self._timed_waits[wait] = None
+                self._output.append(Timeout(wait.seconds, partial(self._expire, wait)))
+        self._new_waits.clear()
         output, self._output = self._output, []
         return output
 
-    def abandon(self) -> tuple[list[bytes | Call], bytes]:
+    def wait(self, seconds: float, decide: Callable[[], None]) -> Wait:
+        """Call ``decide`` when the wait is finished, the time is up, or parsing ends."""
+        wait = Wait(seconds, decide)
+        self._new_waits.append(wait)
+        return wait
+
+    def _expire(self, wait: Wait) -> list[Part]:
+        self._timed_waits.pop(wait, None)
+        wait.finish()
+        return self.drain()
+
+    def finish_waits(self) -> None:
+        for wait in [*self._timed_waits, *self._new_waits]:
+            wait.finish()
+        self._timed_waits.clear()
+
+    def abandon(self) -> tuple[list[Part], bytes]:
         """Return the output up to the current message, and the remaining bytes."""
-        self._forward(min(self._anchor, self._end))
+        self.finish_waits()
+        self._forward(self._anchor)
         rest = bytes(self._buffer[self._forwarded - self._base :])
         self._forwarded = self._end
         self.release()
@@ -100,21 +149,32 @@ class Stream:
         self._forward(self._anchor)
         self._output.append(call)
 
+    def take(self, size: int) -> None:
+        """Consume bytes that have been withheld. The caller forwards them later, with ``emit``."""
+        self._forward(self._read)
+        self._read += size
+        self._forwarded = self._read
+        self.release()
+
+    def emit(self, parts: Iterable[Part]) -> None:
+        self._output.extend(parts)
+
     def _forward(self, position: int) -> None:
+        position = min(position, self._end)
         if position > self._forwarded:
             chunk = self._buffer[self._forwarded - self._base : position - self._base]
             self._output.append(bytes(chunk))
             self._forwarded = position
 
-    def available(self, limit: int) -> bytes:
+    def available(self, limit: int, offset: int = 0) -> bytes:
         """Return up to ``limit`` unread bytes, without consuming them."""
-        start = self._read - self._base
+        start = self._read - self._base + offset
         return bytes(self._buffer[start : start + limit])
 
-    def peek(self, size: int) -> Reading[bytes]:
-        while self._end - self._read < size:
+    def peek(self, size: int, offset: int = 0) -> Reading[bytes]:
+        while self._end - self._read < offset + size:
             yield
-        return self.available(size)
+        return self.available(size, offset)
 
     def skip(self, size: int) -> Reading[None]:
         self._read += size

@@ -1,0 +1,104 @@
+"""Answers a call on an HTTP/2 stream with 503 or UNAVAILABLE, and keeps the other streams intact."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from splitbrain.substrates.proxy.protocols import http2_frames as frames
+from splitbrain.substrates.proxy.protocols.base import Call, Delivery, Side
+from splitbrain.substrates.proxy.protocols.http2_frames import (
+    Frame,
+    encode_frame,
+    encode_headers,
+)
+
+_HTTP_ERROR = ((b":status", b"503"), (b"content-length", b"0"))
+_GRPC_HEAD = ((b":status", b"200"), (b"content-type", b"application/grpc"))
+_GRPC_ERROR = ((b"grpc-status", b"14"), (b"grpc-message", b"error injected by splitbrain"))
+_NO_ERROR, _CANCEL = (0).to_bytes(4), (8).to_bytes(4)
+
+
+class Http2Responder:
+    """A ``Responder`` that ends one stream on both sides, and discards its remaining frames.
+
+    Discarded headers would leave the HPACK tables of the two peers out of step. After the first
+    error, all headers are therefore encoded again, without a table. The flow-control credit of
+    discarded data is returned to its sender.
+
+    Args:
+        forget: stops the parser from finding more calls on a stream.
+    """
+
+    def __init__(self, forget: Callable[[int], None]) -> None:
+        self._forget = forget
+        self._last_stream_id = 0
+        self._has_response: dict[int, bool] = {}  # for each open stream
+        self._failed: set[int] = set()
+        # A peer's preface must be the first thing that it receives.
+        self._before_preface: dict[Side, list[Delivery]] = {"request": [], "reply": []}
+
+    def on_opened(self, stream_id: int) -> None:
+        self._last_stream_id = stream_id
+        self._has_response[stream_id] = False
+
+    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+        stream_id = call.stream_id
+        server_has_stream = stream_id <= self._last_stream_id
+        if server_has_stream and stream_id not in self._has_response:
+            return None
+        self._failed.add(stream_id)
+        self._forget(stream_id)
+        headers: tuple[tuple[bytes, bytes], ...] = _HTTP_ERROR
+        has_response = self._has_response.pop(stream_id, False)
+        if call.protocol == "grpc":
+            headers = _GRPC_ERROR if has_response else _GRPC_HEAD + _GRPC_ERROR
+        error = encode_headers(stream_id, headers, ends_stream=True)
+        # This tells the client to stop sending, without invalidating the response.
+        error += encode_frame(frames.RST_STREAM, stream_id, _NO_ERROR)
+        output = self._insert(error, "reply")
+        if server_has_stream:
+            cancellation = encode_frame(frames.RST_STREAM, stream_id, _CANCEL)
+            output += self._insert(cancellation, "request")
+        return output
+
+    def discards(self, call: Call, side: Side) -> bool:
+        return call.stream_id in self._failed
+
+    def edit(self, data: bytes, side: Side) -> list[Delivery]:
+        if not isinstance(data, Frame):
+            return [(side, data)]
+        if side in self._before_preface:
+            # The first frame is part of the client's preface, or follows the server's.
+            delayed = self._before_preface.pop(side)
+            return self.edit(data, side) + delayed
+        if data.stream_id in self._failed:
+            return self._discard(data, side)
+        self._track(data, side)
+        if self._failed and data.kind == frames.HEADERS:
+            ends_stream = data.ends_stream
+            return [
+                (side, encode_headers(data.stream_id, data.headers, ends_stream=ends_stream))
+            ]
+        return [(side, data)]
+
+    def _track(self, frame: Frame, side: Side) -> None:
+        stream_id = frame.stream_id
+        if frame.kind == frames.RST_STREAM or (side == "reply" and frame.ends_stream):
+            self._has_response.pop(stream_id, None)
+        elif frame.kind == frames.HEADERS:
+            if side == "request" and stream_id > self._last_stream_id:
+                self.on_opened(stream_id)
+            elif side == "reply" and stream_id in self._has_response:
+                self._has_response[stream_id] = True
+
+    def _discard(self, frame: Frame, side: Side) -> list[Delivery]:
+        if frame.kind != frames.DATA or not frame.length:
+            return []
+        credit = encode_frame(frames.WINDOW_UPDATE, 0, frame.length.to_bytes(4))
+        return self._insert(credit, "reply" if side == "request" else "request")
+
+    def _insert(self, data: bytes, side: Side) -> list[Delivery]:
+        if side in self._before_preface:
+            self._before_preface[side].append((side, data))
+            return []
+        return [(side, data)]

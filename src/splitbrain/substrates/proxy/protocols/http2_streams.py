@@ -1,0 +1,108 @@
+"""The calls on one stream of an HTTP/2 connection, unless it carries gRPC."""
+
+from __future__ import annotations
+
+from splitbrain.substrates.proxy.protocols import http_calls
+from splitbrain.substrates.proxy.protocols.base import Call, Cancellation
+from splitbrain.substrates.proxy.protocols.http2_frames import DATA, HEADERS, Slot
+from splitbrain.substrates.proxy.protocols.http_calls import Body
+from splitbrain.substrates.proxy.protocols.stream import Wait
+
+BODY_BYTES_MAX = 32_000
+"""The longest body that is withheld. A longer one might exhaust the flow-control window."""
+
+
+class Http2Stream:
+    """What all streams have in common.
+
+    Attributes:
+        pending: the call that awaits its reply.
+        opening: withholds the request's HEADERS until its call is marked.
+    """
+
+    def __init__(self) -> None:
+        self.pending: Call | None = None
+        self.opening: Wait | None = None
+
+    @property
+    def is_opening(self) -> bool:
+        return self.opening is not None and not self.opening.is_over
+
+    def from_client(self, slot: Slot) -> None:
+        """Handle a HEADERS or DATA frame."""
+        raise NotImplementedError
+
+    def from_server(self, slot: Slot) -> None:
+        """Handle a HEADERS or DATA frame."""
+        raise NotImplementedError
+
+    def finish_opening(self) -> None:
+        if self.opening:
+            self.opening.finish()
+
+    def cancel(self, slot: Slot) -> None:
+        """Stop expecting a reply."""
+        if self.pending:
+            slot.marks.append(Cancellation(self.pending))
+            self.pending = None
+
+    def on_server_reset(self, slot: Slot) -> None:
+        if call := self.pending:
+            call.outcome, call.status, call.result = "error", "RST_STREAM", slot.frame.payload
+            slot.marks.append(call)
+            self.pending = None
+
+
+class PlainStream(Http2Stream):
+    """One request and its final response, as in HTTP/1."""
+
+    def __init__(self, method: str) -> None:
+        super().__init__()
+        self._method = method
+        self._request, self._response = Body(BODY_BYTES_MAX), Body(BODY_BYTES_MAX)
+        self._responding: Wait | None = None
+
+    def from_client(self, slot: Slot) -> None:
+        if self.opening is None:
+            self.opening = slot.withhold(lambda: self._mark_request(slot))
+        _collect(slot, self._request, self.opening)
+
+    def _mark_request(self, slot: Slot) -> None:
+        target = dict(slot.frame.headers).get(b":path", b"")
+        call = http_calls.new_call(self._method, target)
+        call.content = self._request.content(http_calls.head_values(target, slot.frame.headers))
+        call.stream_id = slot.frame.stream_id
+        slot.marks.append(call)
+        self.pending = call
+
+    def from_server(self, slot: Slot) -> None:
+        if self._responding is None:
+            status = int(dict(slot.frame.headers)[b":status"])
+            if status < 200:
+                return
+            self._responding = slot.withhold(lambda: self._mark_response(slot, status))
+        _collect(slot, self._response, self._responding)
+
+    def _mark_response(self, slot: Slot, status: int) -> None:
+        if self.pending:
+            http_calls.set_reply(self.pending, self._method, status, self._response)
+            slot.marks.append(self.pending)
+            self.pending = None
+
+    def on_server_reset(self, slot: Slot) -> None:
+        if self._responding:
+            self._responding.finish()
+        super().on_server_reset(slot)
+
+
+def _collect(slot: Slot, body: Body, wait: Wait) -> None:
+    """Add a frame to a body, and finish the wait if the body is complete, long or may be late."""
+    if wait.is_over:
+        return
+    frame = slot.frame
+    if frame.kind == DATA:
+        body.add(frame.payload)
+    body.is_complete = frame.ends_stream
+    may_be_late = frame.kind == HEADERS and http_calls.body_may_be_late(dict(frame.headers))
+    if body.is_complete or body.is_too_long or may_be_late:
+        wait.finish()

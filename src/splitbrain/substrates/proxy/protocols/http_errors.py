@@ -1,0 +1,65 @@
+"""Answers an HTTP/1 call with status 503, as a gateway would."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from splitbrain.substrates.proxy.protocols.base import Call, Delivery, Side
+
+_RESPONSE = (
+    b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
+)
+
+
+class HttpResponder:
+    """A ``Responder`` that sends the error after all earlier responses, and ends the connection.
+
+    The client's remaining bytes are read and discarded, so that it can finish a long upload.
+
+    Args:
+        reply_position: returns the offset in the server's bytes at which the response to a call
+            would begin, or None while earlier responses are incomplete.
+    """
+
+    def __init__(self, reply_position: Callable[[Call], int | None]) -> None:
+        self._reply_position = reply_position
+        self._reply_bytes = 0
+        self._failed: Call | None = None
+        self._has_responded = False
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failed is not None
+
+    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+        self._failed = call
+        if side == "reply":
+            return self._respond()
+        if call.outcome:  # the server has responded without having received the request
+            return None
+        return self._respond_if_due()
+
+    def discards(self, call: Call, side: Side) -> bool:
+        return self._is_closed(side)
+
+    def edit(self, data: bytes, side: Side) -> list[Delivery]:
+        if self._is_closed(side):
+            return []
+        if side == "request":
+            return [(side, data)]
+        self._reply_bytes += len(data)
+        return [(side, data), *self._respond_if_due()]
+
+    def _is_closed(self, side: Side) -> bool:
+        return self.has_failed if side == "request" else self._has_responded
+
+    def _respond_if_due(self) -> list[Delivery]:
+        if self._failed and self._reply_position(self._failed) == self._reply_bytes:
+            return self._respond()
+        return []
+
+    def _respond(self) -> list[Delivery]:
+        if self._has_responded:
+            return []
+        self._has_responded = True
+        return [("reply", _RESPONSE), ("reply", b""), ("request", b"")]
