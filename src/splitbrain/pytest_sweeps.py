@@ -93,6 +93,7 @@ class SweptTest:
     def run(self, next_item: pytest.Item | None) -> None:
         item = self._item
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
+        call: pytest.CallInfo[Any]
         try:
             call = pytest.CallInfo.from_call(self._sweep, "call", reraise=_ENDS_SESSION)
         except _ENDS_SESSION:
@@ -245,8 +246,12 @@ class SweptTest:
             given = (settings.pop(key, ()) for key in ("compose", "protect", "setup"))
             files, protect, setup = ([it] if isinstance(it, str | Path) else it for it in given)
             paths = [item.path.parent / file for file in files]
+            if not isinstance(roles := settings.pop("roles", {}), dict):
+                raise RequestError(
+                    f'roles must be a dict such as {{"db": "server"}}: {roles!r}'
+                )
             return ComposeApplication(
-                paths, protect=[*map(str, protect)], setup=[*map(str, setup)]
+                paths, protect=[*map(str, protect)], setup=[*map(str, setup)], roles=roles
             )
         if len(arguments) != 1 or not isinstance(arguments[0], Stack) or "compose" in settings:
             raise RequestError(

@@ -12,7 +12,7 @@ from splitbrain.commands.flags import JSON, LOAD, RUN, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with, print_finished, sweep_row
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.errors import EXIT_CANNOT, RequestError
+from splitbrain.errors import CannotError, RequestError
 from splitbrain.results.text import plural, visible
 
 
@@ -106,5 +106,5 @@ def _replay_attempt(path: Path, store: Path | None, *, as_json: bool) -> int:
     if as_json:
         click.echo(msgspec.json.encode(sweep_row(record, directory)))
     if record.reason == "error":
-        return EXIT_CANNOT
+        return CannotError.exit_code
     return EXIT_CODES[record.verdict or "unknown"]
