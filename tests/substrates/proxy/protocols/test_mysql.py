@@ -12,6 +12,7 @@ from splitbrain import TestSpec
 from splitbrain.systems.mysql import launch
 from splitbrain.systems.mysql.oracle.launch import find_server, server_program
 from tests.certificates import certificate
+from tests.substrates.proxy.protocols.oracle import PADDING, check_changes_are_writes
 from tests.substrates.proxy.protocols.servers import free_port, running
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
@@ -165,3 +166,118 @@ def test_write_is_lasting_only_at_the_reply_mark(tap, direct, side):
     with pytest.raises(pymysql.OperationalError):
         connection.commit()
     assert direct.execute("SELECT * FROM orders") == side
+
+
+FUNCTIONS = ("pay", "date_paid", "f1234", "`a b`", "1pay", "shop.lower", "$lower")
+ADD = "UPDATE counter SET n = n + 1"
+WRITES = [
+    ADD,
+    *(f"SELECT {name}(1) FROM DUAL" for name in FUNCTIONS),
+    "SET @id = pay(1)",
+    "SET NAMES utf8mb4, @id = (SELECT pay(1))",
+    "SELECT pay(1) INTO @id",
+    "SELECT pay(1) FROM information_schema.engines LIMIT 1",
+    "SHOW DATABASES WHERE pay(1)",
+    "DO pay(1)",
+    "SELECT 1 /*!50000 + pay(1) */",
+    f"/*! {ADD} */",
+    f"SET @a = 1; {ADD}",
+    f"SET @a = 1 {PADDING}; {ADD}",
+    f"PREPARE p FROM '{ADD}'; EXECUTE p",
+    "UPDATE counter SET n = 0 WHERE id = 2 AND shop.note(1) < 0",
+    "SET GLOBAL max_connections = @@global.max_connections + 1",
+    "SET @a = 1, @@global.max_connections = @@global.max_connections + 1",
+    "SET PASSWORD FOR ann = 'a'",
+]
+MARIADB_WRITES = [
+    f"/*M!100000 {ADD} */",
+    f"SET STATEMENT max_statement_time = 60 FOR {ADD}",
+    f"BEGIN NOT ATOMIC {ADD}; END",
+    f"EXECUTE IMMEDIATE '{ADD}'",
+    f"ANALYZE {ADD}",
+    "SELECT NEXT VALUE FOR ids",
+    "SET @id = nextval(ids)",
+]
+ENDINGS = [
+    "COMMIT",
+    "BEGIN",
+    "START TRANSACTION READ ONLY",
+    "SET autocommit = 1",
+    "SET @a = 1, @@SESSION.autocommit := ON",
+    "SET `autocommit` = DEFAULT",
+    "/*! COMMIT */",
+    "LOCK TABLES orders READ",
+    "CHECK TABLE orders",
+    "DROP TABLE missing",
+    "FLUSH TABLES orders",
+]
+
+
+@pytest.fixture
+def functions(direct):
+    direct.execute("SET GLOBAL log_bin_trust_function_creators = 1")
+    direct.execute("CREATE TABLE IF NOT EXISTS counter SELECT 2 AS id, 0 AS n")
+    direct.execute("CREATE USER IF NOT EXISTS ann")
+    bodies = dict.fromkeys(FUNCTIONS, ADD)
+    bodies["note"] = "INSERT INTO orders SELECT count(*), '' FROM orders"
+    for name, body in bodies.items():
+        direct.execute(
+            f"CREATE FUNCTION IF NOT EXISTS {name}(a int) RETURNS int BEGIN {body}; RETURN 1; END"
+        )
+
+
+@pytest.mark.usefixtures("functions")
+def test_every_change_passes_through_a_possible_write(tap, direct):
+    def send(request: str) -> None:
+        with contextlib.suppress(pymysql.DatabaseError), connection.cursor() as cursor:
+            cursor.execute(request)
+
+    def read_state() -> object:
+        direct.execute(f"SELECT {state}, @@global.max_connections")
+        return direct.fetchall()
+
+    state = """(SELECT sum(n) FROM counter), (SELECT count(*) FROM orders),
+        (SELECT authentication_string FROM mysql.user WHERE user = 'ann')"""
+    writes = WRITES
+    if "MariaDB" in direct.connection.server_version:
+        direct.execute("CREATE SEQUENCE ids NOCACHE")
+        state += ", (SELECT next_not_cached_value FROM ids)"
+        writes = [
+            *MARIADB_WRITES,
+            *(each.replace("= 'a'", "= PASSWORD('a')") for each in WRITES),
+        ]
+    scripts = [[write] for write in writes]
+    scripts += [["BEGIN", write, "COMMIT"] for write in writes if "PASSWORD" not in write]
+    for write in (ADD, "SET @id = pay(1)"):
+        scripts += [["SET autocommit = 0", write, ending] for ending in ENDINGS]
+        scripts.append(["XA START 'a'", write, "XA END 'a'", "XA PREPARE 'a'", "XA COMMIT 'a'"])
+        scripts.append(["SET autocommit = 0", f"SET autocommit = 1; {write}"])
+    flags = pymysql.constants.CLIENT.MULTI_STATEMENTS
+    for script in scripts:
+        with connect(tap.port, autocommit=True, client_flag=flags) as connection:
+            assert check_changes_are_writes(tap, script, send, read_state), script
+
+
+def test_settings_are_not_calls_and_polls_cannot_write(tap):
+    with connect(tap.port, sql_mode="TRADITIONAL", collation="utf8mb4_bin") as connection:
+        cursor = connection.cursor()
+        cursor.execute("SET SESSION TRANSACTION ISOLATION LEVEL READ COMMITTED, READ WRITE")
+        cursor.execute("SET sql_mode = CONCAT(@@global.sql_mode, ''), @@time_zone = '+00:00'")
+        cursor.execute("SHOW VARIABLES LIKE 'sql_mode'")
+        assert not tap.calls
+        cursor.execute("SELECT id, now() FROM orders FOR UPDATE")
+        cursor.execute("UPDATE orders SET note = concat(note, 'a')")
+        connection.commit()
+    assert [call.may_write for call in tap.calls] == [False] * 3
+
+
+def test_contents_have_the_parameters_of_prepared_statements(tap):
+    options = {"ssl_disabled": True, "use_pure": True, "database": "shop"}
+    with connector.connect(**LOGIN, **options, port=tap.port) as connection:
+        for key in (1, 1, 70_000):
+            cursor = connection.cursor(prepared=True)
+            cursor.execute("UPDATE orders SET note = %s WHERE id IN (%s, %s)", ("a", None, key))
+            connection.commit()
+    first, same, other = (call.content for call in tap.calls[1::2])
+    assert first == same
+    assert b"70000" in other

@@ -11,7 +11,9 @@ import uuid
 
 import pytest
 
+from splitbrain.substrates.proxy.protocols.sql_functions import HARMLESS_FUNCTIONS
 from splitbrain.systems.postgres import launch
+from tests.substrates.proxy.protocols.oracle import PADDING, check_changes_are_writes
 from tests.substrates.proxy.protocols.servers import free_port, running
 from tests.substrates.proxy.protocols.wiretap import CLIENT, SECRET, SERVER, wiretap
 
@@ -64,6 +66,7 @@ def port(tmp_path_factory):
         pytest.skip(str(error))
     port, directory = free_port(), tmp_path_factory.mktemp("postgres")
     argv = [sys.executable, launch.__file__, str(directory), f"127.0.0.1:{port}", "fsync=off"]
+    argv.append("max_prepared_transactions=2")
     environment = {launch.PASSWORD: SECRET, launch.FAST_SHUTDOWN: "1"}
     with running(argv, lambda: psycopg.connect(url(port)), environment):
         yield port
@@ -168,6 +171,7 @@ def test_copy_notify_cursors_and_large_values_are_not_blocked(tap, connection, d
     assert tap.take() == [
         *["COPY orders (id) FROM STDIN -> data, writes"] * 2,
         "COPY orders TO STDOUT -> data",
+        "notification news -> data",
         "DECLARE ? CURSOR FOR SELECT id FROM orders -> data",
         "FETCH FORWARD ? FROM ? -> data",
         "COMMIT[] -> empty",
@@ -218,3 +222,128 @@ def test_write_is_lasting_only_at_the_reply_mark(tap, direct, driver, autocommit
         with pytest.raises(driver.OperationalError):
             order()
     assert direct.execute("SELECT count(*) FROM orders").fetchone() == (side,)
+
+
+FUNCTIONS = ("pay", "to_ledger", "f1234", '"a b"', "merge", "filter", "public.lower", "💰")
+WRITES = [
+    *(f"SELECT {name}(1)" for name in FUNCTIONS),
+    "SELECT pay(1) FROM pg_class LIMIT 1",
+    "SELECT DISTINCT ON (1) pay(1) FROM pg_catalog.pg_type WHERE oid = 16",
+    "SELECT FROM pg_type, pay(1) LIMIT 1",
+    "WITH RECURSIVE typeinfo_tree(a) AS (SELECT pay(1)) TABLE typeinfo_tree",
+    "WITH a AS (INSERT INTO orders VALUES (nextval('ids')) RETURNING 1) SELECT WHERE false",
+    "WITH a AS (UPDATE counter SET n = n + 1) DELETE FROM counter WHERE false",
+    "UPDATE counter SET n = n + 1",
+    "UPDATE counter SET n = 0 WHERE pay(1) < 0",
+    "INSERT INTO redirected VALUES (1)",
+    "MERGE INTO counter USING (SELECT 1) s ON true WHEN MATCHED THEN UPDATE SET n = n + 1",
+    "VALUES (pay(1))",
+    "SELECT nextval('ids')",
+    "SELECT pg_advisory_lock(7)",
+    "SELECT 1 INTO created",
+    "CREATE TABLE created (begin int); COMMIT",
+    "EXPLAIN ANALYZE UPDATE counter SET n = n + 1",
+    "EXPLAIN (ANALYZE) CREATE TABLE created AS SELECT 1",
+    "DO $$ BEGIN PERFORM pay(1); END $$",
+    "CALL settle()",
+    "PREPARE p AS SELECT pay(1); EXECUTE p",
+    "DECLARE c CURSOR WITH HOLD FOR SELECT pay(1) FROM pg_type LIMIT 1",
+    "COPY counter FROM PROGRAM 'echo 1'",
+    "SET application_name = 'a'; UPDATE counter SET n = n + 1",
+    "UPDATE counter SET n = n + 1; COMMIT; SELECT 1 / 0",
+    f"SELECT 1 {PADDING}; UPDATE counter SET n = n + 1",
+    f"{PADDING} UPDATE counter SET n = n + 1",
+]
+STATE = """SELECT (SELECT sum(n) FROM counter), (SELECT count(*) FROM orders), to_regclass('created'),
+    (SELECT (last_value, is_called) FROM ids), (SELECT count(*) FROM pg_prepared_xacts),
+    (SELECT count(*) FROM pg_locks WHERE locktype = 'advisory' AND pid = %s)"""
+
+
+@pytest.fixture
+def functions(direct):
+    body = "UPDATE counter SET n = n + 1"
+    direct.execute(
+        f"""CREATE TABLE counter AS SELECT 0 AS n; CREATE SEQUENCE ids;
+        CREATE PROCEDURE settle() LANGUAGE sql AS '{body}'; CREATE TABLE redirected (a int);
+        CREATE RULE redirect AS ON INSERT TO redirected DO INSTEAD {body}"""
+    )
+    for name in FUNCTIONS:
+        direct.execute(
+            f"CREATE FUNCTION {name}(int) RETURNS int LANGUAGE sql AS '{body} RETURNING n'"
+        )
+    yield
+    direct.execute("DROP SCHEMA public CASCADE; CREATE SCHEMA public")
+
+
+@pytest.mark.usefixtures("functions")
+@pytest.mark.parametrize(
+    ("before", "after"),
+    [
+        ([], []),
+        (["BEGIN"], ["END"]),
+        (["BEGIN", "COMMIT AND CHAIN"], ["PREPARE TRANSACTION 'a'", "COMMIT PREPARED 'a'"]),
+    ],
+    ids=["autocommit", "transaction", "two phases"],
+)
+def test_every_change_passes_through_a_possible_write(tap, direct, connection, before, after):
+    def send(request: str) -> None:
+        with contextlib.suppress(psycopg.DatabaseError):
+            connection.execute(request, prepare=False)
+
+    def read_state() -> object:
+        return direct.execute(STATE, [connection.info.backend_pid]).fetchone()
+
+    for write in WRITES:
+        has_changed = check_changes_are_writes(tap, [*before, write, *after], send, read_state)
+        assert has_changed or before, write
+        send("DISCARD ALL")
+        direct.execute("DROP TABLE IF EXISTS created")
+
+
+@pytest.mark.usefixtures("functions")
+def test_sync_commits_what_a_catalog_query_wrote(tap, connection):
+    with connection.pipeline():
+        connection.execute("SELECT pay(1) FROM pg_type LIMIT 1").fetchone()
+    assert (tap.calls[-1].shape, tap.calls[-1].may_write) == ("Sync", True)
+
+
+def test_polls_cannot_write(tap, connection):
+    claim = (
+        "WITH a AS (SELECT id FROM orders FOR UPDATE SKIP LOCKED) UPDATE orders SET note = ''"
+    )
+    for poll in ("SELECT count(*), now() FROM orders WHERE id IN (1)", claim):
+        connection.execute(poll)
+        with connection.transaction():
+            connection.execute(poll)
+    with connection.transaction():
+        connection.execute(INSERT, (1, "a"))
+    connection.execute(f"{INSERT} ON CONFLICT (id) DO NOTHING", (1, "a"))
+    assert [call.shape for call in tap.calls if call.may_write] == ["COMMIT[INSERT orders]"]
+
+
+def test_contents_have_values_but_not_the_names_of_statements(tap, connection):
+    for key in [1] * 8 + [70_000]:  # psycopg prepares the statement after five executions
+        with connection.transaction():
+            connection.execute("UPDATE orders SET note = %s WHERE id = %s", ("a", key))
+    *same, other = (call.content for call in tap.calls[1::2])
+    assert len(set(same)) == 1
+    assert b"70000" in other
+    connection.execute("SELECT lower('Paid'); NOTIFY news")
+    assert b"paid" in tap.calls[-1].result
+
+
+def test_own_notification_follows_its_commit(tap, connection):
+    connection.execute("LISTEN news")
+    connection.execute("NOTIFY news")
+    assert tap.take() == ["NOTIFY news -> data, writes", "notification news -> data"]
+
+
+def test_server_agrees_that_harmless_functions_are_not_volatile(direct):
+    names = [name.lower() for name in HARMLESS_FUNCTIONS["postgres"]]
+    volatile = "SELECT proname FROM pg_proc WHERE provolatile = 'v' AND proname = ANY (%s)"
+    assert {name for (name,) in direct.execute(volatile, [names])} <= {
+        *("clock_timestamp", "timeofday", "random", "gen_random_uuid", "currval", "lastval"),
+        *("pg_sleep", "set_config", "pg_advisory_unlock_all", "pg_is_in_recovery"),
+        *("pg_current_wal_lsn", "pg_last_wal_replay_lsn", "pg_database_size"),
+        *("pg_relation_size", "pg_total_relation_size"),
+    }

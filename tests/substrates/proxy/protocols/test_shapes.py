@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from splitbrain.substrates.proxy.protocols.shapes import mask_key, mask_path
 from splitbrain.substrates.proxy.protocols.sql import analyze
+from splitbrain.substrates.proxy.protocols.sql_effects import Effect
 from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
 
 POSTGRES, MYSQL = Dialect("postgres", False), Dialect("mysql", True)
@@ -18,8 +19,7 @@ COLUMNS = ", ".join(f'"shop_order"."column_{letter}"' for letter in "abcdefgh")
 
 
 def shape(text: str, dialect: Dialect = POSTGRES) -> str:
-    (statement,) = analyze(text.encode(), dialect)
-    return statement.shape
+    return analyze(text.encode(), dialect)[0].shape
 
 
 @pytest.mark.parametrize(
@@ -111,6 +111,7 @@ def test_long_statements_stay_readable_and_distinct():
             "SELECT t.oid, typarray FROM pg_type t JOIN pg_namespace n ON typnamespace = n.oid",
             None,
         ),
+        ("SELECT 1 FROM pg_class, orders", ()),
         ("ROLLBACK TO SAVEPOINT sa_savepoint_1", None),
         ("SELECT count(*), extract(year FROM day) FROM t FOR UPDATE SKIP LOCKED", ()),
         ("SELECT * FROM pgmq.read('jobs', 30, 1)", ("SELECT pgmq.read",)),
@@ -123,9 +124,9 @@ def test_long_statements_stay_readable_and_distinct():
         ("CREATE TABLE tmp_48213 (a int)", ("CREATE tmp_?",)),
     ],
 )
-def test_plumbing_and_writes_are_recognized(text, writes):
+def test_housekeeping_and_writes_are_recognized(text, writes):
     (statement,) = analyze(text.encode(), POSTGRES)
-    assert (None if statement.kind == "plumbing" else statement.writes) == writes
+    assert (None if statement.effect is Effect.NONE else statement.writes) == writes
 
 
 @pytest.mark.parametrize(

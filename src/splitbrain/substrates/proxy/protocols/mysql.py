@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import contextlib
+import struct
 from collections import deque
 from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.sql import Statement, analyze
+from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, Statement, analyze, bind
+from splitbrain.substrates.proxy.protocols.sql_effects import Effect
 from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
@@ -21,6 +26,7 @@ from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepar
 
 _PACKET_BYTES_MAX = 0xFFFFFF
 _OK, _LOCAL_FILE, _EOF, _ERROR = b"\0", b"\xfb", b"\xfe", b"\xff"
+_NULL = b"\xfb"
 _PROGRESS = b"\xff\xff\xff"  # MariaDB reports progress as error 65535
 
 # Capabilities. MariaDB's own are the upper 32 bits.
@@ -49,7 +55,14 @@ _WITH_REPLY = (*_WITH_RESULTS, *_WITH_ONE_PACKET, _FIELD_LIST, _CHANGE_USER, _PR
 _LAST_PREPARED = (
     b"\xff\xff\xff\xff"  # MariaDB's ID for a statement whose own ID is not yet known
 )
-_FETCH_STATEMENTS = (Statement("call", "FETCH ?"),)
+_COMMAND_STATEMENTS = {
+    _FETCH: Statement("call", "FETCH ?", effect=Effect.READS, content=b"FETCH"),
+    0x07: Statement("housekeeping", "COM_REFRESH", may_commit=True),
+    0x0C: Statement("housekeeping", "COM_PROCESS_KILL"),
+    0x0D: Statement("housekeeping", "COM_DEBUG"),
+}
+_FLOAT_FORMATS = {4: "<f", 5: "<d"}
+_TIME_TYPES = (7, 10, 11, 12)
 _VALUE_SIZES = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 4, 13: 2}
 """The sizes of binary values by type. Values of the other types start with their length."""
 
@@ -59,10 +72,24 @@ def is_greeting(start: bytes) -> bool:
     return start[2:] == b"\0\0\x0a" and int.from_bytes(start[:2], "little") >= 32
 
 
+@dataclass(slots=True)
+class _PreparedStatement:
+    """A prepared statement.
+
+    Attributes:
+        types: the types of its parameters, which a client need not send again.
+        has_long_data: whether a parameter of the next execution was sent in advance.
+    """
+
+    statements: Sequence[Statement] = UNKNOWN
+    types: list[int] = field(default_factory=list)
+    has_long_data: bool = False
+
+
 class _Request(NamedTuple):
     command: int
     execution: Execution | None = None
-    prepares: Sequence[Statement] = ()
+    prepares: _PreparedStatement | None = None
 
 
 class _Fields:
@@ -86,6 +113,15 @@ class _Fields:
         first = self.integer(1)
         return first if first < 0xFC else self.integer({0xFC: 2, 0xFD: 3}.get(first, 8))
 
+    def value(self, kind: int) -> bytes:
+        """Read a binary value of a type, and return it as text."""
+        data = self.take(_VALUE_SIZES[kind] if kind in _VALUE_SIZES else self.length())
+        if kind in _FLOAT_FORMATS:
+            return repr(struct.unpack(_FLOAT_FORMATS[kind], data)[0]).encode()
+        if kind in _VALUE_SIZES or kind in _TIME_TYPES:
+            return b"%d" % int.from_bytes(data[:12], "little", signed=True)
+        return data
+
     def rest(self) -> bytes:
         return self._payload[self._position :]
 
@@ -95,7 +131,7 @@ class MySQL:
         self._capabilities = 0
         self._dialect = Dialect("mysql", backslashes=True)
         self._session = Session("mysql")
-        self._statements: Prepared[bytes] = Prepared()
+        self._statements: Prepared[_PreparedStatement] = Prepared()
         self._pending: deque[_Request] = deque()
         self._file_requested = False
 
@@ -120,33 +156,57 @@ class MySQL:
             payload = yield from _read_packet(client, TEXT_BYTES_MAX if is_command else 1)
             if not is_command:  # a part of a login or of a file
                 self._file_requested &= bool(payload)
-            elif request := self._request(_Fields(payload)):
+            elif request := self._request(payload):
                 self._pending.append(request)
                 if request.execution:
                     client.mark(request.execution.call)
 
-    def _request(self, fields: _Fields) -> _Request | None:
+    def _request(self, payload: bytes) -> _Request | None:
+        fields, is_cut = _Fields(payload), len(payload) >= TEXT_BYTES_MAX
         command = fields.integer(1)
         if command == _CLOSE:
             self._statements.forget(fields.take(4))
+        elif command == _SEND_LONG_DATA:
+            self._statements.get(fields.take(4), _PreparedStatement()).has_long_data = True
         if command in _WITHOUT_REPLY:
             return None
         if command not in _WITH_REPLY:
             raise Unreadable
         statements: Sequence[Statement] = ()
         if command == _PREPARE:
-            statements = analyze(fields.rest(), self._dialect)
-            self._statements.put(_LAST_PREPARED, statements)
-            return _Request(command, prepares=statements)
+            prepared = _PreparedStatement(analyze(fields.rest(), self._dialect, is_cut=is_cut))
+            self._statements.put(_LAST_PREPARED, prepared)
+            return _Request(command, prepares=prepared)
         if command == _QUERY:
             if self._capabilities & _QUERY_ATTRIBUTES:
                 _skip_attributes(fields)
-            statements = analyze(fields.rest(), self._dialect)
+            statements = analyze(fields.rest(), self._dialect, is_cut=is_cut)
         elif command in (_EXECUTE, _BULK_EXECUTE):
-            statements = self._statements.get(fields.take(4))
-        elif command == _FETCH:
-            statements = _FETCH_STATEMENTS
+            prepared = self._statements.get(fields.take(4), _PreparedStatement())
+            parameters = self._parameters(fields, prepared) if command == _EXECUTE else None
+            statements = bind(prepared.statements, parameters)
+            prepared.has_long_data = False
+        elif command in _COMMAND_STATEMENTS:
+            statements = [_COMMAND_STATEMENTS[command]]
         return _Request(command, self._session.execute(statements))
+
+    def _parameters(self, fields: _Fields, prepared: _PreparedStatement) -> bytes | None:
+        """Return the values of an execution, or None if they cannot be read."""
+        count = sum(statement.placeholders for statement in prepared.statements)
+        if not count:
+            return b""
+        has_names = bool(self._capabilities & _QUERY_ATTRIBUTES)
+        try:
+            fields.take(5)
+            total = fields.length() if has_names else count  # attributes follow the parameters
+            nulls = fields.integer((total + 7) // 8)
+            if fields.integer(1):
+                prepared.types = _read_types(fields, total, has_names=has_names)
+            if prepared.has_long_data or len(prepared.types) < count:
+                return None
+            return values.join([b"", *_read_values(fields, prepared.types[:count], nulls)])
+        except Unreadable:
+            return None
 
     def replies(self, server: Stream) -> Reading[None]:
         self._capabilities = _offered_capabilities((yield from _read_packet(server, 1024)))
@@ -162,10 +222,10 @@ class MySQL:
             self._pending.popleft()
             if execution := request.execution:
                 execution.complete()
-                is_committed = status is not None and not status & _IN_TRANSACTION
-                if is_committed and execution.writes and execution.transaction.changed:
+                is_idle = status is not None and not status & _IN_TRANSACTION
+                if is_idle and execution.writes and execution.transaction.changed:
                     execution.commits = True  # DDL commits the open transaction
-                server.mark(execution.finish(is_committed=is_committed))
+                server.mark(execution.finish(is_committed=is_idle, is_idle=is_idle))
             self._synchronize(status, execution)
 
     def _synchronize(self, status: int | None, execution: Execution | None) -> None:
@@ -178,6 +238,7 @@ class MySQL:
             return
         if status is not None:
             session.is_open = bool(status & _IN_TRANSACTION)
+            session.is_certain = True
         if not session.is_open or (execution and execution.error == "1213"):  # a deadlock
             session.end_transaction()
 
@@ -195,20 +256,22 @@ class MySQL:
         command, execution = request.command, request.execution
         if command in _WITH_RESULTS:
             while True:
-                status = yield from self._read_result(server, execution)
+                status = yield from self._read_result(server, request)
                 if status is None or not status & _MORE_RESULTS:
                     return status
                 server.release()  # the client may use this result while a procedure continues
         if command in (_FETCH, _FIELD_LIST):
-            return (yield from self._read_rows(server, execution))
+            return (yield from self._read_rows(server, request))
         if command == _CHANGE_USER:
             self._session.end_transaction()
             yield from self._read_login(server)
             return None
         payload = yield from _read_packet(server, 32)
+        if payload[:1] == _ERROR:
+            return _fail(execution, payload)
         if payload[:1] != _OK or command == _STATISTICS:
             return None
-        if command != _PREPARE:
+        if not request.prepares:
             return _parse_ok(payload)[1]
         fields = _Fields(payload, 1)
         self._statements.put(fields.take(4), request.prepares)
@@ -218,7 +281,8 @@ class MySQL:
                     yield from _read_packet(server, 0)
         return None
 
-    def _read_result(self, server: Stream, execution: Execution | None) -> Reading[int | None]:
+    def _read_result(self, server: Stream, request: _Request) -> Reading[int | None]:
+        execution = request.execution
         while True:
             first = (yield from server.peek(5))[4:]
             if execution:
@@ -238,10 +302,10 @@ class MySQL:
                 )
                 execution.call.status = f"OK {affected}" if execution.counts_rows else "OK"
             return status
-        return (yield from self._read_result_set(server, execution, _Fields(payload)))
+        return (yield from self._read_result_set(server, request, _Fields(payload)))
 
     def _read_result_set(
-        self, server: Stream, execution: Execution | None, header: _Fields
+        self, server: Stream, request: _Request, header: _Fields
     ) -> Reading[int | None]:
         columns = header.length()
         if (
@@ -254,11 +318,11 @@ class MySQL:
         if not self._capabilities & _DEPRECATE_EOF:
             status = _Fields((yield from _read_packet(server, 5)), 3).integer(2)
             if status & _CURSOR_EXISTS:
-                return _open_cursor(execution, status)
-        return (yield from self._read_rows(server, execution))
+                return _open_cursor(request.execution, status)
+        return (yield from self._read_rows(server, request))
 
-    def _read_rows(self, server: Stream, execution: Execution | None) -> Reading[int | None]:
-        rows = 0
+    def _read_rows(self, server: Stream, request: _Request) -> Reading[int | None]:
+        execution, rows = request.execution, 0
         while True:
             start = yield from server.peek(5)
             if start[4:] in (_EOF, _ERROR) and start[:3] != b"\xff\xff\xff":
@@ -268,7 +332,9 @@ class MySQL:
                 if not payload.startswith(_PROGRESS):
                     break
             else:
-                yield from _read_packet(server, 0)
+                row = yield from _read_packet(server, 0 if rows else values.RESULT_BYTES_MAX)
+                if execution and execution.first_row is None:
+                    execution.first_row = _text_row(row) if request.command == _QUERY else row
                 rows += 1
         if payload[:1] == _ERROR:
             return _fail(execution, payload)
@@ -314,13 +380,32 @@ def _skip_attributes(fields: _Fields) -> None:
         return
     nulls = fields.integer((count + 7) // 8)
     fields.take(1)
+    _read_values(fields, _read_types(fields, count, has_names=True), nulls)
+
+
+def _read_types(fields: _Fields, count: int, *, has_names: bool) -> list[int]:
     types = []
     for _ in range(count):
         types.append(fields.integer(2) & 0xFF)
-        fields.take(fields.length())
-    for index, kind in enumerate(types):
-        if not nulls >> index & 1:
-            fields.take(_VALUE_SIZES[kind] if kind in _VALUE_SIZES else fields.length())
+        if has_names:
+            fields.take(fields.length())
+    return types
+
+
+def _read_values(fields: _Fields, types: Sequence[int], nulls: int) -> list[bytes]:
+    return [
+        values.NULL if nulls >> index & 1 else fields.value(kind)
+        for index, kind in enumerate(types)
+    ]
+
+
+def _text_row(start: bytes) -> bytes | None:
+    """Return the values that are complete in the start of a row."""
+    fields, row = _Fields(start), []
+    with contextlib.suppress(Unreadable):
+        while rest := fields.rest():
+            row.append(fields.take(1 if rest[:1] == _NULL else fields.length()))
+    return values.join(row)
 
 
 def _parse_ok(payload: bytes) -> tuple[int, int]:

@@ -1,4 +1,4 @@
-"""PostgreSQL's protocol, version 3. A call is a Query or an Execute message.
+"""PostgreSQL's protocol, version 3. A call is a Query, an Execute or a notification.
 
 Outside of a transaction block, the server commits at Sync, which may be after CommandComplete. A
 reply is therefore withheld until ReadyForQuery, but only if the client has already sent Sync and did
@@ -10,11 +10,14 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.sql import Statement, analyze
+from splitbrain.substrates.proxy.protocols.shapes import NAME_BYTES_MAX, mask_key, shorten
+from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, Statement, analyze, bind
+from splitbrain.substrates.proxy.protocols.sql_effects import Effect
 from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
@@ -32,6 +35,18 @@ _SERVER_MESSAGES = b"123ACDEGHIKNRSTVZcdnstv"  # without W, which starts replica
 _TAG = re.compile(rb"([A-Z]+(?: [A-Z]+){0,4})(?: \d+)??(?: (\d{1,20}))?\0")
 _SQLSTATE = re.compile(rb"(?:^|\0)C([0-9A-Z]{5})\0")
 _FUNCTION_CALL = (Statement("call", "function call", ("function call",)),)
+_COMMIT = Statement("commit", effect=Effect.NONE, may_commit=True, content=b"COMMIT")
+_SYNC = Statement(
+    "housekeeping", "Sync", effect=Effect.NONE, may_commit=True, content=b"COMMIT"
+)
+"""Commits a transaction that has no apparent write to be named after."""
+_UNCERTAIN_ERRORS = ("08", "40003", "53", "57", "58", "XX", "error")
+"""The server may report these after it has committed."""
+_KEPT_BYTES = {
+    **dict.fromkeys((b"C", b"E", b"S", b"Z"), 1024),
+    b"A": TEXT_BYTES_MAX,
+    b"D": values.RESULT_BYTES_MAX,
+}
 
 
 def is_startup(start: bytes) -> bool:
@@ -60,12 +75,13 @@ class Postgres:
     def __init__(self) -> None:
         self._dialect = Dialect("postgres", backslashes=False)
         self._session = Session("postgres")
-        self._statements: Prepared[bytes] = Prepared()
-        self._portals: Prepared[bytes] = Prepared()
+        self._statements: Prepared[Sequence[Statement]] = Prepared()
+        self._portals: Prepared[Sequence[Statement]] = Prepared()
         self._encryption_requests: deque[int] = deque()
         self._pending: deque[_Request] = deque()
         self._unsynced: deque[_Request] = deque()  # Executes since the last Sync or Flush
         self._completed: list[Execution] = []  # calls whose replies wait for ReadyForQuery
+        self._notifications: list[Call] = []  # those that are withheld with a reply
         self._reply_precedes_commit = False
         self._copy_ended = False
 
@@ -97,22 +113,27 @@ class Postgres:
 
     def _define(self, kind: bytes, body: bytes) -> None:
         name, _, rest = body.partition(b"\0")
-        text = rest.partition(b"\0")[0]
+        text, terminator, rest = rest.partition(b"\0")
         if kind == b"P":
-            self._statements.put(name[:64], analyze(text, self._dialect))
+            self._statements.put(name[:63], analyze(text, self._dialect, is_cut=not terminator))
         elif kind == b"B":
-            self._portals.put(name[:64], self._statements.get(text[:64]))
+            parameters = _parameters(rest) if len(body) < TEXT_BYTES_MAX else None
+            self._portals.put(
+                name[:63], bind(self._statements.get(text[:63], UNKNOWN), parameters)
+            )
         else:
-            (self._statements if name[:1] == b"S" else self._portals).forget(name[1:65])
+            (self._statements if name[:1] == b"S" else self._portals).forget(name[1:64])
 
     def _request(self, kind: bytes, body: bytes) -> _Request | None:
         session, text = self._session, body.partition(b"\0")[0]
         if kind == b"E":
-            execution = session.execute(self._portals.get(text[:64]))
+            execution = session.execute(self._portals.get(text[:63], UNKNOWN))
             self._unsynced.append(_Request(kind, execution, may_hold=False))
             return self._unsynced[-1]
         if kind == b"H":
-            self._reply_precedes_commit |= bool(session.transaction.writes)
+            self._reply_precedes_commit |= bool(
+                session.transaction.writes or session.transaction.possible_writes
+            )
             self._unsynced.clear()
         self._copy_ended |= kind in b"cf"
         if kind not in b"QFS":
@@ -123,8 +144,8 @@ class Postgres:
             execution = session.execute(
                 analyze(text, self._dialect) if is_query else _FUNCTION_CALL
             )
-        elif self._reply_precedes_commit and session.transaction.writes and not session.is_open:
-            execution = session.execute([Statement("commit")])
+        elif self._reply_precedes_commit and not session.is_open:
+            execution = session.execute([_COMMIT if session.transaction.writes else _SYNC])
         while self._unsynced:
             self._unsynced.pop().may_hold = True
         if not session.is_open:
@@ -144,25 +165,32 @@ class Postgres:
                     raise Unreadable("tls" if first == b"S" else "bytes")
                 continue
             kind, size = yield from _peek_header(server, _SERVER_MESSAGES)
-            self._hold_or_release(server, kind)
+            is_held = self._hold_or_release(server, kind)
             yield from server.skip(5)
-            body = yield from server.read(size, 1024 if kind in b"CESZ" else 0)
+            body = yield from server.read(size, _KEPT_BYTES.get(kind, 0))
             if kind == b"S" and body.startswith(b"standard_conforming_strings\0"):
                 self._dialect = Dialect("postgres", backslashes=body.endswith(b"\0off\0"))
+            elif kind == b"A" and is_held:
+                self._notifications.append(_notification(body))
+            elif kind == b"A":
+                server.mark(_notification(body))
             elif self._pending:
                 self._reply(server, kind, body)
 
-    def _hold_or_release(self, server: Stream, kind: bytes) -> None:
-        """Decide whether to withhold the message that is about to be read."""
+    def _hold_or_release(self, server: Stream, kind: bytes) -> bool:
+        """Decide whether to withhold the message that is about to be read, and return that."""
         oldest = self._pending[0] if self._pending else None
         if not oldest or not oldest.may_hold or kind in b"Gd":
             server.release()
-        elif self._completed or (oldest.execution and kind in b"CEsVZ"):
+            return False
+        if self._completed or (oldest.execution and kind in b"CEsVZ"):
             server.hold(HELD_BYTES_MAX)
         elif oldest.execution and kind in b"TD":
             server.hold(ROWS_BYTES_MAX)
         elif not (oldest.execution and oldest.execution.call.status):
             server.release()
+            return False
+        return True
 
     def _reply(self, server: Stream, kind: bytes, body: bytes) -> None:
         oldest = self._pending[0]
@@ -172,6 +200,8 @@ class Postgres:
             self._start_copy(oldest)
         elif kind in b"DV" and oldest.execution:
             oldest.execution.found = True
+            if kind == b"D" and oldest.execution.first_row is None:
+                oldest.execution.first_row = values.join(_values(body))
         elif kind in b"CEIs":
             if oldest.execution:
                 _record(oldest.execution, kind, body)
@@ -190,15 +220,16 @@ class Postgres:
         if request.may_hold:
             self._completed.append(request.execution)
         else:
-            server.mark(request.execution.finish(is_committed=False))
+            server.mark(request.execution.finish(is_committed=False, is_idle=False))
             server.release()
 
     def _fail_completed(self, error: bytes, *, is_at_commit: bool) -> None:
         """Record that an error has rolled back the statements since the last commit."""
         for execution in reversed(self._completed):
-            if execution.commits:
+            if execution.commits or not execution.exposure.is_atomic:
                 break
             execution.writes = False
+            execution.is_undone = not _error_code(error).startswith(_UNCERTAIN_ERRORS)
             if is_at_commit:
                 _record(execution, b"E", error)
 
@@ -217,6 +248,7 @@ class Postgres:
             if execution := request.execution:
                 if request.kind == b"E":
                     execution.error = "skipped"  # after an error, up to Sync
+                    execution.is_undone = True
                 elif request.kind == b"S":
                     execution.call.status = "COMMIT"
                 execution.complete()
@@ -225,13 +257,17 @@ class Postgres:
                 break
         for execution in self._completed:
             is_committed = status == b"I" and not execution.transaction.is_explicit
-            server.mark(execution.finish(is_committed=is_committed))
+            server.mark(execution.finish(is_committed=is_committed, is_idle=status == b"I"))
+        for notification in self._notifications:
+            server.mark(notification)
         self._completed.clear()
+        self._notifications.clear()
         server.release()
         if not self._pending:
+            was_certain, self._session.is_certain = self._session.is_certain, True
             if status != b"I":
                 self._session.is_open = True
-            elif self._session.is_open:
+            elif self._session.is_open or not was_certain:
                 self._session.end_transaction()
 
 
@@ -244,11 +280,43 @@ def _peek_header(stream: Stream, kinds: bytes) -> Reading[tuple[bytes, int]]:
     return header[:1], size
 
 
+def _values(data: bytes) -> Iterator[bytes]:
+    """Read a count and that many values, as far as the data goes."""
+    position = 2
+    for _ in range(int.from_bytes(data[:2])):
+        if position + 4 > len(data):
+            return
+        size = int.from_bytes(data[position : position + 4], signed=True)
+        start = position + 4
+        position = start + max(size, 0)
+        yield values.NULL if size < 0 else values.as_text(data[start:position])
+
+
+def _parameters(data: bytes) -> bytes | None:
+    """Return the values in a Bind message, given its fields after the names."""
+    formats = int.from_bytes(data[:2])
+    parameters = list(_values(data[2 + 2 * formats :]))
+    return values.join([b"", *parameters])
+
+
+def _notification(body: bytes) -> Call:
+    content = body[4:]  # without the sender's process ID
+    channel = mask_key(content.partition(b"\0")[0][:NAME_BYTES_MAX])
+    shape = shorten(f"notification {channel}")
+    return Call("postgres", shape, False, "data", may_write=False, content=content)
+
+
+def _error_code(body: bytes) -> str:
+    code = _SQLSTATE.search(body)
+    return code[1].decode() if code else "error"
+
+
 def _record(execution: Execution, kind: bytes, body: bytes) -> None:
     """Record a message that ends a statement."""
     if kind == b"E":
-        code = _SQLSTATE.search(body)
-        execution.error = code[1].decode() if code else "error"
+        execution.error = _error_code(body)
+        is_certain = not execution.error.startswith(_UNCERTAIN_ERRORS)
+        execution.is_undone = is_certain and execution.exposure.is_atomic
         execution.transaction.changed &= (
             execution.transaction.is_explicit
         )  # it may have savepoints
@@ -258,6 +326,7 @@ def _record(execution: Execution, kind: bytes, body: bytes) -> None:
         verb, count = tag[1].decode(), tag[2]
         if verb == "ROLLBACK" and execution.only_commits:
             execution.error = verb  # the transaction had failed
+            execution.is_undone = execution.exposure.is_atomic
         is_control = verb in ("BEGIN", "COMMIT", "SET", "SAVEPOINT", "RELEASE")
         execution.found |= count != b"0" and not is_control
         execution.call.status = f"{verb} {count.decode()}" if count else verb

@@ -1,17 +1,19 @@
-"""Redis: RESP2, RESP3 and inline commands. A call is one command, or MULTI to EXEC."""
+"""Redis: RESP2, RESP3 and inline commands. A call is a command, MULTI to EXEC, or a message."""
 
 from __future__ import annotations
 
 import re
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from splitbrain.substrates.proxy.protocols import redis_commands as commands
+from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import Call, Outcome
 from splitbrain.substrates.proxy.protocols.shapes import (
     NAME_BYTES_MAX,
     group,
+    mask_key,
     shorten,
     vocabulary,
 )
@@ -19,6 +21,8 @@ from splitbrain.substrates.proxy.protocols.stream import Reading, Stream, Unread
 
 _ARGUMENTS_MAX = 1000
 _NAME = re.compile(rb"[A-Za-z._-]{1,32}")
+_QUEUED = "queued"
+"""Replaces the name of a command after MULTI."""
 _MESSAGES = (b"message", b"pmessage", b"smessage")
 _ERROR_CODES = vocabulary("""
     ASK BUSY BUSYGROUP BUSYKEY CLUSTERDOWN CROSSSLOT EXECABORT LOADING MASTERDOWN MISCONF MOVED
@@ -47,19 +51,75 @@ class _Request:
 
 
 @dataclass(slots=True)
+class _Command:
+    """A command.
+
+    Attributes:
+        arguments: the beginnings of its first arguments.
+        count: the number of all its arguments.
+    """
+
+    name: str
+    arguments: list[bytes]
+    count: int
+    content: bytes | None
+
+    def is_conditional(self) -> bool:
+        """Return whether an empty reply means that nothing was written."""
+        if self.name != "SET":
+            return self.name in commands.CONDITIONAL_WRITES
+        options = [argument.upper() for argument in self.arguments[2:]]
+        return len(self.arguments) == self.count and b"GET" not in options
+
+
+@dataclass(slots=True)
+class _Transaction:
+    """The commands after MULTI.
+
+    Attributes:
+        shapes: the shapes that name it, which omit administrative commands.
+        is_conditional: whether all of its writes are conditional.
+    """
+
+    shapes: dict[str, None] = field(default_factory=dict)
+    may_write: bool = False
+    is_conditional: bool = True
+    content: bytes | None = b"MULTI"
+
+    def add(self, command: _Command, shape: str) -> None:
+        if len(self.shapes) < _ARGUMENTS_MAX and command.name not in commands.ADMINISTRATION:
+            self.shapes[shape] = None
+        if commands.may_write(command.name, command.arguments):
+            self.may_write = True
+            self.is_conditional &= command.is_conditional()
+        self.content = values.join([self.content, command.content])
+
+
+@dataclass(slots=True)
 class _Reply:
-    """A reply's type, and the first and last of its scalars."""
+    """A reply.
+
+    Attributes:
+        scalars: its first scalars, as far as they fit in ``CONTENT_BYTES_MAX``.
+        size: the size of all its scalars, with a separator for each.
+        last: the beginning of its last scalar.
+    """
 
     kind: bytes = b""
-    first: bytes | None = None
+    scalars: list[bytes] = field(default_factory=list)
+    size: int = 0
     last: bytes = b""
     is_empty: bool = True
+
+    @property
+    def first(self) -> bytes:
+        return self.scalars[0][:32] if self.scalars else b""
 
 
 class Redis:
     def __init__(self) -> None:
         self._pending: deque[_Request] = deque()
-        self._queued: dict[str, bool] | None = None  # after MULTI: whether each command writes
+        self._queued: _Transaction | None = None
         self._reply_mode = b"ON"
         self._is_monitor = False
         self._subscribed: dict[
@@ -72,17 +132,18 @@ class Redis:
     def requests(self, client: Stream) -> Reading[None]:
         while True:
             client.release()
-            words, count = yield from _read_command(client)
-            if not words:
+            command = yield from _read_command(client)
+            if not command:
                 continue
-            name = words[0].decode().upper() if _NAME.fullmatch(words[0]) else "?"
-            if name in ("SYNC", "PSYNC", "REPLCONF"):
+            if command.name in ("SYNC", "PSYNC", "REPLCONF"):
                 raise Unreadable
-            request = self._request(name, words[1:], count - 1)
-            if self._gets_reply(name, words[1:]):
+            request = self._request(command)
+            has_reply = self._gets_reply(command.name, command.arguments)
+            if has_reply:
                 self._pending.append(request)
-                if request.call:
-                    client.mark(request.call)
+            if request.call:
+                request.call.has_reply = has_reply
+                client.mark(request.call)
 
     def _gets_reply(self, name: str, arguments: list[bytes]) -> bool:
         mode = self._reply_mode
@@ -95,42 +156,51 @@ class Redis:
                     return new == b"ON"
         return mode == b"ON" or (name == "RESET" and mode == b"OFF")
 
-    def _request(self, name: str, arguments: list[bytes], count: int) -> _Request:
+    def _request(self, command: _Command) -> _Request:
+        name, arguments = command.name, command.arguments
         if name in ("MULTI", "EXEC", "DISCARD", "RESET"):
             return self._delimit_transaction(name)
         if name in commands.SUBSCRIPTIONS:
             if self._queued is not None:
                 raise Unreadable
-            return _Request(name, confirmations=max(1, count))
-        if name in commands.PLUMBING:
+            return _Request(name, confirmations=max(1, command.count))
+        if commands.is_harmless(name, arguments):
             return _Request(name)
-        shape, writes = shorten(commands.describe(name, arguments)), name not in commands.READS
+        shape = shorten(commands.describe(name, arguments))
         if self._queued is not None:
-            if len(self._queued) < _ARGUMENTS_MAX:
-                self._queued[shape] = writes
-            return _Request("")
-        is_conditional = name in commands.CONDITIONAL_WRITES or (
-            name == "SET" and b"GET" not in map(bytes.upper, arguments[2:])
-        )
-        return _Request(name, Call("redis", shape, writes), is_conditional)
+            self._queued.add(command, shape)
+            return _Request(_QUEUED)
+        writes = commands.may_write(name, arguments)
+        call = Call("redis", shape, writes, may_write=writes, content=command.content)
+        return _Request(name, call, command.is_conditional())
 
     def _delimit_transaction(self, name: str) -> _Request:
         queued = self._queued
-        self._queued = (queued or {}) if name == "MULTI" else None
+        self._queued = (queued or _Transaction()) if name == "MULTI" else None
         if name != "EXEC" or queued is None:
             return _Request(name)
-        return _Request(name, Call("redis", group("MULTI", queued), any(queued.values())))
+        shape, writes = group("MULTI", queued.shapes), queued.may_write
+        call = Call("redis", shape, writes, may_write=writes, content=queued.content)
+        return _Request(name, call, queued.is_conditional)
 
     def replies(self, server: Stream) -> Reading[None]:
         while True:
             server.release()
             reply = yield from _read_reply(server)
-            if self._is_push(reply) or not self._pending:
+            if self._is_push(reply):
+                if message := _message(reply):
+                    server.mark(message)
+                continue
+            if not self._pending:
                 continue
             request = self._pending.popleft()
             if request.call:
                 _set_result(request.call, request, reply)
                 server.mark(request.call)
+            elif (
+                request.name == _QUEUED and reply.kind not in b"-!" and reply.first != b"QUEUED"
+            ):
+                raise Unreadable  # the server has rejected MULTI, and executes each command
             elif request.name == "MONITOR":
                 self._is_monitor = reply.kind == b"+"
             elif request.name == "RESET":
@@ -139,7 +209,7 @@ class Redis:
 
     def _is_push(self, reply: _Reply) -> bool:
         """Return whether a reply is a message or a confirmation, and count the confirmations."""
-        first = reply.first or b""
+        first = reply.first
         if reply.kind == b"+":
             return self._is_monitor and first[:1].isdigit()
         oldest = self._pending[0] if self._pending else _Request("")
@@ -158,42 +228,71 @@ class Redis:
         return True
 
 
+def _message(push: _Reply) -> Call | None:
+    """Return the call for a push, unless it is a confirmation or the output of MONITOR."""
+    if push.kind == b"+" or push.first.decode("latin-1").upper() in commands.SUBSCRIPTIONS:
+        return None
+    shape = "invalidate" if push.first == b"invalidate" else "push"
+    if push.first in _MESSAGES and len(push.scalars) > 2:
+        channel = push.scalars[2 if push.first == b"pmessage" else 1]
+        shape = shorten(f"message {mask_key(channel[:NAME_BYTES_MAX])}")
+    content = values.join(push.scalars) if push.size <= values.CONTENT_BYTES_MAX else None
+    return Call("redis", shape, False, "data", may_write=False, content=content)
+
+
 def _set_result(call: Call, request: _Request, reply: _Reply) -> None:
     outcome: Outcome = "empty" if reply.is_empty else "data"
     is_nil = reply.kind == b"_"
     if reply.kind in b"-!":
-        code = (reply.first or b"").partition(b" ")[0].decode("latin-1")
+        code = reply.first.partition(b" ")[0].decode("latin-1")
         outcome, call.status = "error", code if code in _ERROR_CODES else "ERR"
-        # A script that fails keeps its earlier writes.
-        call.writes &= request.name in commands.SCRIPTS and call.status != "NOSCRIPT"
+        # A script or a module's command that fails keeps its earlier writes.
+        call.may_write &= request.name not in commands.ATOMIC_WRITES and code != "NOSCRIPT"
+        call.writes &= request.name in commands.SCRIPTS
     elif (reply.is_empty and request.is_conditional) or (is_nil and request.name == "EXEC"):
-        call.writes = False
+        call.may_write = False
+    call.writes &= call.may_write
     is_ok = reply.kind == b"+" and reply.first == b"OK"
     call.outcome = outcome
     call.status = call.status or ("OK" if is_ok else "nil" if is_nil else outcome)
+    start = b" ".join([call.status.encode(), *reply.scalars])
+    call.result = start[: values.RESULT_BYTES_MAX]
 
 
-def _read_command(client: Stream) -> Reading[tuple[list[bytes], int]]:
-    """Return the beginnings of a command's first words, and the number of all its words."""
+def _read_command(client: Stream) -> Reading[_Command | None]:
     line = yield from client.line()
     if not line.startswith(b"*"):
-        words = line.split()
-        if words and not is_command(words[0].decode("latin-1")):
-            raise Unreadable
-        if (
-            b'"' in line or b"'" in line
-        ):  # a quoted value may have been split into several words
-            return words[:1], len(words)
-        return [word[:NAME_BYTES_MAX] for word in words[:_ARGUMENTS_MAX]], len(words)
-    words, count = [], int(line[1:])
+        return _inline_command(line)
+    words: list[bytes] = []
+    count, room = int(line[1:]), values.CONTENT_BYTES_MAX
     for _ in range(count):
         line = yield from client.line()
         if not line.startswith(b"$") or (size := int(line[1:])) < 0:
             raise Unreadable
-        word = yield from client.read(size + 2, min(size, NAME_BYTES_MAX))
-        if len(words) < _ARGUMENTS_MAX:
+        room -= size + 1
+        word = yield from client.read(
+            size + 2, size if room >= 0 else min(size, NAME_BYTES_MAX)
+        )
+        if room >= 0 or len(words) < _ARGUMENTS_MAX:
             words.append(word)
-    return words, count
+    return _command(words, count, values.join(words) if room >= 0 else None)
+
+
+def _inline_command(line: bytes) -> _Command | None:
+    words = line.split()
+    if words and not is_command(words[0].decode("latin-1")):
+        raise Unreadable
+    if b'"' in line or b"'" in line:  # a quoted value may have been split into several words
+        return _command(words[:1], len(words), line)
+    return _command(words, len(words), values.join(words))
+
+
+def _command(words: list[bytes], count: int, content: bytes | None) -> _Command | None:
+    if not words:
+        return None
+    name = words[0].decode().upper() if _NAME.fullmatch(words[0]) else "?"
+    arguments = [word[:NAME_BYTES_MAX] for word in words[1:_ARGUMENTS_MAX]]
+    return _Command(name, arguments, count - 1, content)
 
 
 def _read_reply(server: Stream) -> Reading[_Reply]:
@@ -213,10 +312,16 @@ def _read_reply(server: Stream) -> Reading[_Reply]:
         if kind in b"*~>%":
             remaining += int(value) * (2 if kind == b"%" else 1)
         else:
+            room = values.CONTENT_BYTES_MAX - reply.size
+            size = int(value) if kind in b"$=!" else len(value)
             if kind in b"$=!":
-                value = yield from server.read(int(value) + 2, min(int(value), 32))
-            reply.first = value if reply.first is None else reply.first
-            reply.last = value
+                value = yield from server.read(
+                    size + 2, size if size <= room else min(size, 32)
+                )
+            if room > 0:
+                reply.scalars.append(value)
+            reply.size += size + 1
+            reply.last = value[:32]
             reply.is_empty &= kind == b"_" or line in (b":0", b"#f")
         reply.kind = reply.kind or kind
     return reply

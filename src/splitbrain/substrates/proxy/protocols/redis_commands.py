@@ -2,15 +2,37 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 
 from splitbrain.substrates.proxy.protocols.shapes import mask_key, vocabulary
 
-PLUMBING = vocabulary("""
-    ACL ASKING AUTH CLIENT CLUSTER COMMAND CONFIG DISCARD ECHO FUNCTION HELLO INFO LATENCY MEMORY
-    MODULE MONITOR MULTI PING QUIT READONLY READWRITE RESET ROLE SCRIPT SELECT SENTINEL SLOWLOG TIME
-    UNWATCH WATCH
+_SESSION_COMMANDS = vocabulary("""
+    ASKING AUTH COMMAND DISCARD ECHO HELLO INFO MONITOR MULTI PING QUIT READONLY READWRITE RESET ROLE
+    SELECT TIME UNWATCH WATCH
 """)
+_HARMLESS_SUBCOMMANDS = {
+    "ACL": vocabulary("CAT DRYRUN GENPASS GETUSER LIST USERS WHOAMI"),
+    "CLIENT": vocabulary("""
+        CACHING CAPA GETNAME GETREDIR ID INFO LIST MAINT_NOTIFICATIONS NO-EVICT NO-TOUCH REPLY SETINFO
+        SETNAME TRACKING TRACKINGINFO
+    """),
+    "CLUSTER": vocabulary(
+        "INFO KEYSLOT LINKS MYID MYSHARDID NODES REPLICAS SHARDS SLAVES SLOTS"
+    ),
+    "CONFIG": vocabulary("GET"),
+    "FUNCTION": vocabulary("DUMP LIST STATS"),
+    "LATENCY": vocabulary("DOCTOR GRAPH HISTOGRAM HISTORY LATEST"),
+    "MEMORY": vocabulary("DOCTOR MALLOC-STATS STATS USAGE"),
+    "MODULE": vocabulary("LIST"),
+    "SCRIPT": vocabulary("EXISTS"),
+    "SENTINEL": vocabulary(
+        "GET-MASTER-ADDR-BY-NAME MASTER MASTERS MYID REPLICAS SENTINELS SLAVES"
+    ),
+    "SLOWLOG": vocabulary("GET LEN"),
+}
+ADMINISTRATION = frozenset(_HARMLESS_SUBCOMMANDS)
+"""Commands whose effect depends on their subcommand."""
 SUBSCRIPTIONS = vocabulary(
     "SUBSCRIBE PSUBSCRIBE SSUBSCRIBE UNSUBSCRIBE PUNSUBSCRIBE SUNSUBSCRIBE"
 )
@@ -39,8 +61,11 @@ _OTHER_WRITES = vocabulary("""
     SDIFFSTORE SET SETBIT SETEX SETRANGE SINTERSTORE SORT SPUBLISH SUNIONSTORE XADD XAUTOCLAIM XCLAIM
     XGROUP XSETID ZADD ZDIFFSTORE ZINCRBY ZINTERSTORE ZRANGESTORE ZUNIONSTORE
 """)
-KNOWN = PLUMBING | SUBSCRIPTIONS | READS | CONDITIONAL_WRITES | SCRIPTS | _OTHER_WRITES
+ATOMIC_WRITES = CONDITIONAL_WRITES | _OTHER_WRITES
+"""Writes that have changed nothing if their reply is an error."""
+KNOWN = _SESSION_COMMANDS | ADMINISTRATION | SUBSCRIPTIONS | READS | SCRIPTS | ATOMIC_WRITES
 
+_SUBCOMMAND = re.compile(rb"[A-Za-z_-]{1,32}")
 _MOVES = "BLMOVE BRPOPLPUSH COPY LMOVE RENAME RENAMENX RPOPLPUSH SMOVE"
 _KEY_POSITIONS = {
     name: positions
@@ -60,6 +85,23 @@ _KEY_COUNT_POSITIONS = {
 }
 
 
+def is_harmless(name: str, arguments: Sequence[bytes]) -> bool:
+    """Return whether a command certainly uses only the connection's or the server's own state."""
+    if name in ADMINISTRATION:
+        return _subcommand(arguments) in _HARMLESS_SUBCOMMANDS[name]
+    return name in _SESSION_COMMANDS
+
+
+def may_write(name: str, arguments: Sequence[bytes]) -> bool:
+    """Return whether a command may change more than a cache."""
+    return name not in READS and (name, _subcommand(arguments)) != ("SCRIPT", "LOAD")
+
+
+def _subcommand(arguments: Sequence[bytes]) -> str:
+    is_word = arguments and _SUBCOMMAND.fullmatch(arguments[0])
+    return arguments[0].decode().upper() if is_word else "?"
+
+
 def describe(name: str, arguments: Sequence[bytes]) -> str:
     """Return a command's name and its masked keys, which are sorted if their order may vary.
 
@@ -68,6 +110,8 @@ def describe(name: str, arguments: Sequence[bytes]) -> str:
     >>> describe("RPOPLPUSH", [b"jobs", b"busy"])
     'RPOPLPUSH jobs busy'
     """
+    if name in ADMINISTRATION:
+        return f"{name} {_subcommand(arguments)}"
     keys = dict.fromkeys(map(mask_key, _keys(name, arguments)))
     return " ".join([name, *(keys if name in _MOVES.split() else sorted(keys))])
 
@@ -82,5 +126,6 @@ def _keys(name: str, arguments: Sequence[bytes]) -> Sequence[bytes]:
         words = [argument.upper() for argument in arguments]
         rest = list(arguments[words.index(b"STREAMS") + 1 :]) if b"STREAMS" in words else []
         return rest[: len(rest) // 2]
-    is_known = name in KNOWN and name not in PLUMBING
-    return arguments[:1] if is_known or "." in name else ()  # modules use names like JSON.SET
+    return (
+        arguments[:1] if name in KNOWN or "." in name else ()
+    )  # modules use names like JSON.SET

@@ -1,30 +1,37 @@
-"""Determines the shape of an SQL statement, whether it is a call, and what it writes."""
+"""Determines the shape of an SQL statement, whether it is a call, and what it seems to write.
+
+The lists in this module are guesses, which only choose names and the order of attempts. A statement
+that resembles housekeeping is still a call, unless ``sql_effects`` shows that it has no effect.
+"""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 from typing import Literal
 
+from splitbrain.substrates.proxy.protocols import sql_effects, values
 from splitbrain.substrates.proxy.protocols.shapes import shorten, vocabulary
+from splitbrain.substrates.proxy.protocols.sql_effects import ROW_WRITES, Effect
 from splitbrain.substrates.proxy.protocols.sql_tokens import (
+    UNREADABLE,
     Dialect,
+    Parsed,
     is_name,
     statements,
 )
 from splitbrain.substrates.proxy.protocols.stream import TEXT_BYTES_MAX
 
-Kind = Literal["call", "plumbing", "begin", "commit", "rollback", "autocommit"]
+Kind = Literal["call", "housekeeping", "begin", "commit", "rollback", "autocommit"]
 
 _DEPTH_MAX = 32
-_PLUMBING = vocabulary("""
+_HOUSEKEEPING = vocabulary("""
     CLOSE DEALLOCATE DESC DESCRIBE DISCARD LISTEN PREPARE RELEASE RESET SAVEPOINT SET SHOW UNLISTEN
     USE
 """)
 _QUERIES = vocabulary("SELECT WITH VALUES TABLE DECLARE EXPLAIN (")
 _READS = vocabulary("FETCH MOVE LOCK UNLOCK HANDLER CHECK CHECKSUM")
-_ROW_WRITES = vocabulary("INSERT UPDATE DELETE MERGE REPLACE")
 _MODIFIERS = vocabulary("LOW_PRIORITY HIGH_PRIORITY DELAYED QUICK")
 _SESSION_FUNCTIONS = vocabulary("""
     cast char connection_id convert convert_tz current_database current_schema current_schemas
@@ -52,6 +59,7 @@ _CATALOG = re.compile(
 _ENABLES_AUTOCOMMIT = re.compile(
     rb"\s*SET\s+(@@)?(session[. ])?autocommit\s*=\s*(1|ON|TRUE)[\s;]*", re.IGNORECASE
 )
+_USER_VARIABLE = re.compile(r"@(?!@)")
 _ABBREVIATIONS = (
     (re.compile(r"(?<=\()[^()]{24,}(?=\) (?:VALUES|SELECT))"), "..."),
     (re.compile(r"(?<=RETURNING ).{24,}"), "..."),
@@ -61,12 +69,19 @@ _ABBREVIATIONS = (
 
 @dataclass(frozen=True, slots=True)
 class Statement:
-    """One statement, without its values.
+    """One statement. Only ``content`` contains values.
 
     Attributes:
-        writes: what the statement may write, such as ``INSERT orders``.
-        counts_rows: whether a row count of zero proves that nothing was written.
+        kind: what the statement seems to be. Housekeeping does not appear in the name of a commit,
+            and names a request only if nothing else does.
+        writes: what the statement seems to write, such as ``INSERT orders``.
+        counts_rows: whether the reply's row count determines its outcome.
         chains: whether a new transaction begins when this statement ends one.
+        effect: the most that the statement can do.
+        may_commit: whether the statement may commit earlier ones.
+        counts_changes: whether a row count of zero proves that nothing was written.
+        content: the text and the bound parameters, or None if they do not determine the values.
+        placeholders: the number of question marks, which are the parameters in MySQL.
     """
 
     kind: Kind
@@ -74,41 +89,91 @@ class Statement:
     writes: tuple[str, ...] = ()
     counts_rows: bool = False
     chains: bool = False
+    effect: Effect = Effect.ANY
+    may_commit: bool = False
+    counts_changes: bool = False
+    content: bytes | None = None
+    placeholders: int = 0
 
 
-UNKNOWN = (Statement("call", "EXECUTE ?", ("EXECUTE",)),)
+UNKNOWN = (Statement("call", "EXECUTE ?", ("EXECUTE",), may_commit=True),)
 """Stands for a prepared statement whose text was not seen."""
+_UNEXAMINED = Statement("housekeeping", "...", may_commit=True)
+"""Stands for the rest of a long text."""
 
 
-def analyze(text: bytes, dialect: Dialect) -> tuple[Statement, ...]:
+def analyze(text: bytes, dialect: Dialect, *, is_cut: bool = False) -> tuple[Statement, ...]:
     """Describe the statements in the first ``TEXT_BYTES_MAX`` bytes of a text.
+
+    Args:
+        is_cut: whether the text is only the beginning of what the server receives.
 
     >>> analyze(b"insert into t values (1, 'a'), (2, NULL)", Dialect("mysql", True))[0].shape
     'INSERT INTO t VALUES (?)'
     """
-    parsed = statements(text[:TEXT_BYTES_MAX].decode(errors="replace"), dialect)
-    if len(text) >= TEXT_BYTES_MAX - 64 and parsed and "?" in parsed[-1]:
+    parsed = statements(text[:TEXT_BYTES_MAX].decode(errors="surrogateescape"), dialect)
+    is_long = len(text) >= TEXT_BYTES_MAX - 64
+    if is_long and parsed and "?" in (tokens := parsed[-1].tokens):
         # Where a long text is cut depends on its values, so only its beginning is stable.
-        del parsed[-1][parsed[-1].index("?") + 1 :]
+        del tokens[tokens.index("?") + 1 :]
+    result = [_statement(each, dialect) for each in parsed]
     if _ENABLES_AUTOCOMMIT.fullmatch(text):
-        return (Statement("autocommit"),)
-    return tuple(map(_statement, parsed))
+        return (replace(result[0], kind="autocommit"),)
+    return (*result, _UNEXAMINED) if is_cut or is_long else tuple(result)
 
 
-def _statement(tokens: list[str]) -> Statement:
+def bind(prepared: Sequence[Statement], parameters: bytes | None) -> Sequence[Statement]:
+    """Add the values of parameters to the contents of statements. None means unknown values."""
+    if parameters == b"":
+        return prepared
+    return [replace(each, content=values.join([each.content, parameters])) for each in prepared]
+
+
+def _statement(parsed: Parsed, dialect: Dialect) -> Statement:
+    return replace(
+        _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect),
+        effect=sql_effects.effect(parsed.words, dialect.protocol),
+        may_commit=sql_effects.may_commit(parsed.words, dialect.protocol),
+        counts_changes=sql_effects.counts_changes(parsed.words),
+        content=_content(parsed, dialect),
+        placeholders=parsed.source.count("?"),
+    )
+
+
+def _guess(tokens: list[str]) -> Statement:
     words = [token.upper() for token in tokens[:6]]
     verb = words[0]
+    named = _mask_generated_names([verb, *tokens[1:]])
+    text = _render(named)
+    shape = shorten(text, _abbreviate(text))
     if control := _transaction_control(words):
-        return Statement(control, chains="CHAIN" in words and "NO" not in words)
-    if verb in _PLUMBING and words[1:2] not in (["TRANSACTION"], ["STATEMENT"]):
-        return Statement("plumbing")
+        return Statement(control, shape, chains="CHAIN" in words and "NO" not in words)
+    if verb in _HOUSEKEEPING and words[1:2] not in (["TRANSACTION"], ["STATEMENT"]):
+        return Statement("housekeeping", shape)
     if words[:2] == ["SET", "TRANSACTION"] or (verb in _QUERIES and _is_introspection(tokens)):
-        return Statement("plumbing")
-    tokens = _mask_generated_names([verb, *tokens[1:]])
-    writes = tuple(dict.fromkeys(_writes(tokens)))
-    text = _render(tokens)
-    counts_rows = verb in _ROW_WRITES and len(writes) == 1
-    return Statement("call", shorten(text, _abbreviate(text)), writes, counts_rows)
+        return Statement("housekeeping", shape)
+    writes = tuple(dict.fromkeys(_writes(named)))
+    return Statement("call", shape, writes, verb in ROW_WRITES and len(writes) == 1)
+
+
+def _name_comment(comment: str, dialect: Dialect) -> Statement:
+    """Name a statement that consists of one of MySQL's executable comments."""
+    inner = statements(comment.removesuffix("*/").lstrip("/*M").lstrip("!0123456789"), dialect)
+    text = _render(inner[0].tokens) if inner else ""
+    return Statement("housekeeping", shorten(f"/*! {text} */"))
+
+
+def _content(parsed: Parsed, dialect: Dialect) -> bytes | None:
+    words, source = parsed.words, parsed.source
+    has_external_values = "EXECUTE" in words[:2] or words[0] == "LOAD" or "STDIN" in words
+    if dialect.protocol == "mysql":
+        operands = words[2:] if words[0] == "SET" else words
+        has_external_values |= any(map(_USER_VARIABLE.match, operands))
+    if has_external_values:
+        return None
+    if words[0] in ("DECLARE", "FETCH", "MOVE") and UNREADABLE not in words:
+        source = _mask_generated_names([words[0], *source[1:]])
+    return " ".join(source).encode(errors="surrogateescape")
 
 
 def _transaction_control(words: list[str]) -> Kind | None:
@@ -120,7 +185,7 @@ def _transaction_control(words: list[str]) -> Kind | None:
         case ["COMMIT" | "END", *_]:
             return "commit"
         case ["ROLLBACK" | "ABORT", *_]:
-            return "plumbing" if "TO" in words else "rollback"
+            return "housekeeping" if "TO" in words else "rollback"
     return None
 
 
@@ -142,10 +207,10 @@ def _functions(tokens: list[str]) -> Iterator[str]:
 
 
 def _is_introspection(tokens: list[str]) -> bool:
-    """Return whether a query reads only constants, the session's state or the system catalog."""
+    """Return whether a query seems to read only the session's state or the system catalog."""
     if tokens[:3] == ["WITH", "RECURSIVE", "typeinfo_tree"]:  # asyncpg's lookup of types
         return True
-    if not _ROW_WRITES.isdisjoint(tokens):
+    if not ROW_WRITES.isdisjoint(tokens):
         return False
     tables = [
         name
@@ -167,7 +232,7 @@ def _writes(tokens: list[str]) -> Iterator[str]:
         yield _target(tokens[:12])
         return
     for index in range(1, len(tokens)):
-        if tokens[index] in _ROW_WRITES and tokens[index - 1] in ("(", ")"):
+        if tokens[index] in ROW_WRITES and tokens[index - 1] in ("(", ")"):
             yield _target(tokens[index : index + 12])
     for name in _functions(tokens):
         if name not in _PURE_FUNCTIONS and not name.startswith(_PURE_PREFIXES):

@@ -8,6 +8,7 @@ from __future__ import annotations
 import functools
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from splitbrain.substrates.proxy.protocols.shapes import vocabulary
@@ -20,6 +21,10 @@ KEYWORDS = vocabulary("""
     ORDER OUTER OVER RECURSIVE RETURNING RIGHT ROLLBACK ROW SELECT SET SKIP SOME TABLE THEN TO TRUE
     TRUNCATE UNION UPDATE USING VALUES WHEN WHERE WITH
 """)
+UNREADABLE = "\\?"
+"""The word for a part of a statement that the server may read differently."""
+_AMBIGUOUS_ESCAPE = re.compile(r"[\udc80-\udcff]\\")
+"""In SJIS and GBK, the second byte of a character may look like a backslash."""
 _CONSTANTS = ("NULL", "TRUE", "FALSE")
 _TYPE_WORDS = vocabulary("PRECISION VARYING WITHOUT TIME ZONE")
 _GENERATED = re.compile(r"[0-9a-f]{8}(?:[-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}|[^\W_]+")
@@ -36,6 +41,23 @@ class Dialect(NamedTuple):
 
     protocol: str
     backslashes: bool
+
+
+@dataclass(slots=True)
+class Parsed:
+    """One statement in three forms, all without comments.
+
+    Attributes:
+        tokens: the form for shapes. A value is one ``?``, including its sign and its cast, and the
+            generated parts of names are masked.
+        words: the form that omits nothing but values, which are ``?`` or ``0``. Unquoted words are
+            in upper case, a quoted name starts with ``"``, and a qualified name is one word.
+        source: the original text of each token.
+    """
+
+    tokens: list[str] = field(default_factory=list)
+    words: list[str] = field(default_factory=list)
+    source: list[str] = field(default_factory=list)
 
 
 @functools.cache
@@ -66,23 +88,51 @@ def _lexer(dialect: Dialect) -> re.Pattern[str]:
     )
 
 
-def _scan(text: str, dialect: Dialect) -> Iterator[str]:
+def _scan(text: str, dialect: Dialect) -> Iterator[tuple[str, str]]:
+    """Return the kind and the text of each token."""
     lexer, position = _lexer(dialect), 0
     while match := lexer.match(text, position):
-        position, token = match.end(), match[0]
-        match match.lastgroup:
-            case "nested":
-                position = _end_of_comment(text, position)
-            case "value":
-                yield "?"
-            case "word":
-                yield token.upper() if token.upper() in KEYWORDS else _mask_name(token)
-            case "name":
-                is_plain = re.fullmatch(r"(.)[\w$-]+\1", token)
-                name = _mask_name(token[1:-1]) if is_plain else "?"
-                yield name.lower() if name in KEYWORDS else name
-            case "symbol":
-                yield token if token.isascii() and token.isprintable() else "?"
+        position = match.end()
+        if match.lastgroup == "nested":
+            position = _end_of_comment(text, position)
+        elif match.lastgroup != "space":
+            yield match.lastgroup or "", match[0]
+        elif match[0].startswith(("/*!", "/*M!")):
+            yield "executable comment", match[0]
+
+
+def _masked(kind: str, text: str) -> str:
+    match kind:
+        case "word":
+            return text.upper() if text.upper() in KEYWORDS else _mask_name(text)
+        case "name":
+            is_plain = re.fullmatch(r"(.)[\w$-]+\1", text)
+            name = _mask_name(text[1:-1]) if is_plain else "?"
+            return name.lower() if name in KEYWORDS else name
+        case "symbol" if text.isascii() and text.isprintable():
+            return text
+    return "?"
+
+
+def _word(kind: str, text: str) -> str:
+    match kind:
+        case "word":
+            return text.upper() if text.isascii() else text
+        case "name":
+            return text[:-1].replace("`", '"')
+        case "value" if not _AMBIGUOUS_ESCAPE.search(text):
+            return text if text == "0" else "?"
+        case "symbol" if text.isascii() and text.isprintable() and text not in "$\\":
+            return text
+    return UNREADABLE
+
+
+def _add_word(words: list[str], word: str) -> None:
+    is_qualified = len(words) > 1 and words[-1] == "." and len(words[-2]) < 256
+    if is_qualified and UNREADABLE not in (word, words[-2]):
+        words[-2:] = [f"{words[-2]}.{word}"]
+    else:
+        words.append(word)
 
 
 def _end_of_comment(text: str, position: int) -> int:
@@ -112,22 +162,27 @@ def is_name(token: str) -> bool:
     return is_word and token not in KEYWORDS
 
 
-def statements(text: str, dialect: Dialect) -> list[list[str]]:
-    """Return the tokens of each statement. A value is one ``?``, including its sign and its cast."""
-    result: list[list[str]] = [[]]
-    depth = (
-        0  # of the blocks in the body of a routine, whose semicolons do not end the statement
-    )
-    for token in _scan(text, dialect):
-        tokens = result[-1]
-        if token == ";" and depth <= 0:  # noqa: S105
-            result.append([])
+def statements(text: str, dialect: Dialect) -> list[Parsed]:
+    """Split a text into statements. One that is only an executable comment has no ``tokens``."""
+    result = [Parsed()]
+    depth = 0  # of the blocks in a routine's body, whose semicolons do not end the statement
+    for kind, source in _scan(text, dialect):
+        statement = result[-1]
+        if source == ";" and depth <= 0:
+            result.append(Parsed())
             depth = 0
             continue
-        if tokens[:1] == ["CREATE"]:
-            depth += _block_depth(tokens[-1], token)
-        _append(tokens, token)
-    return [_without_casts(tokens) for tokens in result if tokens]
+        statement.source.append(source)
+        _add_word(statement.words, _word(kind, source))
+        if kind == "executable comment":
+            continue
+        token = _masked(kind, source)
+        if statement.tokens[:1] == ["CREATE"]:
+            depth += _block_depth(statement.tokens[-1], token)
+        _append(statement.tokens, token)
+    for statement in result:
+        statement.tokens = _without_casts(statement.tokens)
+    return [statement for statement in result if statement.words]
 
 
 def _block_depth(previous: str, word: str) -> int:

@@ -6,34 +6,36 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import Call
 from splitbrain.substrates.proxy.protocols.shapes import group, shorten
-from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, Statement
+from splitbrain.substrates.proxy.protocols.sql import Statement
+from splitbrain.substrates.proxy.protocols.sql_effects import Effect
 
 _WRITES_MAX = 100
 _PREPARED_MAX = 20_000
-Name = TypeVar("Name")
+Value = TypeVar("Value")
 
 
-class Prepared(Generic[Name]):
+class Prepared(Generic[Value]):
     """A connection's prepared statements or portals. The least recently used are forgotten."""
 
     def __init__(self) -> None:
-        self._statements: dict[Name, Sequence[Statement]] = {}
+        self._values: dict[bytes, Value] = {}
 
-    def put(self, name: Name, statements: Sequence[Statement]) -> None:
+    def put(self, name: bytes, value: Value) -> None:
         self.forget(name)
-        self._statements[name] = statements
-        if len(self._statements) > _PREPARED_MAX:
-            self._statements = dict(list(self._statements.items())[_PREPARED_MAX // 2 :])
+        self._values[name] = value
+        if len(self._values) > _PREPARED_MAX:
+            self._values = dict(list(self._values.items())[_PREPARED_MAX // 2 :])
 
-    def get(self, name: Name) -> Sequence[Statement]:
-        statements = self._statements.get(name, UNKNOWN)
-        self.put(name, statements)
-        return statements
+    def get(self, name: bytes, default: Value) -> Value:
+        value = self._values.get(name, default)
+        self.put(name, value)
+        return value
 
-    def forget(self, name: Name) -> None:
-        self._statements.pop(name, None)
+    def forget(self, name: bytes) -> None:
+        self._values.pop(name, None)
 
 
 @dataclass(slots=True)
@@ -41,14 +43,55 @@ class Transaction:
     """The effects of one transaction.
 
     Attributes:
-        writes: the requested writes, in order and without repetitions.
-        changed: whether any of the writes may have changed a row.
+        writes: what it seems to write, in order and without repetitions.
+        changed: whether any of those writes seems to have changed a row.
         is_explicit: whether the transaction lasts until a COMMIT or a ROLLBACK.
+        has_end: whether the client has sent that COMMIT or ROLLBACK.
+        possible_writes: the number of statements for which a change is not ruled out.
+        content: the contents of the statements that can write.
     """
 
     writes: dict[str, None] = field(default_factory=dict)
     changed: bool = False
     is_explicit: bool = False
+    has_end: bool = False
+    possible_writes: int = 0
+    content: bytes | None = b""
+
+    def add(self, statement: Statement) -> None:
+        if len(self.writes) < _WRITES_MAX:
+            self.writes.update(dict.fromkeys(statement.writes))
+        if statement.effect >= Effect.TRANSACTIONAL:
+            self.possible_writes += 1
+            self.content = values.join([self.content, statement.content])
+
+
+@dataclass(slots=True)
+class Exposure:
+    """What one request can make permanent.
+
+    Attributes:
+        is_unlimited: whether a statement can have any effect, even if it fails.
+        changes: the transaction of each statement that can make a transactional change.
+        counts_changes: whether a row count of zero rules out all of those changes.
+        commits: the transactions that the request may commit, explicitly or not.
+        is_atomic: whether no statement follows a commit, so that an error undoes everything.
+        contents: the contents of the statements, and of the transactions that they commit.
+    """
+
+    is_unlimited: bool = False
+    changes: list[Transaction] = field(default_factory=list)
+    counts_changes: bool = True
+    commits: list[Transaction] = field(default_factory=list)
+    is_atomic: bool = True
+    contents: list[bytes | None] = field(default_factory=list)
+
+    def may_write(self) -> bool:
+        return self.is_unlimited or any(each.possible_writes for each in self.commits)
+
+    def rule_out_changes(self) -> None:
+        while self.changes:
+            self.changes.pop().possible_writes -= 1
 
 
 @dataclass(slots=True)
@@ -56,44 +99,56 @@ class Execution:
     """A call that consists of SQL statements, and what its reply has shown so far.
 
     Attributes:
-        writes: whether the statements may write.
+        writes: whether the statements seem to write.
         commits: whether the statements include a commit.
         only_commits: whether the call is nothing but a commit.
-        counts_rows: whether a row count of zero proves that nothing was written.
+        counts_rows: whether a row count of zero suggests that nothing was written.
         found: whether a row was returned or affected, or the reply has no row count.
         error: the code of the error in the reply.
+        is_undone: whether that error proves that the request has committed nothing.
+        first_row: the values of the reply's first row.
     """
 
     call: Call
     transaction: Transaction
+    exposure: Exposure
     writes: bool
     commits: bool
     only_commits: bool
     counts_rows: bool
     found: bool = False
     error: str = ""
+    is_undone: bool = False
+    first_row: bytes | None = None
 
     def complete(self) -> None:
         """Record the call's effect on its transaction. Later commits depend on it."""
         if self.writes and not self.error and (self.found or not self.counts_rows):
             self.transaction.changed = True
+        if not self.error and not self.found and self.exposure.counts_changes:
+            self.exposure.rule_out_changes()
 
-    def finish(self, *, is_committed: bool) -> Call:
+    def finish(self, *, is_committed: bool, is_idle: bool) -> Call:
         """Set the call's result.
 
         Args:
-            is_committed: whether the server has committed the statements, if they succeeded.
+            is_committed: whether the server seems to have committed the statements.
+            is_idle: whether the server reports that no transaction is open.
         """
-        call, changed = self.call, self.transaction.changed
-        wrote = self.writes and (self.found or not self.counts_rows)
+        call, changed, exposure = self.call, self.transaction.changed, self.exposure
+        if is_idle:  # the server may have ended a transaction that was assumed to be open
+            exposure.commits += [each for each in exposure.changes if not each.has_end]
+        call.may_write = exposure.is_unlimited or (exposure.may_write() and not self.is_undone)
         if self.error:
             call.outcome, call.status = "error", self.error
-            call.writes &= (
-                self.commits and not self.only_commits
-            )  # the error may follow the commit
-            return call
-        call.writes = (self.commits and changed) or (is_committed and wrote)
-        call.outcome = "data" if (changed if self.only_commits else self.found) else "empty"
+            call.writes &= self.commits and not self.only_commits  # it may follow the commit
+        else:
+            wrote = self.writes and (self.found or not self.counts_rows)
+            call.writes = (self.commits and changed) or (is_committed and wrote)
+            has_data = changed if self.only_commits else self.found
+            call.outcome = "data" if has_data else "empty"
+        call.writes &= call.may_write
+        call.result = values.join([call.status.encode(), self.first_row or b""])
         return call
 
 
@@ -103,52 +158,94 @@ class Session:
     Attributes:
         is_open: whether an explicit transaction is open.
         autocommit: whether a statement outside of a transaction commits, rather than opening one.
+        is_certain: false from a statement that may have ended the transaction, until the server
+            reports its state.
     """
 
     def __init__(self, protocol: str) -> None:
         self._protocol = protocol
         self.is_open = False
         self.autocommit = True
+        self.is_certain = True
         self.transaction = Transaction()
 
     def end_transaction(self) -> None:
         self.is_open = False
         self.transaction = Transaction()
+        if not self.is_certain:  # it may continue, as after the END of a compound statement
+            self.transaction = Transaction(possible_writes=1, content=None)
 
     def execute(self, statements: Sequence[Statement]) -> Execution | None:
-        """Apply the statements of one request. Return None if they are only session plumbing."""
+        """Apply the statements of one request. Return None if they certainly have no effect."""
         shapes: dict[str, None] = {}
+        housekeeping: dict[str, None] = {}
         committed: Transaction | None = None
+        exposure = Exposure(is_atomic=not any(each.may_commit for each in statements[:-1]))
         for statement in statements:
-            if statement.kind == "call":
-                shapes[statement.shape] = None
+            if statement.kind == "call" or statement.effect > Effect.NONE:
                 self.is_open |= not self.autocommit
                 self.transaction.is_explicit = self.is_open
-                if len(self.transaction.writes) < _WRITES_MAX:
-                    self.transaction.writes.update(dict.fromkeys(statement.writes))
+            if self._expose(statement, exposure):
+                housekeeping[statement.shape] = None
+            if statement.kind == "call":
+                shapes[statement.shape] = None
             elif statement.kind == "commit" or self._commits_implicitly(statement):
                 shapes[group("COMMIT", self.transaction.writes)] = None
                 committed = self.transaction
+                self.transaction.has_end = True
                 self.end_transaction()
             elif statement.kind == "rollback":
+                self.transaction.has_end = True
                 self.end_transaction()
             self.is_open |= statement.kind == "begin" or statement.chains
-        if not shapes:
+        if not shapes and not housekeeping:
             return None
         calls = [statement for statement in statements if statement.kind == "call"]
-        writes = any(statement.writes for statement in calls)
+        may_write = exposure.may_write()
+        writes = any(statement.writes for statement in calls) if shapes else may_write
         is_lasting = bool(committed and committed.writes) or (writes and not self.is_open)
+        call = Call(
+            self._protocol,
+            shorten("; ".join(shapes or housekeeping)),
+            is_lasting and may_write,
+            may_write=may_write,
+            content=values.join(exposure.contents),
+        )
         return Execution(
-            Call(self._protocol, shorten("; ".join(shapes)), is_lasting),
+            call,
             committed or self.transaction,
+            exposure,
             writes=writes,
             commits=committed is not None,
-            only_commits=not calls,
-            counts_rows=all(statement.counts_rows for statement in calls if statement.writes),
+            only_commits=committed is not None and not calls,
+            counts_rows=bool(shapes) and all(each.counts_rows for each in calls if each.writes),
         )
 
+    def _expose(self, statement: Statement, exposure: Exposure) -> bool:
+        """Add a statement to its transaction and its request. Return whether it can matter."""
+        transaction = self.transaction
+        commits = statement.may_commit and transaction.possible_writes > 0
+        if statement.may_commit:
+            exposure.commits.append(transaction)
+            if transaction.content != b"":
+                exposure.contents.append(transaction.content)
+        exposure.contents.append(statement.content)
+        transaction.add(statement)
+        exposure.is_unlimited |= statement.effect is Effect.ANY
+        if statement.effect is Effect.TRANSACTIONAL:
+            exposure.changes.append(transaction)
+            exposure.counts_changes &= statement.counts_changes
+            if not self.is_open or not self.is_certain:
+                exposure.commits.append(transaction)
+        is_understood = (
+            statement.kind in ("begin", "commit") and statement.effect is Effect.NONE
+        )
+        if statement.may_commit and not is_understood:
+            self.is_certain = False
+        return commits or statement.effect > Effect.NONE
+
     def _commits_implicitly(self, statement: Statement) -> bool:
-        """Return whether this is a MySQL statement that commits the open transaction's writes."""
+        """Return whether this is a MySQL statement that is named like a commit."""
         is_boundary = statement.kind == "begin" or (
             statement.kind == "autocommit" and not self.autocommit
         )
