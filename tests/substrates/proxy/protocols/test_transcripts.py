@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import tracemalloc
 
@@ -11,7 +12,15 @@ from hypothesis import strategies as st
 
 from splitbrain.substrates.proxy.protocols.base import Call
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
-from tests.substrates.proxy.protocols.wiretap import CLIENT, SERVER, parse, split, summary
+from tests.substrates.proxy.protocols import broker_transcripts as brokers
+from tests.substrates.proxy.protocols.wiretap import (
+    CLIENT,
+    SECRET,
+    SERVER,
+    parse,
+    split,
+    summary,
+)
 
 
 def pg(*messages: bytes) -> bytes:
@@ -44,6 +53,7 @@ PG_EXECUTE = pg(b"P\0DELETE FROM t\0\0\0", b"B\0\0\0\0\0\0\0\0", b"E\0\0\0\0\0")
 OK, END, CURSOR = b"\0\1\0\2\0\0\0", b"\xfe\0\0\2\0\0\0", b"\xfe\0\0\x42\0\0\0"
 GET = b"GET /a HTTP/1.1\r\nHost: a\r\n\r\n"
 EXCHANGE = "bytes -> data, writes"
+PUSH = "bytes pushed -> data"
 TRANSCRIPTS = {
     "postgres": (
         PG_LOGIN
@@ -94,7 +104,7 @@ TRANSCRIPTS = {
             b"*1\r\n$4\r\nEXEC\r\nGET b\r\n",
             b"*1\r\n:1\r\n>2\r\n$10\r\ninvalidate\r\n*1\r\n$1\r\nb\r\n_\r\n",
         ),
-        ["MULTI[INCR a] -> data, writes", "GET b -> empty"],
+        ["MULTI[INCR a] -> data, writes", "GET b -> empty", "invalidate -> data"],
     ),
     "websocket": (
         dialogue(
@@ -105,13 +115,13 @@ TRANSCRIPTS = {
             b"\x81\0",
             b"\x81\0",
         ),
-        ["GET /a -> data", "GET /a -> data", EXCHANGE],
+        ["GET /a -> data", "GET /a -> data", PUSH, EXCHANGE],
     ),
-    "HTTP/2": (
-        dialogue(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", b"\0", b"\0", b"\0"),
-        [EXCHANGE] * 2,
-    ),
-    "SMTP": (dialogue(b"220 a\r\n", b"HELO b\r\n", b"250\r\n", first=SERVER), [EXCHANGE]),
+    "unknown protocol": (dialogue(b"\1\2", b"\3", b"\0", b"\0"), [EXCHANGE] * 2),
+    "AMQP publisher": (dialogue(*brokers.AMQP_PUBLISHER[0]), brokers.AMQP_PUBLISHER[1]),
+    "AMQP consumer": (dialogue(*brokers.AMQP_CONSUMER[0]), brokers.AMQP_CONSUMER[1]),
+    "mongodb": (dialogue(*brokers.MONGODB[0]), brokers.MONGODB[1]),
+    "SMTP": (dialogue(b"220 a\r\n", b"HELO b\r\n", b"250\r\n", first=SERVER), [PUSH, EXCHANGE]),
 }
 transcripts = st.sampled_from([transcript for transcript, _ in TRANSCRIPTS.values()])
 seeds = st.integers(0, 1 << 32).map(random.Random)
@@ -122,7 +132,12 @@ seeds = st.integers(0, 1 << 32).map(random.Random)
 def test_calls_do_not_depend_on_splitting(name, rng):
     transcript, expected = TRANSCRIPTS[name]
     assert summary(parse(transcript)) == expected
-    assert repr(parse(split(transcript, rng))) == repr(parse(transcript))
+    whole, divided = parse(transcript), parse(split(transcript, rng))
+    assert repr(divided) == repr(whole)
+    assert SECRET not in repr(whole)
+    for one, other in zip(divided, whole, strict=True):
+        if one.protocol not in ("bytes", "tls"):
+            assert (one.content, one.result) == (other.content, other.result)
 
 
 @settings(max_examples=500)
@@ -167,8 +182,15 @@ def test_command_complete_is_withheld_until_the_commit():
         (dialogue(b"GET a\r\n"), b"$100000000\r\n"),
         (dialogue(GET), b"HTTP/1.1 200 OK\r\nContent-Length: 100000000\r\n\r\n"),
         ([*PG_LOGIN, (CLIENT, pg(b"QTABLE t\0"))], b"D" + (100_000_004).to_bytes(4)),
+        (
+            dialogue(*brokers.AMQP_LOGIN),
+            brokers.methods(2, brokers.Basic.Deliver("tag", 1, False, "", "jobs"))
+            + brokers.raw_frame(2, 2, b"\0\x3c\0\0" + (100_000_000).to_bytes(8) + b"\0\0")
+            + b"\3\0\2"
+            + (100_000_000).to_bytes(4),
+        ),
     ],
-    ids=["redis", "http", "postgres"],
+    ids=["redis", "http", "postgres", "amqp"],
 )
 def test_large_value_is_not_buffered(transcript, start):
     parser = parser_after([*transcript, (SERVER, start)])
@@ -177,5 +199,42 @@ def test_large_value_is_not_buffered(transcript, start):
         for _ in range(1000):
             parser.from_server(bytes(100_000))
         assert tracemalloc.get_traced_memory()[1] < 2_000_000
+    finally:
+        tracemalloc.stop()
+
+
+def test_content_omits_channels_message_ids_and_frame_sizes():
+    requests = (
+        brokers.publish(1, "jobs", b"a" * 5000, b"b")
+        + brokers.publish(2, "jobs", b"a", b"a" * 4999 + b"b")
+        + brokers.publish(2, "jobs", b"a" * 5000, b"c")
+    )
+    first, same, other = parse(dialogue(*brokers.AMQP_LOGIN, requests))
+    assert first.content == same.content != other.content
+
+
+def test_transaction_spans_connections():
+    def on_new_connection(**command):
+        request = brokers.command(**command, **brokers.IN_TRANSACTION)
+        return parse(dialogue(request, brokers.reply(n=1)))[0]
+
+    assert not on_new_connection(insert="orders", startTransaction=1).may_write
+    on_new_connection(update="stock")
+    commit = on_new_connection(commitTransaction=1)
+    assert summary([commit]) == [
+        "commitTransaction[insert orders, update stock] -> data, writes"
+    ]
+
+
+@pytest.mark.parametrize(("name", "end"), [("AMQP consumer", None), ("mongodb", -2)])
+def test_long_connection_does_not_accumulate_state(name, end):
+    transcript = TRANSCRIPTS[name][0]
+    parser = parser_after(transcript[:4])
+    tracemalloc.start()
+    try:
+        for side, data in transcript[4:end] * 200:
+            (parser.from_client, parser.from_server)[side](data)
+        gc.collect()
+        assert tracemalloc.get_traced_memory()[0] < 50_000
     finally:
         tracemalloc.stop()

@@ -26,7 +26,7 @@ class TimedParser:
     """A parser whose timeouts expire when it is given None instead of bytes."""
 
     def __init__(self) -> None:
-        self._parser = ConnectionParser()
+        self._parser = ConnectionParser(clock=lambda: 0.0)  # exchanges see no pauses
         self._timeouts: tuple[list[Timeout], list[Timeout]] = ([], [])
         self._deadlines = [0.0, 0.0]
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from collections import OrderedDict, deque
 from collections.abc import Iterable
@@ -31,6 +30,8 @@ _PLUMBING = vocabulary("""
 _SETTLEMENTS = ("basic.ack", "basic.nack", "basic.reject")
 _GENERATED_NAME = re.compile(rb"amq\.gen-|amq\.rabbitmq\.reply-to\.|amq_")
 _TRANSACTION_WRITES_MAX = 100
+_UNSETTLED_BYTES_MAX = 512
+"""How much of a delivered message is kept, as the content of its acknowledgement."""
 
 
 class _Consumer(NamedTuple):
@@ -40,7 +41,7 @@ class _Consumer(NamedTuple):
 
 class _Delivery(NamedTuple):
     queue: str
-    digest: bytes
+    message: bytes
 
 
 @dataclass(slots=True)
@@ -181,7 +182,7 @@ class _Channel:
         deliveries = _take(self._unsettled, method).values()
         queues = sorted({delivery.queue for delivery in deliveries})
         shape = _shape(method.name, ", ".join(queues) or "?")
-        content = Excerpt(method.values + b"".join(each.digest for each in deliveries))
+        content = Excerpt(method.values + b"".join(each.message for each in deliveries))
         return self._one_way(Call("amqp", shape, content=content.value()))
 
     def _one_way(self, call: Call) -> Call:
@@ -262,7 +263,7 @@ class _Channel:
     def _receive(self, call: Call, method: Method, consumer: _Consumer) -> Call:
         message = _routed_message(method)
         if consumer.acknowledges:
-            delivery = _Delivery(consumer.queue, hashlib.sha256(message).digest())
+            delivery = _Delivery(consumer.queue, Excerpt(message, _UNSETTLED_BYTES_MAX).value())
             self._unsettled[method.numbers["delivery_tag"]] = delivery
         return _answer(
             call, "data", "redelivered" if method.has("redelivered") else "", message

@@ -30,6 +30,15 @@ _GENERATED = ("ticket", "consumer_tag", "delivery_tag", "message_id", "timestamp
 """Arguments and properties that client libraries and brokers fill in by themselves."""
 
 
+def _layout(definition: type[base.Frame | base.BasicProperties]) -> list[tuple[str, str]]:
+    """Return the name and the type of each argument or property."""
+    return [(name, definition.amqp_type(name)) for name in definition.__slots__]
+
+
+_ARGUMENTS = {definition: _layout(definition) for definition in _DEFINITIONS.values()}
+_PROPERTIES = _layout(commands.Basic.Properties)
+
+
 @dataclass(slots=True)
 class Method:
     """A method on a channel.
@@ -123,8 +132,7 @@ def _decode_method(channel: int, payload: bytes) -> Method:
     method = Method(channel, definition.name.lower(), responses)
     values, rest = Excerpt(), payload[4:]
     bits, bits_used = b"", 0  # consecutive flags share a byte
-    for name in definition.__slots__:
-        kind = definition.amqp_type(name)
+    for name, kind in _ARGUMENTS[definition]:
         if kind == "bit":
             if not bits_used:
                 bits, rest = rest[:1], rest[1:]
@@ -147,13 +155,12 @@ def _decode_method(channel: int, payload: bytes) -> Method:
 def _chosen_properties(data: bytes) -> bytes:
     """Return the properties of a message that the application has chosen."""
     flags, rest = int.from_bytes(data[:2]), data[2:]
-    definition = commands.Basic.Properties
     chosen = []
-    for name in definition.__slots__:
-        if flags & definition.flags[name]:
-            encoded, _, rest = _split_value(definition.amqp_type(name), rest)
+    for name, kind in _PROPERTIES:
+        if flags & commands.Basic.Properties.flags[name]:
+            _, value, rest = _split_value(kind, rest)
             if name not in _GENERATED:
-                chosen.append(name.encode() + encoded)
+                chosen.append(b"%b:%b," % (name.encode(), value))
     return b"".join(chosen)
 
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 _DOUBLE, _STRING, _DOCUMENT, _ARRAY = 1, 2, 3, 4
-_BOOLEAN, _REGEX, _INT32, _INT64 = 8, 11, 16, 18
+_BOOLEAN, _DATE, _REGEX, _INT32, _INT64 = 8, 9, 11, 16, 18
 _FIXED_SIZES = {
     1: 8,
     6: 0,
@@ -26,6 +26,8 @@ _FIXED_SIZES = {
 _UNCOUNTED_BYTES = {2: 4, 3: 0, 4: 0, 5: 5, 12: 16, 13: 4, 14: 4, 15: 0}
 """For the types that begin with a length: how many of their bytes it does not include."""
 _EMPTY_DOCUMENT_BYTES = 5
+_RENDERED_BYTES_MAX = 4096
+_RENDERED_DEPTH_MAX = 8
 
 
 class Value(NamedTuple):
@@ -48,6 +50,22 @@ class Value(NamedTuple):
     def fields(self) -> Document:
         """Return the fields of a document, or the elements of an array."""
         return parse(self.data) if self.kind in (_DOCUMENT, _ARRAY) else Document()
+
+    def render(self, depth: int = 0) -> bytes:
+        """Return the value as text, in which times and IDs can be masked, unless it is large."""
+        if self.kind == _STRING:
+            return b'"%b"' % self.text()
+        if len(self.data) > _RENDERED_BYTES_MAX or depth > _RENDERED_DEPTH_MAX:
+            return self.data
+        if self.kind in (_DOCUMENT, _ARRAY):
+            fields = self.fields().items()
+            parts = (name.encode() + b":" + value.render(depth + 1) for name, value in fields)
+            return b"{%b}" % b",".join(parts)
+        if self.kind in (_DATE, _INT32, _INT64):
+            return b"%d" % int.from_bytes(self.data, "little", signed=True)
+        if self.kind == _DOUBLE:
+            return b"%r" % struct.unpack("<d", self.data)
+        return b"%d:%b" % (self.kind, self.data.hex().encode())
 
     def is_empty_array(self) -> bool:
         return self.kind == _ARRAY and len(self.data) == _EMPTY_DOCUMENT_BYTES

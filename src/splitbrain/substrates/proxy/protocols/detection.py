@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 
 from splitbrain.substrates.proxy.protocols import (
     amqp,
@@ -32,7 +33,8 @@ _WORD = re.compile(rb"[A-Za-z-]{0,24}")
 class ConnectionParser:
     """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse."""
 
-    def __init__(self) -> None:
+    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
+        self._clock = clock
         self._client, self._server = Stream(), Stream()
         self._conversation: Conversation | None = None
         self._exchanges: Exchanges | None = None
@@ -73,7 +75,7 @@ class ConnectionParser:
             protocol = error.protocol if isinstance(error, Unreadable) else "bytes"
             stream.finish_waits()
             unanswered = self._conversation.unanswered() if self._conversation else ()
-            self._exchanges = Exchanges(protocol, unanswered)
+            self._exchanges = Exchanges(protocol, unanswered, self._clock)
             return stream.abandon()
         return stream.drain(), b""
 

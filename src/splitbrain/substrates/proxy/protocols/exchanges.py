@@ -2,36 +2,93 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Part
+from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
+
+PAUSE_S = 0.1
+"""A longer pause separates two messages. It exceeds the 40 ms of a delayed TCP acknowledgement."""
+MESSAGE_S_MAX = 1.0
+"""Bytes that keep arriving for longer than this are divided, because they may be many messages."""
+
+
+@dataclass(slots=True)
+class _Burst:
+    """The times of the first and the last bytes that are taken for one message."""
+
+    start: float = -math.inf
+    end: float = -math.inf
+
+    def includes(self, now: float) -> bool:
+        return now - self.end <= PAUSE_S and now - self.start <= MESSAGE_S_MAX
 
 
 class Exchanges:
-    """Divides a connection into exchanges. One begins when the client sends after the server has.
+    """Divides a connection into exchanges and pushes.
+
+    An exchange begins when the client sends after the server has, or after a pause. The server's
+    next bytes answer the latest exchange, so an earlier one without a reply is cancelled. A push
+    is what the server sends first, or after a pause, when no exchange is unanswered.
 
     Args:
         protocol: ``tls`` or ``bytes``.
         unanswered: earlier calls, which the server's next bytes are assumed to answer.
+        clock: returns the time in seconds.
     """
 
-    def __init__(self, protocol: str, unanswered: Iterable[Call] = ()) -> None:
-        self._protocol = protocol
-        self._unanswered = list(unanswered)
+    def __init__(
+        self, protocol: str, unanswered: Iterable[Call], clock: Callable[[], float]
+    ) -> None:
+        self._protocol, self._clock = protocol, clock
+        self._shape = "TLS" if protocol == "tls" else "bytes"
+        self._earlier = list(unanswered)
+        self._exchange: Call | None = None
+        self._sent, self._sent_bytes = Excerpt(), 0
+        self._request, self._reply = _Burst(), _Burst()
+        if self._earlier:
+            now = clock()
+            self._request = _Burst(now, now)
 
-    def from_client(self, data: bytes) -> list[bytes | Call]:
+    def from_client(self, data: bytes) -> list[Part]:
         if not data:
             return []
-        if self._unanswered:
+        now, marks = self._clock(), list[Part]()
+        if not self._request.includes(now):
+            if self._exchange:
+                marks.append(Cancellation(self._exchange))
+            self._exchange = Call(self._protocol, self._shape)
+            marks.append(self._exchange)
+            self._sent, self._sent_bytes = Excerpt(), 0
+            self._request.start = now
+        self._request.end = now
+        if self._exchange:
+            self._sent.add(data)
+            self._sent_bytes += len(data)
+            self._exchange.content = self._values(self._sent, self._sent_bytes)
+        return [*marks, data]
+
+    def from_server(self, data: bytes) -> list[Part]:
+        if not data:
+            return []
+        now, calls = self._clock(), self._earlier
+        if self._exchange:
+            calls.append(self._exchange)
+        self._earlier, self._exchange, self._request = [], None, _Burst()
+        if not calls and self._reply.includes(now):
+            self._reply.end = now
             return [data]
-        call = Call(self._protocol, "TLS" if self._protocol == "tls" else "bytes")
-        self._unanswered.append(call)
-        return [call, data]
+        self._reply = _Burst(now, now)
+        result = self._values(Excerpt(data), len(data))
+        if not calls:
+            shape = f"{self._shape} pushed"
+            calls = [Call(self._protocol, shape, writes=False, may_write=False, content=result)]
+        for call in calls:
+            call.outcome, call.result = call.outcome or "data", result
+        return [*calls, data]
 
-    def from_server(self, data: bytes) -> list[bytes | Call]:
-        if not data:
-            return []
-        answered, self._unanswered = self._unanswered, []
-        for call in answered:
-            call.outcome = call.outcome or "data"
-        return [*answered, data]
+    def _values(self, excerpt: Excerpt, size: int) -> bytes:
+        """Equal messages differ when they are encrypted, but keep their size."""
+        return b"%d" % size if self._protocol == "tls" else excerpt.value()

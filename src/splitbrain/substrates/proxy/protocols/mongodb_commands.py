@@ -39,6 +39,7 @@ _GENERATED = vocabulary("""
     $configTime $topologyTime $configServerState retriedStmtId retriedStmtIds topologyVersion
 """)
 """The fields that drivers and servers fill in by themselves."""
+_RENDERED_DOCUMENTS_MAX = 100
 _CURSOR_STATE = ("id", "postBatchResumeToken", "atClusterTime")
 
 
@@ -67,7 +68,8 @@ def describe(message: Message) -> Call:
         writes = has_output or "pipeline" in message.sequences
     content = _values(message.body, _GENERATED)
     for documents in message.sequences.values():
-        content.add(documents)
+        for index, document in enumerate(bson.sequence(documents)):
+            content.add(document.render() if index < _RENDERED_DOCUMENTS_MAX else document.data)
     shape = shorten(" ".join(words))
     return Call("mongodb", shape, writes, may_write=writes, content=content.value())
 
@@ -136,6 +138,5 @@ def _values(document: bson.Document, omitted: Collection[str]) -> Excerpt:
     values = Excerpt()
     for name, value in document.items():
         if name not in omitted:
-            values.add(name.encode() + bytes((0, value.kind)))
-            values.add(value.data)
+            values.add(b"%b:%b," % (name.encode(), value.render()))
     return values
