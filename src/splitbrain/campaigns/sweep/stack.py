@@ -12,7 +12,9 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.application import Bypass, are_busy
+from splitbrain.campaigns.sweep.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.destinations import Member
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
@@ -86,6 +88,7 @@ class StackApplication:
         self._testbed: LocalTestbed | None = None
         self._restorers: list[Callable[[], Awaitable[None]]] = []
         self._preloaders: list[Preloader] = []
+        self._finder: BypassFinder | None = None
         self._is_fresh = True
 
     @property
@@ -108,7 +111,8 @@ class StackApplication:
         self._testbed = testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
         self.proxies = testbed.net.proxies
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
-        await self._open_links(("", *server.ports))
+        links = await self._open_links(("", *server.ports))
+        self._finder = BypassFinder(self._members(), links, self.proxies.counts)
         self._running = RunningStack(
             self._stack,
             self._system,
@@ -122,9 +126,12 @@ class StackApplication:
             save_data(*self._running.service(name)) for name in self._servers
         )
 
-    async def _open_links(self, ports: Collection[str]) -> None:
-        """Open the test's own links, which the servers' readiness checks must not use."""
-        nodes, specs, links = self._bed.nodes, {}, {}
+    async def _open_links(self, ports: Collection[str]) -> dict[str, tuple[int, int]]:
+        """Open the test's own links, which the servers' readiness checks must not use.
+
+        Return the port at which each link of the proxy listens, and the one to which it connects.
+        """
+        nodes, specs, links, ends = self._bed.nodes, {}, {}, {}
         for name, node in nodes.items():
             for port in ports:
                 number = split_address(node.ports.get(port, node.address))[1]
@@ -132,10 +139,24 @@ class StackApplication:
                 specs[name, port] = LinkSpec(name=link, port=number, parses=True)
                 for caller in {CLIENT, *self.programs} - {name}:
                     links[proxy_name((caller, name), port)] = caller, name
+                for caller in nodes:
+                    if listening := self._bed.net.port((caller, name), port):
+                        ends[proxy_name((caller, name), port)] = listening, number
         self.links = links
         opened = await self.proxies.open(list(specs.values()), 0)
         addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
         self._view = OutsideView(self._stack, self._system.systems, addresses)
+        return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
+
+    def _members(self) -> list[Member]:
+        members = []
+        for service, names in self.services.items():
+            for node in map(self._bed.node, names):
+                ports = [
+                    split_address(each)[1] for each in (node.address, *node.ports.values())
+                ]
+                members.append(Member(service, node.host, ports, service in self._commands))
+        return members
 
     async def _bring_up(
         self, services: list[str], starter: Starter | None = None, limit_s: float | None = None
@@ -156,6 +177,8 @@ class StackApplication:
                 clear_directory(self._bed.node(name).data_dir)
             await gather_all(restore() for restore in self._restorers)
         self._is_fresh = False
+        assert self._finder is not None
+        self._finder.begin_attempt()
         await gather_all(each.begin(may_preload=may_preload) for each in self._preloaders)
         await self._bring_up(self._commands, starter)
 
@@ -169,6 +192,8 @@ class StackApplication:
                 )
 
     async def close(self) -> None:
+        if self._finder is not None:
+            self._finder.close()
         if self._testbed is not None:
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)
@@ -181,6 +206,9 @@ class StackApplication:
     def node(self, name: str) -> Node:
         return self._bed.node(name)
 
+    def ready_s(self, node: str) -> float:
+        return READY_S
+
     async def is_listening(self, node: str) -> bool | None:
         if listens(self._stack, node.rpartition("-")[0]):
             return await accepts_connections(self._bed.node(node).address)
@@ -190,10 +218,11 @@ class StackApplication:
         return await are_busy(pid for name in nodes for pid in self._bed.node(name).host.pids())
 
     async def bypasses(self) -> Collection[Bypass]:
-        return ()
+        assert self._finder is not None
+        return await self._finder.find()
 
     def remarks(self) -> Sequence[tuple[str, str]]:
-        return ()
+        return self._finder.remarks() if self._finder is not None else ()
 
     def value(self, placeholder: str) -> str:
         return self._view.value(placeholder)

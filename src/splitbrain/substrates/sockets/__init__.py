@@ -1,0 +1,6 @@
+"""The kernel's evidence of the connections of local processes. None of it requires root.
+
+- ``recorder`` runs in a node's keeper, and records where the node's processes connect. It uses
+  ``interception`` to see their system calls, and ``listeners`` to find the other end.
+- ``diagnostics`` reads the TCP connections to given ports, whichever process has opened them.
+"""

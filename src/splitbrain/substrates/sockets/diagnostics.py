@@ -1,0 +1,211 @@
+"""Reads the TCP connections to given ports from the kernel, through sock_diag(7).
+
+A dump shows the open connections. The kernel also announces each socket that it destroys, however
+briefly it existed and however it was closed, but no longer with its inode.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ctypes
+import errno
+import os
+import socket
+import struct
+from collections.abc import Callable, Collection, Iterable, Iterator
+from typing import Final, NamedTuple
+
+from splitbrain.substrates.sockets.listeners import host_of
+
+_NETLINK_SOCK_DIAG: Final = 4
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_DUMP_REQUEST: Final = 0x301
+_ERROR, _DONE = 2, 3
+_DESTROYED_TCP_GROUPS: Final = 0b0101
+_TIME_WAIT, _CLOSE, _CLOSE_WAIT, _LAST_ACK, _LISTEN = (1 << state for state in range(6, 11))
+_ALL_STATES: Final = 0xFFF
+_BYTECODE, _INFO = 1, 2
+_JUMP, _SOURCE_PORT_IS, _DESTINATION_PORT_IS = 1, 11, 12
+_SO_ATTACH_FILTER: Final = 26
+_BUFFER_BYTES: Final = 1 << 22
+_READ_BYTES: Final = 1 << 15
+
+_HEADER: Final = struct.Struct("=IHHII")
+_ENDS: Final = struct.Struct(">B3xHH16s16s")
+"""The family, the ports and the addresses in ``struct inet_diag_msg``."""
+_OWN_PORT, _REMOTE_PORT, _INODE, _ATTRIBUTES = 20, 22, 84, 88
+"""Offsets in a message."""
+_DATA_SEGMENTS: Final = 152
+"""The offset of the received and the sent segments with data in ``struct tcp_info``."""
+
+Ends = tuple[int, str, int]
+"""The caller's port, and the callee's host and port."""
+
+
+class Connection(NamedTuple):
+    """A TCP connection.
+
+    Attributes:
+        inode: that of the caller's socket, or 0 if it is unknown or no process has it open.
+        sent: how many segments with data the caller has sent.
+    """
+
+    caller_port: int
+    host: str
+    port: int
+    inode: int
+    sent: int
+
+    @property
+    def ends(self) -> Ends:
+        return self.caller_port, self.host, self.port
+
+
+class Connections:
+    """Follows the connections to a set of ports. It requires a running event loop.
+
+    Attributes:
+        has_lost_some: whether the kernel has dropped announcements, because they were read too late.
+
+    Raises:
+        OSError: from any method, if the kernel has no diagnostics for TCP.
+    """
+
+    def __init__(self) -> None:
+        self._ports: frozenset[int] = frozenset()
+        self._closed: list[bytes] = []
+        self.has_lost_some = False
+        self._announcements = _netlink()
+        try:
+            self._announcements.setblocking(False)
+            self._announcements.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+            _attach_filter(self._announcements, ())
+            self._announcements.bind((0, _DESTROYED_TCP_GROUPS))
+        except OSError:
+            self._announcements.close()
+            raise
+        asyncio.get_running_loop().add_reader(self._announcements, self._receive)
+
+    def follow(self, ports: Collection[int]) -> None:
+        if self._ports != frozenset(ports):
+            self._ports = frozenset(ports)
+            _attach_filter(self._announcements, self._ports)
+
+    def open_now(self) -> list[Connection]:
+        states = _ALL_STATES & ~(_TIME_WAIT | _CLOSE | _LISTEN)
+        conditions = [(_DESTINATION_PORT_IS, port) for port in self._ports]
+        return list(_parse(_dump(states, conditions), self._ports))
+
+    def lingering(self) -> Callable[[], set[Ends]]:
+        """Find the connections that are closed, but of which one end is still in the kernel's table.
+
+        There can be thousands, so they are parsed only when the result is called.
+        """
+        ends, ports = (_SOURCE_PORT_IS, _DESTINATION_PORT_IS), self._ports
+        conditions = [(end, port) for port in ports for end in ends]
+        datagrams = _dump(_TIME_WAIT | _CLOSE_WAIT | _LAST_ACK, conditions)
+        return lambda: {connection.ends for connection in _parse(datagrams, ports)}
+
+    def take_closed(self) -> list[Connection]:
+        """Return the connections that were closed since the previous call. The latest may be late."""
+        self._receive()
+        closed, self._closed = self._closed, []
+        return list(_parse(closed, self._ports))
+
+    def _receive(self) -> None:
+        while True:
+            try:
+                self._closed.append(self._announcements.recv(_READ_BYTES))
+            except BlockingIOError:
+                return
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:
+                    raise
+                self.has_lost_some = True
+
+    def close(self) -> None:
+        asyncio.get_running_loop().remove_reader(self._announcements)
+        self._announcements.close()
+
+
+def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[Connection]:
+    """Either end describes a connection, because the end that resets it loses its address."""
+    for datagram in datagrams:
+        start = 0
+        while start < len(datagram):
+            length = _HEADER.unpack_from(datagram, start)[0]
+            message, start = datagram[start : start + length], start + _aligned(length)
+            family, own_port, port, own_host, host = _ENDS.unpack_from(message, _HEADER.size)
+            size = 4 if family == socket.AF_INET else 16
+            received, sent = _data_segments(message)
+            if port in ports:
+                (inode,) = struct.unpack_from("I", message, _INODE)
+                yield Connection(own_port, host_of(host[:size]), port, inode, sent)
+            if port and own_port in ports:
+                yield Connection(port, host_of(own_host[:size]), own_port, 0, received)
+
+
+def _data_segments(message: bytes) -> tuple[int, ...]:
+    start = _ATTRIBUTES
+    while start < len(message):
+        length, kind = struct.unpack_from("HH", message, start)
+        if kind == _INFO and length >= 4 + _DATA_SEGMENTS + 8:
+            return struct.unpack_from("II", message, start + 4 + _DATA_SEGMENTS)
+        start += _aligned(length)
+    return 0, 0
+
+
+def _aligned(length: int) -> int:
+    return (length + 3) & ~3
+
+
+def _netlink() -> socket.socket:
+    return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
+
+
+def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
+    """Return the datagrams that describe the sockets for which any of the conditions holds."""
+    code = struct.pack(
+        "BBH", _JUMP, 4, 8
+    )  # a jump beyond the end rejects, and one to it accepts
+    for operation, port in conditions:
+        test = struct.pack("BBHxxH", operation, 8, 12, port)
+        code = test + struct.pack("BBH", _JUMP, 4, 4 + len(code)) + code
+    attribute = struct.pack("HH", 4 + len(code), _BYTECODE) + code
+    datagrams: list[bytes] = []
+    with _netlink() as kernel:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            extensions = 1 << (_INFO - 1)
+            body = (
+                struct.pack("BBBxI48x", family, socket.IPPROTO_TCP, extensions, states)
+                + attribute
+            )
+            length = _HEADER.size + len(body)
+            kernel.send(_HEADER.pack(length, _SOCK_DIAG_BY_FAMILY, _DUMP_REQUEST, 0, 0) + body)
+            datagrams += _responses(kernel)
+    return datagrams
+
+
+def _responses(kernel: socket.socket) -> Iterator[bytes]:
+    while True:
+        datagram = kernel.recv(_READ_BYTES)
+        if _HEADER.unpack_from(datagram)[1] in (_ERROR, _DONE):
+            (status,) = struct.unpack_from("i", datagram, _HEADER.size)
+            if status < 0:
+                raise OSError(-status, os.strerror(-status))
+            return
+        yield datagram
+
+
+def _attach_filter(announcements: socket.socket, ports: Collection[int]) -> None:
+    """Let the kernel drop the announcements about other ports, with a program in classic BPF."""
+    load_half_word, jump_if_equal, keep_bytes = 0x28, 0x15, 0x06
+    program = []
+    for offset in (_OWN_PORT, _REMOTE_PORT):
+        program.append((load_half_word, 0, 0, offset))
+        for port in ports:
+            program += [(jump_if_equal, 0, 1, port), (keep_bytes, 0, 0, _READ_BYTES)]
+    program.append((keep_bytes, 0, 0, 0))
+    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in program))
+    description = struct.pack("HP", len(program), ctypes.addressof(code))
+    announcements.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, description)

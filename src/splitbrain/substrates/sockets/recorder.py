@@ -1,0 +1,242 @@
+"""Records the sockets that a node's processes bind, and the addresses to which they connect or send.
+
+The kernel's tables do not show who opened a connection once it is closed, and keep nothing at all
+about a Unix socket or a datagram. The recorder therefore intercepts the system calls. It is a thread
+of the node's keeper, because under Yama only an ancestor may read the memory of a process. It
+appends JSON objects to a file, each before the call executes::
+
+    {"kind": "bind", "socket": INODE, "address": PATH}      the path only for a Unix socket
+    {"kind": "listen", "socket": INODE}
+    {"kind": "connect", "protocol": "tcp", "address": HOST, "port": PORT, "socket": INODE,
+     "listener": INODE}                                     the listener is 0 if it is not local
+    {"kind": "send", ...}                                   likewise, but never for TCP
+    {"kind": "unwatched", "reason": TEXT, ...}              sends on this connection are missing
+    {"kind": "off", "reason": TEXT}                         nothing is recorded
+    {"kind": "gap", "reason": TEXT}                         something may be missing
+
+Calls to the proxy, and to local addresses at which nothing listens, are left out. Keepers import
+this file as a top-level module, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import json
+import os
+import queue
+import select
+import socket
+import stat
+import struct
+import sys
+import threading
+from collections.abc import Collection, Iterator, Sequence
+
+if __package__:
+    from splitbrain.substrates.sockets import interception, listeners
+else:
+    import interception  # type: ignore[import-not-found,no-redef]
+    import listeners  # type: ignore[import-not-found,no-redef]
+
+SWITCH = "SPLITBRAIN_RECORD_CONNECTIONS"
+"""An environment variable that disables the recorder if it is 0."""
+
+_BOOTSTRAP = "import sys; sys.path.append(sys.argv.pop(1)); import recorder; recorder.main()"
+_CALLS = {
+    "server": ("bind", "listen", "connect"),
+    "program": ("bind", "listen", "connect", "sendto", "sendmsg", "sendmmsg", "io_uring_setup"),
+}
+_ADDRESS_BYTES_MAX = 128
+_MESSAGE = struct.Struct("PI52x")
+"""The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
+_MESSAGES_MAX = 1024
+_PIDFD_OPEN, _PIDFD_GETFD = 434, 438
+_EPOLL_CTL_ADD = 1
+_FIRST_KEY = 1 << 24
+"""The keys of watched sockets are greater than any descriptor."""
+
+Record = dict[str, "str | int"]
+
+
+def command_prefix(path: str, proxy_ports: Collection[int], *, is_server: bool) -> list[str]:
+    """Return the words that, before the command of a keeper, make it append records to a file."""
+    role, ports = "server" if is_server else "program", ",".join(map(str, proxy_ports))
+    directory = os.path.dirname(__file__)
+    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, directory, path, role, ports]
+
+
+class _Recorder:
+    def __init__(self, path: str, proxy_ports: Collection[int], *, watches_sends: bool) -> None:
+        self._file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
+        self._proxy_ports, self._watches_sends = proxy_ports, watches_sends
+        self._events = select.epoll()
+        self._keys: dict[str, int] = {}
+        self._sends: dict[int, Record] = {}
+        self._libc = ctypes.CDLL(None, use_errno=True)
+
+    def write(self, record: Record) -> None:
+        with contextlib.suppress(OSError):  # a full disk must not block the node's calls
+            os.write(self._file, json.dumps(record).encode() + b"\n")
+
+    def serve(self, interceptors: queue.SimpleQueue[interception.Interceptor]) -> None:
+        interceptor = interceptors.get()
+        self._events.register(interceptor.fd, select.EPOLLIN)
+        while True:
+            for key, events in self._events.poll():
+                if key == interceptor.fd:
+                    self._serve_call(interceptor)
+                elif not events & select.EPOLLHUP:
+                    self.write(self._sends[key])
+
+    def _serve_call(self, interceptor: interception.Interceptor) -> None:
+        try:
+            with interceptor.next_call() as (thread, name, arguments):
+                self._examine(thread, name, arguments)
+        except (FileNotFoundError, ProcessLookupError, InterruptedError):
+            pass  # the process was killed or interrupted, or the call is about to fail
+        except Exception as error:  # noqa: BLE001 - without this thread, the node would hang
+            reason = getattr(error, "strerror", None) or repr(error)
+            self.write({"kind": "gap", "reason": f"a call could not be examined: {reason}"})
+
+    def _examine(self, thread: int, name: str, arguments: Sequence[int]) -> None:
+        if name == "io_uring_setup":
+            self.write({"kind": "gap", "reason": "it uses io_uring"})
+            return
+        fd = arguments[0] & 0xFFFFFFFF
+        link = f"/proc/{thread}/fd/{fd}"
+        if name == "listen":
+            self.write({"kind": name, "socket": os.stat(link).st_ino})
+            return
+        for address in _addresses(thread, name, arguments):
+            if name == "bind":
+                path = _unix_path(thread, address) if _family(address) == socket.AF_UNIX else ""
+                self.write({"kind": name, "socket": os.stat(link).st_ino, "address": path})
+            elif destination := self._destination(thread, link, address):
+                is_tcp = destination["protocol"] == "tcp"  # sendto can also open a connection
+                kind = "connect" if name == "connect" or is_tcp else "send"
+                self.write({"kind": kind, "socket": os.stat(link).st_ino, **destination})
+                if kind == "connect" and self._watches_sends and not is_tcp:
+                    try:
+                        self._watch_sends(thread, fd, {"kind": "send", **destination})
+                    except OSError as error:
+                        reason = f"pidfd_getfd: {error.strerror}"
+                        self.write({"kind": "unwatched", "reason": reason, **destination})
+
+    def _destination(self, thread: int, link: str, address: bytes) -> Record | None:
+        family = _family(address)
+        if family in (socket.AF_UNSPEC, socket.AF_NETLINK):
+            return None
+        if family == socket.AF_UNIX:
+            path = _unix_path(thread, address)
+            if path.startswith("@") or stat.S_ISSOCK(os.stat(path).st_mode):
+                return {"protocol": "unix", "address": path}
+            return None
+        if family not in (socket.AF_INET, socket.AF_INET6):
+            return {"protocol": "other", "address": f"an address of family {family}"}
+        port = int.from_bytes(address[2:4], "big")
+        host = listeners.destination_of(
+            address[4:8] if family == socket.AF_INET else address[8:24]
+        )
+        is_tcp = b"TCP" in os.getxattr(link, "system.sockprotoname")
+        if is_tcp and host == "127.0.0.1" and port in self._proxy_ports:
+            return None
+        protocol = "tcp" if is_tcp else "udp"
+        listener = listeners.find_listener(protocol, host, port)
+        if not listener and listeners.is_loopback(host):
+            return None
+        return {"protocol": protocol, "address": host, "port": port, "listener": listener}
+
+    def _watch_sends(self, thread: int, fd: int, record: Record) -> None:
+        """Write the record whenever the process sends on this socket, which has no counters.
+
+        Each delivered message frees buffer space, which triggers an edge in epoll. The registration
+        outlives the borrowed descriptor, and does not keep the socket open.
+        """
+        key = self._keys.setdefault(json.dumps(record), _FIRST_KEY + len(self._keys))
+        self._sends[key] = record
+        # The key is there twice, because struct epoll_event is packed only on x86.
+        event = struct.pack("4I", select.EPOLLOUT | select.EPOLLET, key, key, 0)
+        with contextlib.ExitStack() as descriptors:
+            process = self._open(descriptors, _PIDFD_OPEN, _process_of(thread), 0)
+            borrowed = self._open(descriptors, _PIDFD_GETFD, process, fd, 0)
+            self._libc.epoll_ctl(self._events.fileno(), _EPOLL_CTL_ADD, borrowed, event)
+
+    def _open(self, descriptors: contextlib.ExitStack, *call: int) -> int:
+        fd: int = self._libc.syscall(*map(ctypes.c_long, call))
+        if fd < 0:
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        descriptors.callback(os.close, fd)
+        return fd
+
+
+def _addresses(thread: int, name: str, arguments: Sequence[int]) -> Iterator[bytes]:
+    """Yield the socket addresses among the arguments of a call."""
+    memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
+    try:
+        if name in ("bind", "connect"):
+            locations = {(arguments[1], arguments[2])}
+        elif name == "sendto":
+            locations = {(arguments[4], arguments[5])}
+        else:
+            count = min(arguments[2] & 0xFFFFFFFF, _MESSAGES_MAX) if name == "sendmmsg" else 1
+            messages = os.pread(memory, count * _MESSAGE.size, arguments[1])
+            locations = set(_MESSAGE.iter_unpack(messages.ljust(count * _MESSAGE.size, b"\0")))
+        for pointer, length in locations:
+            if pointer and length:
+                yield os.pread(memory, min(length & 0xFFFFFFFF, _ADDRESS_BYTES_MAX), pointer)
+    finally:
+        os.close(memory)
+
+
+def _family(address: bytes) -> int:
+    return int.from_bytes(address[:2], sys.byteorder)
+
+
+def _unix_path(thread: int, address: bytes) -> str:
+    """Return the real path of a Unix socket, or ``@NAME`` if it is abstract."""
+    name = address[2:]
+    if not name or name.startswith(b"\0"):
+        return "@" + name.strip(b"\0").decode(errors="backslashreplace")
+    path = os.fsdecode(name.partition(b"\0")[0]).replace("/proc/self/", f"/proc/{thread}/")
+    return os.path.realpath(os.path.join(f"/proc/{thread}/cwd", path))
+
+
+def _process_of(thread: int) -> int:
+    with open(f"/proc/{thread}/status", "rb") as status:
+        return int(status.read().partition(b"\nTgid:")[2].split()[0])
+
+
+def _reason_to_abstain(program: str) -> str:
+    """Without root, interception would keep a program from gaining the privileges that it needs."""
+    if os.environ.get(SWITCH) == "0":
+        return f"{SWITCH} is 0"
+    if os.geteuid() == 0:
+        return ""
+    for directory in os.get_exec_path():
+        path = os.path.realpath(os.path.join(directory, program))
+        if os.path.isfile(path):
+            if os.path.basename(path) == "snap" or os.stat(path).st_mode & stat.S_ISUID:
+                return f"{program} needs privileges"
+            break
+    return ""
+
+
+def main() -> None:
+    """Run with the arguments of ``command_prefix``, followed by the command of a keeper."""
+    path, role, ports, *keeper = sys.argv[1:]
+    code, directory, *program = keeper[keeper.index("-c") + 1 :]
+    proxy_ports = {int(port) for port in ports.split(",") if port}
+    recorder = _Recorder(path, proxy_ports, watches_sends=role == "program")
+    reason = _reason_to_abstain(program[0])
+    if not reason:
+        interceptors = queue.SimpleQueue[interception.Interceptor]()
+        threading.Thread(target=recorder.serve, args=(interceptors,), daemon=True).start()
+        try:
+            interceptors.put(interception.Interceptor(_CALLS[role]))
+        except OSError as error:
+            reason = str(error.strerror)
+    if reason:
+        recorder.write({"kind": "off", "reason": reason})
+    sys.argv = ["-c", directory, *program]
+    exec(code, {})  # noqa: S102 - the keeper runs in this process
