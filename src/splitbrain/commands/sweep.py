@@ -88,7 +88,10 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     short_help="Test an application with a fault at each of its calls.",
     groups={
         "Test": ("--act", "--check", "--attempt"),
-        "Application": ("--load", "--system", "--compose", "--protect", "--setup", "--preload"),
+        "Application": (
+            *("--load", "--system", "--compose"),
+            *("--protect", "--setup", "--role", "--preload"),
+        ),
         "Search": (*(flag for flag, *_ in _SETTINGS), "--startup"),
         "Output": ("--junit", "--results-dir", "--json"),
     },
@@ -142,6 +145,14 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     help="A Compose service that runs once and exits, such as a migration. Repeatable. This is "
     "implied if another service depends on its completion.",
 )
+@click.option(
+    "--role",
+    "roles",
+    multiple=True,
+    metavar="SERVICE=ROLE",
+    help="Declare a Compose service a program, a server or a setup. The calls of a declared server "
+    "get no faults. Repeatable. Default: the role follows from what the service runs.",
+)
 @_settings
 @click.option(
     "--startup/--no-startup",
@@ -177,6 +188,7 @@ def command(
     compose: tuple[str, ...],
     protect: tuple[str, ...],
     setup: tuple[str, ...],
+    roles: tuple[str, ...],
     attempt: tuple[str, ...],
     junit: Path | None,
     store: Path,
@@ -197,7 +209,7 @@ def command(
     test, live = CommandTest(actions, check), LiveLine(sys.stderr)
     sweeper = Sweeper(
         " | ".join(actions),
-        _application(load, system, compose, protect, setup),
+        _application(load, system, compose, protect, setup, roles),
         SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
         store=store,
         only=Schedule.parse(attempt) if attempt else None,
@@ -222,16 +234,29 @@ def _application(
     compose: Sequence[str],
     protect: Sequence[str],
     setup: Sequence[str],
+    roles: Sequence[str],
 ) -> Application:
     if not compose:
-        if protect or setup:
-            raise RequestError(f"{'--protect' if protect else '--setup'} requires --compose")
+        for flag, values in {"--protect": protect, "--setup": setup, "--role": roles}.items():
+            if values:
+                raise RequestError(f"{flag} requires --compose")
         return _stack_application(load, system)
     if load or system:
         raise RequestError("--compose cannot be combined with --load or --system")
     from splitbrain.campaigns.sweep.compose import ComposeApplication
 
-    return ComposeApplication(compose, protect=protect, setup=setup)
+    declared: dict[str, str] = {}
+    for text in roles:
+        service, separator, role = text.partition("=")
+        if not separator:
+            raise RequestError(
+                f"--role takes SERVICE=ROLE, such as db=server, and not {text!r}"
+            )
+        if declared.setdefault(service, role) != role:
+            raise RequestError(
+                f"--role gives {service} two roles: {declared[service]} and {role}"
+            )
+    return ComposeApplication(compose, protect=protect, setup=setup, roles=declared)
 
 
 def _stack_application(load: Sequence[str], system: str | None) -> Application:

@@ -56,7 +56,7 @@ print("seeded")
 MARKED_TEST = """
 import pytest, urllib.request
 
-@pytest.mark.sweep(compose="compose.json", setup="seed", quiet_s=0.2)
+@pytest.mark.sweep(compose="compose.json", setup="seed", roles={"db": "server"}, quiet_s=0.2)
 def test_state(sweep):
     assert urllib.request.urlopen(sweep.url("web")).read() == b"$ubsv"
     sweep.act(lambda: urllib.request.urlopen(sweep.url("web"), b"").read())

@@ -83,6 +83,9 @@ class Application(Protocol):
     def node(self, name: str) -> Process:
         """Return a node, to kill, pause, restart or observe it."""
 
+    def ready_s(self, node: str) -> float:
+        """Return how long a program may take to become ready."""
+
     async def is_listening(self, node: str) -> bool | None:
         """Return whether a program accepts connections, or None if it has no port."""
 

@@ -9,28 +9,29 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
 from splitbrain.campaigns.sweep.application import Bypass, are_busy
 from splitbrain.campaigns.sweep.calls import CLIENT
-from splitbrain.campaigns.sweep.roles import Roles
-from splitbrain.campaigns.sweep.servers import login
+from splitbrain.campaigns.sweep.compose_bypasses import Bypasses
+from splitbrain.campaigns.sweep.probing import probe, with_descendants
+from splitbrain.campaigns.sweep.roles import SERVER, Roles, declared_roles
+from splitbrain.campaigns.sweep.servers import Kind, at_port, login, suspect
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import CannotError, NodeFailed, RequestError, UnknownName
+from splitbrain.errors import NodeFailed, RequestError, UnknownName
 from splitbrain.substrates.docker.compose import sockets
 from splitbrain.substrates.docker.compose.config import Project, tcp_port
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.testbed import HOST, gather_all
-from splitbrain.substrates.tools import procfs
 from splitbrain.systems.stack.running import Starter
 
 if TYPE_CHECKING:
@@ -43,12 +44,17 @@ _SETUP_S: Final = 10 * READY_S
 _LOG: Final = logging.getLogger(__name__)
 
 
+class _NotAServerError(Exception):
+    """A suspected server has turned out to be a program, so the setup must begin again."""
+
+
 class ComposeApplication:
     """Implements ``Application``. ``programs`` includes the servers until ``open`` has returned.
 
     Args:
         protect: the services whose calls get no faults.
         setup: the services that run once, besides those whose completion others depend on.
+        roles: the services that are certainly a ``program``, a ``server`` or a ``setup``.
 
     Raises:
         RequestError: the project is invalid, or cannot be copied.
@@ -58,6 +64,7 @@ class ComposeApplication:
     proxies: Proxies
     _replica: Replica
     _roles: Roles
+    _bypasses: Bypasses
 
     def __init__(
         self,
@@ -65,23 +72,23 @@ class ComposeApplication:
         *,
         protect: Collection[str] = (),
         setup: Collection[str] = (),
+        roles: Mapping[str, str] | None = None,
     ) -> None:
         self._project = project = Project(files)
-        for name in (*protect, *setup):
+        for name in protect:
             if name not in project.services:
                 raise UnknownName("service", name, project.services)
+        self._declared = declared_roles(project.services, roles or {}, setup)
         self._nodes = {
             f"{name}-{number + 1}": name
             for name, service in project.services.items()
             for number in range(service.replicas)
         }
-        # The calls of a service with this name would be indistinguishable from the test's own.
         self.services: Mapping[str, tuple[str, ...]] = {
-            f"{name}-service" if name == CLIENT else name: self._nodes_of([name])
-            for name in project.services
+            _public(name): self._nodes_of([name]) for name in project.services
         }
-        self.protected = frozenset(f"{it}-service" if it == CLIENT else it for it in protect)
-        self.programs, self._setup = tuple(self._nodes), setup
+        self.protected = frozenset(map(_public, protect))
+        self.programs = tuple(self._nodes)
         self.spec = TestSpec(
             workload="register", system="compose", substrate="docker", nodes=self.programs
         )
@@ -90,6 +97,8 @@ class ComposeApplication:
         """The ports of each service, with those of its image last."""
         self._main_ports: dict[str, int] = {}
         """The port that each node has been seen to listen at."""
+        self._portless: set[str] = set()
+        """The nodes that do not listen at any port that they declare."""
         self._entrances: dict[tuple[str, str], int] = {}
         """The test's port on this machine for each port of a node, where "" is the main one."""
         self._starting: list[str] = []
@@ -120,24 +129,37 @@ class ComposeApplication:
         )
         self._replica = replica = Replica(client, self._project, self._nodes, run)
         await replica.build()
+        suspected: dict[str, Kind | None] = {}
         for name, service in self._project.services.items():
-            exposed = map(tcp_port, replica.templates[name]["Config"].get("ExposedPorts") or ())
-            self._ports[name] = (
-                *dict.fromkeys([*service.ports, *sorted(filter(None, exposed))]),
-            )
-        self._roles = roles = Roles(self._project.services, self._ports, self._setup)
-        self.programs = self._nodes_of(roles.programs)
-        callers = self._nodes_of([*roles.programs, *roles.jobs])
+            config = replica.templates[name]["Config"]
+            exposed = filter(None, map(tcp_port, config.get("ExposedPorts") or ()))
+            self._ports[name] = tuple(dict.fromkeys([*service.ports, *sorted(exposed)]))
+            arguments = [*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]
+            suspected[name] = suspect(service.image, self._ports[name], arguments)
+        self._roles = roles = Roles(self._project.services, self._declared, suspected)
+        callers = [
+            node for node, name in self._nodes.items() if self._declared.get(name) != SERVER
+        ]
         pairs = {f"{a}->{b}": (a, b) for a in callers for b in self._nodes if a != b}
         await replica.open(set(pairs.values()))
+        services = {node: _public(name) for node, name in self._nodes.items()}
+        self._bypasses = Bypasses(replica, services, set(map(_public, roles.unswept)))
         self.proxies = await Proxies.start(run, str(directory / "logs" / "_proxy.log"))
         await self.proxies.open([replica.router.link(k, *v) for k, v in pairs.items()], 0)
-        self.links = {name: pair for name, pair in pairs.items() if pair[0] in self.programs}
+        self.links = {
+            name: pair
+            for name, pair in pairs.items()
+            if self._nodes[pair[0]] not in roles.unswept
+        }
         for node, name in self._nodes.items():
             await self._open_entrance(node, "", 0)  # until the node listens
             for port in self._ports[name]:
                 await self._open_entrance(node, str(port), port)
-        await self._set_up(pairs)
+        await self._set_up(
+            {name: pair[1] for name, pair in pairs.items() if name not in self.links}
+        )
+        self.programs = self._nodes_of(roles.programs)
+        await self._bypasses.end_setup()
 
     async def _open_entrance(self, node: str, field: str, port: int) -> None:
         name, host = f"{CLIENT}->{node}:{field}", self._replica.router.address(node)
@@ -145,25 +167,55 @@ class ComposeApplication:
         self._entrances[node, field] = (await self.proxies.open([link], 0))[name]
         self.links = {**self.links, name: (CLIENT, node)}
 
-    async def _set_up(self, pairs: Mapping[str, tuple[str, str]]) -> None:
-        """Run the servers and jobs, and save the result if that preserves it."""
+    async def _set_up(self, setup_links: Mapping[str, str]) -> None:
+        """Run the servers and jobs, and save the result if that preserves it.
+
+        Args:
+            setup_links: the callee of each link from a job.
+        """
         roles, volumes = self._roles, self._replica.volumes
         self._starting = list(self._project.services)
         await volumes.save()
-        if not roles.is_setup_separable:
-            return
-        first = [*roles.servers, *roles.jobs]
-        await self._bring_up(first)
+        while not await self._try_roles():
+            await self._remove_containers()
+            await volumes.restore()
         counts = await self.proxies.counts()
         used = {
-            self._nodes[pair[1]] for name, pair in pairs.items() if counts[name].connections
+            self._nodes[node] for name, node in setup_links.items() if counts[name].connections
         }
-        if not any(map(self._is_volatile, used & roles.servers.keys())):
+        is_lasting = not any(map(self._is_volatile, used & roles.servers.keys()))
+        if roles.is_setup_separable and is_lasting:
             servers = self._containers(roles.servers)
             await gather_all(server.shut_down() for server in servers)
             await gather_all([volumes.save(), *(server.keep_files() for server in servers)])
             self._starting = [*roles.servers, *roles.programs]
-        await gather_all(container.remove() for container in self._containers(first))
+        await self._remove_containers()
+
+    async def _try_roles(self) -> bool:
+        """Start the setup, or else only the suspected servers. Return whether all are servers."""
+        roles = self._roles
+        wanted = (
+            [*roles.servers, *roles.jobs] if roles.is_setup_separable else roles.unconfirmed
+        )
+        try:
+            await self._bring_up(roles.closure(wanted))
+        except _NotAServerError:
+            return False
+        return True
+
+    async def _confirm_server(self, name: str) -> None:
+        roles, image = self._roles, self._project.services[name].image
+        containers, expected = self._containers([name]), roles.servers[name]
+        probes = [await probe(each, image, expected, _SETUP_S) for each in containers]
+        for container, (kind, ports) in zip(containers, probes, strict=True):
+            if kind is None:
+                roles.make_program(name, ports)
+                raise _NotAServerError
+            roles.confirm(name, kind)
+            await self._choose_main_port(container.name, ports)
+
+    async def _remove_containers(self) -> None:
+        await gather_all(each.remove() for each in self._replica.containers.values())
 
     def _is_volatile(self, server: str) -> bool:
         template = self._replica.templates[server]
@@ -173,6 +225,7 @@ class ComposeApplication:
 
     async def start(self, starter: Starter, *, may_preload: bool) -> None:
         await self._replica.volumes.restore()
+        await self._bypasses.reset()
         await self._bring_up(self._starting, starter)
 
     async def _bring_up(
@@ -190,6 +243,8 @@ class ComposeApplication:
                 return await starter({each.name: each.restart for each in containers})
             if all(ready) or name not in self._roles.jobs:
                 await gather_all(container.restart() for container in containers)
+                if name in self._roles.unconfirmed:
+                    await self._confirm_server(name)
                 await gather_all(map(self._await_ready, self._nodes_of([name])))
             return all(ready)
 
@@ -201,7 +256,8 @@ class ComposeApplication:
 
     async def _await_ready(self, node: str) -> None:
         container, is_job = self.node(node), self._nodes[node] in self._roles.jobs
-        deadline_s, problem = time.monotonic() + _SETUP_S, ""
+        limit_s = max(_SETUP_S, self.ready_s(node))
+        deadline_s, problem = time.monotonic() + limit_s, ""
         while not problem:
             if container.state().status == "exited":
                 if (code := await container.exit_code()) == 0 and is_job:
@@ -211,40 +267,69 @@ class ComposeApplication:
                 return
             elif time.monotonic() > deadline_s:
                 goal = "finish" if is_job else "listen at a port and pass its health check"
-                problem = f"it did not {goal} within {_SETUP_S:g} s"
+                problem = f"it did not {goal} within {limit_s:g} s"
             else:
                 await asyncio.sleep(_POLL_S)
         raise NodeFailed(node, problem, await container.log_tail())
 
+    def ready_s(self, node: str) -> float:
+        return max(READY_S, self.node(node).health_limit_s)
+
     async def is_listening(self, node: str) -> bool | None:
-        """Also run the health check. A port of the image may be unused, as in a worker."""
+        """Also run the health check. Any port may be unused, as in a worker."""
         container, service = self.node(node), self._nodes[node]
-        ports, kind = sockets.listening_ports(container.pid), self._roles.servers.get(service)
-        declared = self._project.services[service].ports
+        ports, is_server = (
+            sockets.listening_ports(container.pid),
+            service in self._roles.servers,
+        )
+        declared = () if node in self._portless else self._project.services[service].ports
         if node not in self._main_ports and (
             ports.intersection(declared) if declared else ports
         ):
-            preferred = (*([kind.port] if kind else []), *self._ports[service], min(ports))
-            self._main_ports[node] = port = next(it for it in preferred if it in ports)
-            await self._open_entrance(node, "", port)
+            await self._choose_main_port(node, ports)
         is_listening = self._main_ports.get(node) in ports
-        if not is_listening and (node in self._main_ports or declared or kind):
+        if not is_listening and (node in self._main_ports or (is_server and not declared)):
             return False
-        if (is_healthy := await container.is_healthy()) is not None:
+        if not is_listening and declared:
+            if is_server or not await self._has_unused_ports(container):
+                return False
+            self._portless.add(node)
+            self._note(
+                f"{service} did not listen at its port {declared[0]} within {READY_S:g} s. "
+                "Remove unused ports from the service to avoid this wait"
+            )
+            return await self.is_listening(node)
+        if container.has_health_check:
+            is_healthy = await self._bypasses.check_health(node)
             # It may have begun to listen during the check, so its port must be looked up again.
             is_stale = not is_listening and sockets.listening_ports(container.pid)
             return is_healthy and not is_stale
         return is_listening or None
 
+    async def _has_unused_ports(self, container: Container) -> bool:
+        """Whether a program that does not listen at a declared port has finished starting."""
+        if time.monotonic() < container.started_s + READY_S:
+            return False
+        if container.has_health_check and not await self._bypasses.check_health(container.name):
+            return False
+        declared = self._project.services[self._nodes[container.name]].ports
+        return sockets.listening_ports(container.pid).isdisjoint(declared)
+
+    async def _choose_main_port(self, node: str, ports: Collection[int]) -> None:
+        service = self._nodes[node]
+        kind = self._roles.servers.get(service)
+        preferred = (*([kind.port] if kind else []), *self._ports[service], min(ports))
+        self._main_ports[node] = port = next(each for each in preferred if each in ports)
+        await self._open_entrance(node, "", port)
+
     async def stop(self) -> None:
         try:
             await self._check_containers()
         finally:
-            await gather_all(each.remove() for each in self._replica.containers.values())
+            await self._remove_containers()
 
     async def _check_containers(self) -> None:
-        """Report a server that has exited, and any traffic that the proxy has not seen."""
-        replica = self._replica
+        """Report a server that has exited, and a program that may be a job."""
         for server in self._containers(self._roles.servers):
             if server.state().status == "exited":
                 problem = f"it exited with exit code {await server.exit_code()}"
@@ -255,17 +340,6 @@ class ComposeApplication:
                 self._note(
                     f"{service} has finished. If it runs only once, add --setup {service}"
                 )
-            if status != "running":
-                continue
-            called = sockets.called_hosts(self.node(node).pid)
-            for other in self._nodes.keys() - {node}:
-                if replica.router.address(other) in called:
-                    raise CannotError(
-                        f"{node} connected to the IP address of {other}, so its calls bypassed "
-                        f"the proxy. Configure {other} to advertise its host name"
-                    )
-        if sockets.undelivered_datagrams(replica.routing.pid):
-            self._note("a program sent UDP to another container, which a sweep drops")
 
     def _note(self, text: str) -> None:
         if text not in self._notes:
@@ -282,28 +356,35 @@ class ComposeApplication:
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
         running = (each for each in map(self.node, nodes) if each.state().status == "running")
-        return await are_busy(_with_descendants(each.pid for each in running))
+        return await are_busy(with_descendants(each.pid for each in running))
 
     async def bypasses(self) -> Collection[Bypass]:
-        return ()
+        return await self._bypasses.take()
 
     def remarks(self) -> Sequence[tuple[str, str]]:
-        return ()
+        if not hasattr(self, "_bypasses"):
+            return ()
+        ports = {self._nodes[node]: port for node, port in self._main_ports.items()}
+        return [*self._roles.remarks(ports), *self._bypasses.remarks()]
 
     def value(self, placeholder: str) -> str:
-        name, _, field = placeholder.partition(".")
-        nodes = self._nodes_of([name]) or ((name,) if name in self._nodes else ())
-        if not nodes:
+        name, field, known = placeholder, "", {*self._project.services, *self._nodes}
+        if name not in known and "." in name:  # a service's own name may contain dots
+            name, _, field = placeholder.rpartition(".")
+        if name not in known:
             raise UnknownName("service", name, self._project.services)
-        node, service = nodes[0], self._nodes[nodes[0]]
+        node = (self._nodes_of([name]) or [name])[0]
+        service = self._nodes[node]
         if node not in self._main_ports:
             raise RequestError(
                 f"{name} has no address, because it does not listen at a port. If it starts "
-                "slowly, add its port to expose"
+                "slowly, add its port to expose, and give it a health check"
             )
-        kind = self._roles.servers.get(service)
+        kind = self._roles.servers.get(service) or at_port([self._main_ports[node]])
         variables = self._replica.templates[service]["Config"].get("Env") or ()
-        user, password, database = login(kind, dict(it.partition("=")[::2] for it in variables))
+        user, password, database = login(
+            kind, dict(each.partition("=")[::2] for each in variables)
+        )
         prefix = user and f"{quote(user, safe='')}:{quote(password, safe='')}@"
         port, path = self._entrances[node, ""], database and f"/{quote(database)}"
         values = {
@@ -312,10 +393,10 @@ class ComposeApplication:
             "port": str(port),
             "user": user,
             "password": password,
-        } | {str(it): str(self._entrances[node, str(it)]) for it in self._ports[service]}
+        } | {str(each): str(self._entrances[node, str(each)]) for each in self._ports[service]}
         if field not in values:
             raise UnknownName(
-                "placeholder", placeholder, [f"{name}.{it}" for it in values if it]
+                "placeholder", placeholder, [f"{name}.{key}" for key in values if key]
             )
         return values[field]
 
@@ -323,8 +404,6 @@ class ComposeApplication:
         return {}
 
 
-def _with_descendants(pids: Iterable[int]) -> set[int]:
-    found, processes = set(pids), list(procfs.processes())
-    while children := {it.pid for it in processes if it.parent in found} - found:
-        found |= children
-    return found
+def _public(service: str) -> str:
+    """Rename a service whose calls would be indistinguishable from the test's own."""
+    return f"{service}-service" if service == CLIENT else service

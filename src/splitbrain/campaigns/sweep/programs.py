@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
@@ -93,6 +92,7 @@ class Programs:
     async def _await_ready(self, node: str) -> bool:
         """Return False if the program exits first, or does not become ready in time."""
         application, began_s = self._application, time.monotonic()
+        deadline_s = began_s + application.ready_s(node)
         expected, seen = self._habits.startup.get(node), self._traffic.first_requests[node]
         listens, silent_s = await application.is_listening(node), began_s
         while application.node(node).state().status != "exited":
@@ -105,11 +105,11 @@ class Programs:
                 wait_s, limit_s = 0.0, silent_s + _BUSY_S
             else:
                 may_be_silent = has_signs or (expected is not None and not expected)
-                wait_s, limit_s = GAP_S if may_be_silent else _FIRST_CALL_S, began_s + READY_S
+                wait_s, limit_s = GAP_S if may_be_silent else _FIRST_CALL_S, deadline_s
             is_due = listens is not False and now_s >= silent_s + wait_s
             if is_due and (now_s > limit_s or not await application.is_busy([node])):
                 return True
-            if now_s > began_s + READY_S:
+            if now_s > deadline_s:
                 return listens is not False
             await asyncio.sleep(POLL_S)
         return False
@@ -149,10 +149,10 @@ class Programs:
             if await self._await_ready(name):
                 break
             if node.state().status != "exited":
-                self._exits = _EXCUSED_EXITS + 1
+                self._exits, ready_s = _EXCUSED_EXITS + 1, self._application.ready_s(name)
                 await self._fail(
                     name,
-                    f"it did not listen at its port, or pass its health check, in {READY_S:g} s",
+                    f"it did not listen at its port, or pass its health check, in {ready_s:g} s",
                 )
                 self._failed_s[name] = math.inf  # it has had enough time
         if self._exits <= _EXCUSED_EXITS:

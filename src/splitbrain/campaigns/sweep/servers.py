@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 
@@ -12,29 +12,62 @@ class Kind(NamedTuple):
 
     Attributes:
         images: a pattern for the names of its images, without their registry and tag.
+        command: a pattern for the start of its command line, without the directory.
         port: the port for its clients.
         is_volatile: whether a restart may lose what it has stored.
         login: the variables with its user, password and database, each followed by its default.
     """
 
+    name: str
     scheme: str
     images: str
+    command: str
     port: int
     is_volatile: bool = False
     login: tuple[str, ...] = ()
 
+    def has_image(self, image: str) -> bool:
+        name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+        return bool(re.fullmatch(self.images, name))
+
+    def has_command(self, command: str) -> bool:
+        return bool(re.match(rf"(\S*/)?({self.command})(\s|$)", command))
+
+
+class Running(NamedTuple):
+    """The command line of a process, and its children."""
+
+    command: str
+    children: Sequence[Running] = ()
+
+    def includes(self, kind: Kind) -> bool:
+        return kind.has_command(self.command) or any(
+            child.includes(kind) for child in self.children
+        )
+
+    def is_only(self, kind: Kind) -> bool:
+        """Whether this is the server, or merely launches it."""
+        if kind.has_command(self.command):
+            return True
+        is_launcher = bool(re.match(_LAUNCHERS, self.command))
+        return is_launcher and all(child.is_only(kind) for child in self.children)
+
 
 _KINDS: Final = (
     Kind(
+        "PostgreSQL",
         "postgresql",
         "postgres(ql)?|postgis|pgvector|timescaledb(-ha)?",
+        "postgres|postmaster",
         5432,
         login=("POSTGRES_USER=postgres", "POSTGRES_PASSWORD=", "POSTGRES_DB="),
     ),
-    Kind("postgresql", "cockroach", 26257),
+    Kind("CockroachDB", "postgresql", "cockroach", "cockroach", 26257),
     Kind(
+        "MySQL",
         "mysql",
         "mysql(-server)?|mariadb|percona(-server)?",
+        "mysqld|mariadbd",
         3306,
         login=(
             "MYSQL_USER MARIADB_USER=root",
@@ -42,36 +75,77 @@ _KINDS: Final = (
             "MYSQL_DATABASE MARIADB_DATABASE=",
         ),
     ),
-    Kind("redis", "redis(-stack(-server)?)?|valkey|keydb|dragonfly", 6379, is_volatile=True),
-    Kind("mongodb", "mongo(db)?(-community-server)?", 27017),
-    Kind("amqp", "rabbitmq", 5672, is_volatile=True),
-    Kind("nats", "nats", 4222, is_volatile=True),
-    Kind("tcp", "memcached", 11211, is_volatile=True),
-    Kind("tcp", "(cp-)?kafka|redpanda", 9092),
-    Kind("tcp", "(cp-)?zookeeper", 2181),
-    Kind("tcp", "cassandra|scylla", 9042),
-    Kind("tcp", "mssql-server|azure-sql-edge", 1433),
-    Kind("http", "etcd", 2379),
-    Kind("http", "elasticsearch|opensearch", 9200),
-    Kind("http", "clickhouse(-server)?", 8123),
-    Kind("http", "localstack", 4566, is_volatile=True),
-    Kind("http", "minio", 9000),
+    Kind(
+        "Redis",
+        "redis",
+        "redis(-stack(-server)?)?|valkey|keydb|dragonfly",
+        "(redis|valkey|keydb)-server|dragonfly",
+        6379,
+        is_volatile=True,
+    ),
+    Kind("MongoDB", "mongodb", "mongo(db)?(-community-server)?", "mongod|mongos", 27017),
+    Kind("RabbitMQ", "amqp", "rabbitmq", r"beam\.smp .*-s rabbit boot", 5672, is_volatile=True),
+    Kind("NATS", "nats", "nats", "nats-server", 4222, is_volatile=True),
+    Kind("Memcached", "tcp", "memcached", "memcached", 11211, is_volatile=True),
+    Kind("Kafka", "tcp", "(cp-)?kafka|redpanda", r"java .*kafka\.Kafka|redpanda", 9092),
+    Kind("ZooKeeper", "tcp", "(cp-)?zookeeper", r"java .*zookeeper\.server\.\S+", 2181),
+    Kind("Cassandra", "tcp", "cassandra|scylla", "java .*CassandraDaemon|scylla", 9042),
+    Kind("SQL Server", "tcp", "mssql-server|azure-sql-edge", "sqlservr", 1433),
+    Kind("etcd", "http", "etcd", "etcd", 2379),
+    Kind(
+        "Elasticsearch",
+        "http",
+        "elasticsearch|opensearch",
+        r"java .*org\.(elastic|open)search\.(bootstrap|launcher)\.\S+",
+        9200,
+    ),
+    Kind("ClickHouse", "http", "clickhouse(-server)?", "clickhouse-(server|watchdog)", 8123),
+    Kind(
+        "LocalStack", "http", "localstack", r"python\S* .*localstack\S*", 4566, is_volatile=True
+    ),
+    Kind("MinIO", "http", "minio", "minio", 9000),
 )
+OTHER: Final = Kind("", "http", "", "", 0, is_volatile=True)
+"""A server that the user has declared, and that is not recognized."""
 _SHARED_PORTS: Final = (8123, 9000, 9092, 9200)
-"""Programs also use these ports, so they do not identify a server."""
+"""Programs also use these ports, so they do not suggest a server."""
+_LAUNCHERS: Final = r"(\S*/)?((ba|da|a)?sh|(docker|dumb)-init|tini|su|runuser|epmd)(\s|$)"
 
 
-def recognize(image: str, ports: Collection[int]) -> Kind | None:
-    """Return the kind of a server, or None for any other program.
+def at_port(ports: Collection[int]) -> Kind | None:
+    """Return the kind of server whose protocol one of these ports suggests."""
+    usual = (kind for kind in _KINDS if kind.port not in _SHARED_PORTS)
+    return next((kind for kind in usual if kind.port in ports), None)
 
-    >>> recognize("docker.io/bitnami/redis:7", ()).port, recognize("", [5432]).scheme
-    (6379, 'postgresql')
-    >>> recognize("acme/redis-worker", [9000])
+
+def suspect(image: str, ports: Collection[int], arguments: Iterable[str]) -> Kind | None:
+    """Return the kind of server that a service's configuration suggests.
+
+    >>> suspect("docker.io/bitnami/redis:7", (), ()).name, suspect("", [5432], ()).name
+    ('Redis', 'PostgreSQL')
+    >>> suspect("acme/redis-worker", [9000], ["postgrest"])
     """
-    name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
-    by_image = (kind for kind in _KINDS if re.fullmatch(kind.images, name))
-    by_port = (kind for kind in _KINDS if kind.port in ports and kind.port not in _SHARED_PORTS)
-    return next(by_image, None) or next(by_port, None)
+    words = " ".join(arguments).split()
+    by_image = (kind for kind in _KINDS if kind.has_image(image))
+    by_command = (kind for kind in _KINDS if any(map(kind.has_command, words)))
+    return next(by_image, None) or next(by_command, None) or at_port(ports)
+
+
+def identify(image: str, process: Running) -> Kind | None:
+    """Return the kind of server that a container runs, given its first process.
+
+    A container that also runs something else is a server only if it has the server's own image.
+
+    >>> redis, shop = Running("redis-server *:6379"), Running("python shop.py")
+    >>> identify("", Running("/bin/sh start.sh", [redis])).name
+    'Redis'
+    >>> identify("", Running("/bin/sh start.sh", [redis, shop])), identify("redis", shop)
+    (None, None)
+    """
+    for kind in _KINDS:
+        if process.includes(kind) and (process.is_only(kind) or kind.has_image(image)):
+            return kind
+    return None
 
 
 def login(kind: Kind | None, environment: Mapping[str, str]) -> tuple[str, str, str]:

@@ -1,9 +1,11 @@
 """A private copy of a Compose project, whose containers call each other through the proxy.
 
-``config`` reads the project. Compose builds its images, and creates one container for each service
-that never starts. ``replica`` uses these as templates for the containers that do run
-(``container``), with their own storage (``volumes``) and a network in which the names of other
-services lead to the proxy (``router``). ``sockets`` observes their ports.
+``config`` reads the project, and ``keys`` rejects the settings that could lead out of the copy.
+Compose builds the images, and creates one container for each service that never starts. ``replica``
+uses these as templates for the containers that do run (``container``), with their own storage
+(``volumes``). In their network, the names of other services lead to the proxy (``router``), and a
+``firewall`` for each node logs (``packet_log``) or rejects all other traffic. The router and the
+firewalls are containers of the same kind (``namespace``). ``sockets`` observes the ports.
 
-Only ``config`` and ``sockets`` can be imported without the Python package ``docker``.
+``container``, ``replica`` and ``volumes`` require the Python package ``docker``.
 """

@@ -6,38 +6,33 @@ import json
 import os
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.env.install_hints import install_hint
 from splitbrain.errors import NotInstalled, RequestError
+from splitbrain.substrates.docker.compose import keys
 
-_UNSUPPORTED: Final = {
-    "network_mode": "its traffic would bypass the proxy",
-    "external_links": "it would call containers outside the project",
-    "volumes_from": "its volumes cannot be copied",
-    "use_api_socket": "it could change containers outside the copy",
-    "provider": "it is not a container",
-    "models": "the models are outside the project",
-    "pre_start": "the hook would not run",
-    "post_start": "the hook would not run",
-}
-_REPLACED: Final = frozenset(
-    {"container_name", "depends_on", "deploy", "develop", "links", "logging", "mac_address"}
-    | {"networks", "ports", "profiles", "pull_policy", "restart", "scale", "volumes"}
+HARMLESS_DEVICES: Final = ("/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
+_MOUNT_KEYS: Final = frozenset(
+    {"type", "source", "target", "read_only", "consistency", "bind", "tmpfs", "volume"}
 )
-"""The keys of a service that the copy omits, or implements by itself."""
 
 
 @dataclass(frozen=True)
 class Mount:
-    """A volume or a bind mount. An anonymous volume has no source."""
+    """A volume or a bind mount. An anonymous volume has no source.
+
+    Attributes:
+        starts_empty: whether a new volume does not get the image's files at the target.
+    """
 
     kind: str
     source: str
     target: str
     is_read_only: bool = False
+    starts_empty: bool = False
 
 
 @dataclass(frozen=True)
@@ -72,50 +67,66 @@ class Project:
     def __init__(self, files: Sequence[str | Path]) -> None:
         self.command, is_v1 = _find_compose()
         self._config = config = _resolve(self.command, files, is_v1=is_v1)
+        self._directory = Path(files[0]).absolute().parent
         self._entries: dict[str, dict[str, Any]] = config.get("services") or {}
         self._built = {
             entry["image"]: name
             for name, entry in self._entries.items()
             if "build" in entry and "image" in entry
         }
-        for name, entry in self._entries.items():
-            for problem in self._problems(entry):
-                raise RequestError(
-                    f"cannot copy the service {name!r}, because it uses {problem}. Change the "
-                    "service in an override file, and pass both files"
-                )
         services = {name: self._service(name, entry) for name, entry in self._entries.items()}
         self.services = {name: each for name, each in services.items() if each.replicas}
+        for name in self.services:
+            for problem in self._problems(self._entries[name]):
+                raise RequestError(
+                    f"cannot copy the service {name!r}, because it uses {problem}. Change the "
+                    "service in an override file and pass both files, or omit it with scale: 0"
+                )
         if not self.services:
             raise RequestError(f"{files[0]} has no services")
 
     def _problems(self, entry: Mapping[str, Any]) -> Iterator[str]:
-        for key in _UNSUPPORTED.keys() & entry.keys():
-            yield f"{key}, so {_UNSUPPORTED[key]}"
-        for key in ("pid", "ipc"):
-            if str(entry.get(key)).startswith(("host", "service:", "container:")):
-                yield f"{key}: {entry[key]}, so it would not be isolated"
+        yield from keys.problems(entry)
         for kind in ("secrets", "configs"):
             for used in entry.get(kind, ()):
                 name = used if isinstance(used, str) else used["source"]
-                if "file" not in self._config.get(kind, {}).get(name, {}):
+                definition = self._config.get(kind, {}).get(name, {})
+                if "file" in definition:
+                    yield from _source_problems(definition["file"])
+                else:
                     yield f"{name!r} in {kind}, which is not a file"
         for volume in entry.get("volumes", ()):
-            mount = _mount(volume)
-            if mount.kind not in ("bind", "volume", "tmpfs"):
+            mount = self._resolve_mount(volume)
+            if mount.kind == "bind":
+                yield from _source_problems(mount.source)
+            elif mount.kind not in ("volume", "tmpfs"):
                 yield f"a mount of type {mount.kind}, which cannot be copied"
-            elif isinstance(volume, dict) and volume.get("volume", {}).get("subpath"):
-                yield f"a subpath of the volume {mount.source}, which cannot be copied"
-            elif mount.kind == "bind" and Path(mount.source).is_socket():
-                yield f"the socket {mount.source}, which leads outside the copy"
+            if isinstance(volume, dict):
+                options = volume.keys() - _MOUNT_KEYS
+                options |= volume.get("volume", {}).keys() - {"nocopy", "labels"}
+                for option in sorted(options):
+                    if not option.startswith("x-"):
+                        yield f"{option} in the mount at {mount.target}, which cannot be copied"
+
+    def _resolve_mount(self, entry: str | Mapping[str, Any]) -> Mount:
+        """Identify a volume by its name in Docker, or by the directory that its driver binds."""
+        mount = _mount(entry)
+        if mount.kind != "volume" or not mount.source:
+            return mount
+        definition = self._config.get("volumes", {}).get(mount.source) or {}
+        options = definition.get("driver_opts") or {}
+        if {"bind", "rbind"}.intersection(str(options.get("o")).split(",")):
+            device = str(options.get("device", "")).replace("$$", "$")
+            return replace(mount, kind="bind", source=str(self._directory / device))
+        return replace(mount, source=definition.get("name") or mount.source)
 
     def _service(self, name: str, entry: Mapping[str, Any]) -> Service:
         own = (name, *(entry[key] for key in ("container_name", "hostname") if key in entry))
         ports = (*entry.get("ports", ()), *entry.get("expose", ()))
         links = (link.partition(":") for link in entry.get("links", ()))
-        mounts = map(_mount, entry.get("volumes", ()))
+        mounts = map(self._resolve_mount, entry.get("volumes", ()))
         return Service(
-            image="" if self._builder(name) else entry["image"],
+            image="" if self._builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
             depends_on={k: v["condition"] for k, v in entry.get("depends_on", {}).items()},
@@ -130,7 +141,7 @@ class Project:
     def _builder(self, name: str) -> str | None:
         """Return the service whose build produces this service's image."""
         entry = self._entries[name]
-        return name if "build" in entry else self._built.get(entry["image"])
+        return name if "build" in entry else self._built.get(entry.get("image"))
 
     def templates(self, prefix: str, labels: Mapping[str, str]) -> dict[str, Any]:
         """Return a Compose file for containers named PREFIX-SERVICE, without networks or volumes."""
@@ -138,17 +149,20 @@ class Project:
         tags = {name: f"{prefix}:{number}" for number, name in enumerate(self._entries)}
         for name in self.services:
             old = self._entries[name]
-            services[name] = new = {k: v for k, v in old.items() if k not in _REPLACED}
+            services[name] = new = {k: v for k, v in old.items() if k in keys.KEPT}
             new |= {"container_name": f"{prefix}-{name}", "network_mode": "none"}
             new["labels"] = {**old.get("labels", {}), **labels}
-            new["volumes"] = [it for it in old.get("volumes", ()) if _mount(it).kind == "tmpfs"]
+            new["volumes"] = [
+                volume for volume in old.get("volumes", ()) if _mount(volume).kind == "tmpfs"
+            ]
             if resources := old.get("deploy", {}).get("resources"):
                 new["deploy"] = {"resources": resources}
             if builder := self._builder(name):
                 new["image"] = tags[builder]
             if "build" in old:
                 new["build"] = {**old["build"], "labels": dict(labels)}
-                new["build"].pop("tags", None)
+                for output in ("tags", "cache_to"):
+                    new["build"].pop(output, None)
         shared: dict[str, Any] = {
             k: self._config[k] for k in ("secrets", "configs") if k in self._config
         }
@@ -175,9 +189,28 @@ def _mount(entry: str | Mapping[str, Any]) -> Mount:
             "source": source,
             "target": target,
             "read_only": "ro" in ",".join(modes).split(","),
+            "volume": {"nocopy": "nocopy" in ",".join(modes).split(",")},
         }
     source, target = (entry.get(key, "").replace("$$", "$") for key in ("source", "target"))
-    return Mount(entry["type"], source, os.path.normpath(target), entry.get("read_only", False))
+    return Mount(
+        entry["type"],
+        source,
+        os.path.normpath(target),
+        is_read_only=entry.get("read_only", False),
+        starts_empty=entry.get("volume", {}).get("nocopy", False),
+    )
+
+
+def _source_problems(source: str) -> Iterator[str]:
+    """Only files and directories can be copied. The sockets inside a directory lead nowhere."""
+    path = os.path.realpath(source)
+    if path in HARMLESS_DEVICES:
+        return
+    if path in ("/", "/dev") or Path(path).parts[1] in ("proc", "sys"):
+        yield f"the mount {source}, which belongs to this machine and cannot be copied"
+    elif os.path.exists(path) and not os.path.isfile(path) and not os.path.isdir(path):
+        kind = "socket" if Path(path).is_socket() else "device or FIFO"
+        yield f"the {kind} {source}, which leads outside the copy"
 
 
 def _find_compose() -> tuple[tuple[str, ...], bool]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,7 +16,9 @@ from splitbrain.substrates.docker.node import pid_mismatch
 from splitbrain.substrates.tools import procfs
 
 _POLL_S: Final = 0.04
-_HEALTH_TIMEOUT_S: Final = 30.0
+_HEALTH_DEFAULT_S: Final = 30.0
+"""Docker's default for the interval and the timeout of a health check."""
+_HEALTH_RETRIES: Final = 3
 _SHUTDOWN_S: Final = 30
 
 
@@ -30,6 +32,8 @@ class Container:
 
     Attributes:
         pid: its first process on this machine, or 0 if that has already exited.
+        started_s: the monotonic time at which it was last started.
+        before_start: raises an exception if the container must not start.
     """
 
     def __init__(
@@ -41,6 +45,8 @@ class Container:
         self.config = {**config, "Healthcheck": {"Test": ["NONE"]}}
         self._status, self._exists = "new", False
         self.pid = self._started = self._incarnation = 0
+        self.started_s = 0.0
+        self.before_start: Callable[[], Awaitable[None]] | None = None
 
     def state(self) -> NodeState:
         if self._status == "running" and not procfs.is_running(self.pid, self._started):
@@ -59,6 +65,8 @@ class Container:
             await self.exit_code()  # Docker may not have noticed yet
         self._status = "starting"
         try:
+            if self.before_start:
+                await self.before_start()
             await self._call("start")
         except (HostError, FileNotFoundError) as error:
             self._status = "exited"
@@ -70,6 +78,7 @@ class Container:
             raise HostError(problem)
         self._status, self._started = "running", process.start if process else -1
         self._incarnation += 1
+        self.started_s = time.monotonic()
 
     async def kill(self) -> None:
         previous, self._status = self._status, "killed"
@@ -122,14 +131,32 @@ class Container:
                     return bool(code == 0)
         return False
 
-    async def is_healthy(self) -> bool | None:
-        """Run the health check, or return None if there is none."""
-        kind, *argv = self._health.get("Test") or ["NONE"]
-        if kind == "NONE":
-            return None
+    async def output_of(self, argv: Sequence[str]) -> bytes:
+        """Run a brief command in the container, and return its standard output."""
+        execution = await self._call("exec_create", list(argv), stderr=False)
+        return bytes(await self._engine.call("exec_start", execution))
+
+    @property
+    def has_health_check(self) -> bool:
+        return bool((self._health.get("Test") or ["NONE"])[0] != "NONE")
+
+    @property
+    def health_limit_s(self) -> float:
+        """The longest time after which Docker would declare the container unhealthy, or 0."""
+        if not self.has_health_check:
+            return 0.0
+        try_s = self._health_s("Interval") + self._health_s("Timeout")
+        retries: int = self._health.get("Retries") or _HEALTH_RETRIES
+        return self._health_s("StartPeriod", 0) + retries * try_s
+
+    def _health_s(self, key: str, default_s: float = _HEALTH_DEFAULT_S) -> float:
+        return float(self._health.get(key, 0) / 1e9 or default_s)
+
+    async def is_healthy(self) -> bool:
+        """Run the health check, which must exist."""
+        kind, *argv = self._health["Test"]
         shell = (self.config.get("Shell") or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
-        timeout_s = self._health.get("Timeout", 0) / 1e9 or _HEALTH_TIMEOUT_S
-        return await self.execute([*shell, *argv], timeout_s)
+        return await self.execute([*shell, *argv], self._health_s("Timeout"))
 
     async def keep_files(self) -> None:
         """Make the present files the starting point of later containers."""

@@ -7,7 +7,8 @@ import contextlib
 import itertools
 import json
 import os
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,8 +16,11 @@ from docker import DockerClient
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import CannotError, HostError, NodeFailed
 from splitbrain.substrates.addresses import free_subnets, gateway_of, routes
+from splitbrain.substrates.docker.compose import namespace
 from splitbrain.substrates.docker.compose.config import Mount, Project
 from splitbrain.substrates.docker.compose.container import Container
+from splitbrain.substrates.docker.compose.firewall import Firewall, joining
+from splitbrain.substrates.docker.compose.packet_log import PacketLog
 from splitbrain.substrates.docker.compose.router import Router
 from splitbrain.substrates.docker.compose.volumes import Volumes
 from splitbrain.substrates.docker.engine import Engine, labels, object_name
@@ -29,7 +33,7 @@ from splitbrain.substrates.tools.private import make_private, private_path, remo
 
 _SUBNET_ATTEMPTS: Final = 20
 _BUILD_S: Final = 3600.0
-_ROUTER_POLLS: Final = 1200
+_NAMESPACE_POLLS: Final = 1200
 
 
 class Replica:
@@ -41,11 +45,11 @@ class Replica:
     Attributes:
         templates: Docker's description of the container that Compose creates for each service.
         containers: the container of each node. The caller creates, starts and removes them.
-        routing: the router's container.
+        firewalls: the firewall of each node.
+        packet_logs: what each firewall has logged.
     """
 
     router: Router
-    routing: Container
 
     def __init__(
         self, client: DockerClient, project: Project, nodes: Mapping[str, str], run: RunInfo
@@ -63,6 +67,8 @@ class Replica:
         self._image = ""
         self.templates: dict[str, Any] = {}
         self.containers: dict[str, Container] = {}
+        self.firewalls: dict[str, Firewall] = {}
+        self.packet_logs: dict[str, PacketLog] = {}
         self.volumes = Volumes(self._engine, run.label)
 
     async def build(self) -> None:
@@ -93,17 +99,22 @@ class Replica:
 
     async def open(self, proxied: Collection[tuple[str, str]]) -> None:
         """Create the network and the volumes, given the callers and callees that use the proxy."""
-        directory = Path(self._directory) / "router"
-        directory.mkdir()
+        directory, volumes = Path(self._directory) / "router", self.volumes
         self.router = router = Router(await self._make_network(), list(self._nodes), directory)
-        for node in self._nodes:
-            self.containers[node] = self._container(node, await self._config(node, proxied))
-        config = self._own_config(Router.COMMAND, router.prepare(list(proxied)))
-        self.routing = self._container("_router", self._attach(config, router.own_address))
-        config = self._own_config(("sleep", "infinity"), self.volumes.keeper_config())
+        mounts = await volumes.replace({node: self._mounts(node) for node in self._nodes})
+        config = self._own_config(namespace.COMMAND, router.prepare(list(proxied)))
+        routing = self._container("_router", self._attach(config, router.own_address))
+        keeper_config = self._own_config(("sleep", "infinity"), volumes.keeper_config())
         await gather_all(
-            [self._start_router(), self.volumes.open(self._container("_volumes", config))]
+            [
+                _start_namespace(routing, router.namespace),
+                volumes.open(self._container("_volumes", keeper_config)),
+                *(self._start_firewall(node, proxied) for node in self._nodes),
+            ]
         )
+        for node in self._nodes:
+            self.containers[node] = self._container(node, self._config(node, mounts[node]))
+            self.containers[node].before_start = partial(volumes.check_sources, node)
 
     async def _make_network(self) -> str:
         """Create a network from which no other network can be reached, and return its subnet."""
@@ -127,17 +138,24 @@ class Replica:
                 return subnet
         raise HostError(f"cannot create a Docker network: {problem}")
 
-    async def _start_router(self) -> None:
-        await self.routing.create()
-        await self.routing.restart()
-        for _ in range(_ROUTER_POLLS):
-            if self.routing.state().status != "running":
-                break
-            if self.router.socket.exists():
-                return
-            await asyncio.sleep(0.05)
-        problem = "it did not start. A copy of a project requires Docker Engine on this machine"
-        raise NodeFailed("router", problem, await self.routing.log_tail())
+    async def _start_firewall(self, node: str, proxied: Collection[tuple[str, str]]) -> None:
+        template = self.templates[self._nodes[node]]
+        directory = Path(self._directory) / str(self.router.nodes.index(node))
+        extra_hosts = template["HostConfig"].get("ExtraHosts") or ()
+        self.firewalls[node] = firewall = Firewall(self.router, directory, extra_hosts)
+        host = firewall.prepare(self._hosts(node, proxied), template["HostConfig"])
+        config, hostname = (
+            self._own_config(namespace.COMMAND, host),
+            template["Config"]["Hostname"],
+        )
+        config["Hostname"] = node if template["Id"].startswith(hostname) else hostname
+        firewall.names |= {config["Hostname"].lower(), "localhost"}
+        config["Domainname"] = template["Config"].get("Domainname", "")
+        config = self._attach(config, self.router.address(node))
+        await _start_namespace(self._container(f"_firewall.{node}", config), firewall.namespace)
+        self.packet_logs[node] = PacketLog(
+            await asyncio.to_thread(firewall.namespace.new_socket)
+        )
 
     def _container(self, name: str, config: Mapping[str, Any]) -> Container:
         log = self._logs / f"{name}.log"
@@ -159,31 +177,42 @@ class Replica:
             "NetworkingConfig": {"EndpointsConfig": {self._name: endpoint}},
         }
 
-    async def _config(self, node: str, proxied: Collection[tuple[str, str]]) -> dict[str, Any]:
-        template = self.templates[self._nodes[node]]
-        config, host = dict(template["Config"]), dict(template["HostConfig"])
-        mounts = {it.target: it for it in self._project.services[self._nodes[node]].mounts}
-        for each in template["Mounts"]:  # the image's own volumes
-            if each["Type"] == "volume" and each["Destination"] not in (
-                host.get("Tmpfs") or ()
-            ):
-                target = os.path.normpath(each["Destination"])  # noqa: ASYNC240
+    def _mounts(self, node: str) -> list[Mount]:
+        """Return all mounts of a node. Its template adds secrets, configs and the image's volumes."""
+        service = self._nodes[node]
+        template = self.templates[service]
+        mounts = {mount.target: mount for mount in self._project.services[service].mounts}
+        in_memory = template["HostConfig"].get("Tmpfs") or ()
+        for each in template["Mounts"]:
+            target = os.path.normpath(each["Destination"])
+            if each["Type"] == "bind":
+                mounts[target] = Mount("bind", each["Source"], target, not each["RW"])
+            elif each["Type"] != "tmpfs" and each["Destination"] not in in_memory:
                 mounts.setdefault(target, Mount("volume", "", target))
-        replaced = [await self.volumes.replace(node, mount) for mount in mounts.values()]
+        return list(mounts.values())
+
+    def _config(self, node: str, mounts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
+        template = self.templates[self._nodes[node]]
+        host = joining(template["HostConfig"], f"{self._name}._firewall.{node}")
+        in_memory = [mount for mount in host.get("Mounts") or () if mount["Type"] == "tmpfs"]
         host |= {
-            "Mounts": [*(host.get("Mounts") or ()), *replaced],
-            "ExtraHosts": [*(host.get("ExtraHosts") or ()), *self._hosts(node, proxied)],
+            "Binds": None,
+            "Mounts": [*in_memory, *mounts],
             "LogConfig": {"Type": "json-file"},
         }
-        if template["Id"].startswith(config["Hostname"]):
-            config["Hostname"] = node
-        config |= {"Image": template["Image"], "Labels": dict(labels(self._run.label, node))}
-        config |= {"NetworkDisabled": False, "HostConfig": host}
-        return self._attach(config, self.router.address(node))
+        return {
+            **template["Config"],
+            **dict.fromkeys(("Domainname", "ExposedPorts", "Hostname", "NetworkDisabled")),
+            "Image": template["Image"],
+            "Labels": dict(labels(self._run.label, node)),
+            "HostConfig": host,
+        }
 
-    def _hosts(self, caller: str, proxied: Collection[tuple[str, str]]) -> list[str]:
+    def _hosts(
+        self, caller: str, proxied: Collection[tuple[str, str]]
+    ) -> Iterator[tuple[str, str]]:
         """Return the names that Compose would resolve in a container, each with its IP address."""
-        services, router, hosts = self._project.services, self.router, list[str]()
+        services, router = self._project.services, self.router
         own = services[self._nodes[caller]]
         for callee in sorted(self._nodes, key=lambda node: node != caller):
             service = self._nodes[callee]
@@ -191,14 +220,15 @@ class Replica:
             names = [name for network in own.aliases for name in aliases.get(network, ())]
             names += (alias for alias, linked in own.links.items() if linked == service)
             address = (router.alias if (caller, callee) in proxied else router.address)(callee)
-            hosts += (f"{name}:{address}" for name in dict.fromkeys(names))
-        return hosts
+            yield from ((name, address) for name in dict.fromkeys(names))
 
     async def close(self) -> None:
         """Save the logs, and remove everything."""
         with contextlib.closing(self._engine):
             if not self._acts:
                 return
+            for log in self.packet_logs.values():
+                log.close()
             removals = (container.remove() for container in self.containers.values())
             await asyncio.gather(*removals, return_exceptions=True)
             _, left = await asyncio.to_thread(
@@ -209,3 +239,16 @@ class Replica:
                 raise HostError(left[0])
             for act in self._acts:
                 self._run.journal.undone(act)
+
+
+async def _start_namespace(container: Container, files: namespace.Namespace) -> None:
+    await container.create()
+    await container.restart()
+    for _ in range(_NAMESPACE_POLLS):
+        if container.state().status != "running":
+            break
+        if files.socket.exists():
+            return
+        await asyncio.sleep(0.05)
+    problem = "it did not start. A copy of a project requires Docker Engine on this machine"
+    raise NodeFailed(container.name.lstrip("_"), problem, await container.log_tail())

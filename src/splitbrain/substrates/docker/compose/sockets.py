@@ -9,6 +9,8 @@ from pathlib import Path
 from typing import Final
 
 _LISTEN: Final = "0A"
+_DATAGRAM: Final = "0002"
+_UNCONNECTED: Final = "01"
 
 
 def listening_ports(pid: int) -> set[int]:
@@ -20,17 +22,18 @@ def listening_ports(pid: int) -> set[int]:
     }
 
 
-def called_hosts(pid: int) -> set[str]:
-    """Return the IP addresses to which the container has connected, now or within a minute."""
-    sockets = list(_tcp_sockets(pid))
-    served = {port for (_, port), _, state in sockets if state == _LISTEN}
-    return {host for (_, port), (host, _), _ in sockets if port not in served}
+def unix_sockets(pid: int) -> tuple[set[str], set[str]]:
+    """Return the paths at which the container has bound sockets, and others that it is connected to.
 
-
-def undelivered_datagrams(pid: int) -> int:
-    """Return how many UDP datagrams have arrived at closed ports."""
-    rows = [line.split() for line in _lines(pid, "snmp") if line.startswith("Udp:")]
-    return int(rows[1][rows[0].index("NoPorts")]) if rows else 0
+    The kernel lists the accepting end of a connection in the client's network namespace.
+    """
+    bound, accepted = set[str](), set[str]()
+    for line in _lines(pid, "unix")[1:]:
+        fields = line.split(maxsplit=7)
+        if len(fields) == 8 and not fields[7].startswith("@"):
+            is_accepted = fields[4] != _DATAGRAM and fields[5] != _UNCONNECTED
+            (accepted if is_accepted else bound).add(fields[7])
+    return bound, accepted - bound
 
 
 def _tcp_sockets(pid: int) -> Iterator[tuple[tuple[str, int], tuple[str, int], str]]:
@@ -48,6 +51,6 @@ def _endpoint(text: str) -> tuple[str, int]:
 
 def _lines(pid: int, table: str) -> list[str]:
     try:
-        return Path(f"/proc/{pid}/net/{table}").read_text(encoding="ascii").splitlines()
+        return Path(f"/proc/{pid}/net/{table}").read_text("utf-8", "replace").splitlines()
     except OSError:
         return []

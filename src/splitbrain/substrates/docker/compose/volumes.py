@@ -1,72 +1,140 @@
 """The storage of a copied project, which can be saved and restored.
 
-Every volume is replaced by a new one, and every writable bind mount by a copy. A container of
-splitbrain mounts them all, so that files keep their owners without root on this machine.
+Every volume is replaced by a new one, and every bind mount by a copy. That includes read-only ones,
+because a socket or a FIFO in them would still lead to this machine. A container of splitbrain, the
+*keeper*, mounts them all, so that files keep their owners without root on this machine.
 """
 
 from __future__ import annotations
 
 import os
-import shlex
-from collections.abc import Iterable, Mapping
-from typing import Any, Final
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from pathlib import PurePosixPath
+from typing import Any, Final, NamedTuple
 
 from splitbrain.errors import HostError
-from splitbrain.substrates.docker.compose.config import Mount
+from splitbrain.substrates.docker.compose.config import HARMLESS_DEVICES, Mount
 from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.engine import Engine, labels, object_name
 
-_BINDS: Final = ("bind", "")
-"""The key of the volume that holds the copies of all bind mounts, under their original paths."""
+_BINDS: Final = "/live/binds"
+"""The volume that holds the copies of all bind mounts, under their original paths."""
 _TIMEOUT_S: Final = 600.0
-_SAVE: Final = "rm -rf /saved/*; cp -a /live /saved/; touch /stamp"
+_COPY: Final = f"""
+mkdir -p /sources
+needed=$(du -sm /sources | cut -f1)
+if [ "$needed" -gt $(($(df -m --output=avail {_BINDS} | tail -1) / 2)) ]; then
+    echo "the bind mounts have $needed MB, which is over half of Docker's free disk space" >&2
+    exit 1
+fi
+cp -a --reflink=auto /sources/. {_BINDS}
+find {_BINDS} -type s,p -fprint0 /endpoints
+for path; do [ -e "$path" ] || [ -L "$path" ] || mkdir -p "$path"; done
+"""
+_SAVE: Final = 'rm -rf /saved/*; cp -a --reflink=auto --parents "$@" /saved; touch /stamp'
 _RESTORE: Final = """
-for volume in /live/*; do
-    if [ -n "$(find $volume -cnewer /stamp -print -quit)" ]; then
-        find $volume -mindepth 1 -delete
-        cp -a /saved$volume/. $volume
+for path; do
+    if [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
+        find "$path" -mindepth 1 -delete
+        cp -aT --reflink=auto "/saved$path" "$path"
     fi
 done
 touch /stamp
 """
+_CHECK: Final = """
+for path; do
+    if [ "$(realpath -m "$path")" != "$path" ]; then
+        echo "${path#/live/binds} has become a symbolic link, which could lead outside the copy" >&2
+        exit 1
+    fi
+done
+"""
+_SOCKETS: Final = r"""
+grep ' /live/' /proc/mounts | grep -q noatime && printf 'noatime\0' || printf 'atime\0'
+find "$@" -type s -printf '%A@ %T@ %p\0' -exec touch -acd @0 {} +
+"""
+
+
+class View(NamedTuple):
+    """A node's mount, with its path in the keeper."""
+
+    node: str
+    path: PurePosixPath
+    mount: Mount
+
+
+class SocketFile(NamedTuple):
+    """A Unix socket in the project's storage.
+
+    Attributes:
+        was_used: whether something has connected to it through a writable mount, or None if the
+            file system does not record that.
+    """
+
+    path: PurePosixPath
+    was_used: bool | None
 
 
 class Volumes:
-    """Call ``replace`` for each mount, and then ``open``."""
+    """Call ``replace``, and then ``open``.
+
+    Attributes:
+        views: the mounts of all nodes.
+        endpoints: the sockets and FIFOs in the bind mounts, whose copies lead nowhere.
+    """
 
     _keeper: Container
 
     def __init__(self, engine: Engine, label: str) -> None:
         self._engine, self._label = engine, label
-        self._volumes: dict[tuple[str, str], Mapping[str, str]] = {}
-        self._sources: set[str] = set()
+        self._volumes: dict[str, Mapping[str, str]] = {}
+        """Docker's description of the volume at each path in the keeper."""
+        self._sources: list[str] = []
+        self.views: list[View] = []
+        self.endpoints: list[str] = []
 
-    async def replace(self, node: str, mount: Mount) -> dict[str, Any]:
-        """Return Docker's description of the mount that takes the place of this one."""
-        if mount.kind == "volume":
-            key = ("volume", mount.source) if mount.source else (node, mount.target)
-            source = (await self._volume(key))["Name"]
-        elif mount.is_read_only and os.path.exists(mount.source):  # noqa: ASYNC240
-            source = mount.source
-        else:
-            self._sources.add(path := os.path.realpath(mount.source))  # noqa: ASYNC240
-            source = (await self._volume(_BINDS))["Mountpoint"] + path
-        return _mount(mount.kind, source, mount.target, is_read_only=mount.is_read_only)
+    async def replace(
+        self, mounts: Mapping[str, Sequence[Mount]]
+    ) -> dict[str, list[dict[str, Any]]]:
+        """Return Docker's descriptions of the mounts that take the place of each node's."""
+        every = [(node, mount) for node, own in mounts.items() for mount in own]
+        sources = _canonical([mount.source for _, mount in every if mount.kind == "bind"])
+        self._sources = sorted(set(sources.values()).difference(HARMLESS_DEVICES))
+        numbers: dict[tuple[str, str], int] = {}
+        replaced: dict[str, list[dict[str, Any]]] = {node: [] for node in mounts}
+        for node, mount in every:
+            if mount.kind == "volume":
+                key = ("", mount.source) if mount.source else (node, mount.target)
+                path = f"/live/{numbers.setdefault(key, len(numbers))}"
+                source = (await self._volume(path))["Name"]
+            elif (source := sources[mount.source]) in HARMLESS_DEVICES:
+                path = ""
+            else:
+                path = _BINDS + source
+                source = (await self._volume(_BINDS))["Mountpoint"] + source
+            if path:
+                self.views.append(View(node, PurePosixPath(path), mount))
+            description = _mount(
+                mount.kind, source, mount.target, is_read_only=mount.is_read_only
+            )
+            if mount.kind == "volume" and mount.starts_empty:
+                description["VolumeOptions"] = {"NoCopy": True}
+            replaced[node].append(description)
+        return replaced
 
-    async def _volume(self, key: tuple[str, str]) -> Mapping[str, str]:
-        if key not in self._volumes:
+    async def _volume(self, path: str) -> Mapping[str, str]:
+        if path not in self._volumes:
             name = object_name(self._label, f"volume{len(self._volumes)}")
             own_labels = dict(labels(self._label))
-            self._volumes[key] = await self._engine.call(
+            self._volumes[path] = await self._engine.call(
                 "create_volume", name, labels=own_labels
             )
-        return self._volumes[key]
+        return self._volumes[path]
 
     def keeper_config(self) -> dict[str, Any]:
         """Return the ``HostConfig`` of the container that ``open`` needs."""
         live = [
-            _mount("volume", volume["Name"], f"/live/{'binds' if key == _BINDS else number}")
-            for number, (key, volume) in enumerate(self._volumes.items())
+            _mount("volume", volume["Name"], path) for path, volume in self._volumes.items()
         ]
         sources = [
             _mount("bind", path, f"/sources{path}", is_read_only=True)
@@ -76,27 +144,59 @@ class Volumes:
         return {"NetworkMode": "none", "Mounts": [*live, *sources, saved]}
 
     async def open(self, keeper: Container) -> None:
-        """Start the container, and copy the bind mounts. A missing one becomes a directory."""
+        """Start the keeper, and copy the bind mounts. A missing one becomes a directory."""
         self._keeper = keeper
         if self._volumes:
             await keeper.create()
             await keeper.restart()
         if self._sources:
-            paths = (shlex.quote(f"/live/binds{path}") for path in self._sources)
-            missing = "; ".join(f"[ -e {path} ] || mkdir -p {path}" for path in paths)
-            await self._run(f"mkdir -p /sources; cp -a /sources/. /live/binds; {missing}")
+            await self._run(_COPY + _CHECK, [_BINDS + path for path in self._sources])
+            found = await keeper.output_of(("cat", "/endpoints"))
+            self.endpoints = sorted(path.removeprefix(_BINDS) for path in _split(found))
+
+    def _changeable(self) -> list[str]:
+        """Docker also writes to a read-only volume, when it adds the image's files."""
+        return _outermost(
+            str(view.path)
+            for view in self.views
+            if view.mount.kind == "volume" or not view.mount.is_read_only
+        )
 
     async def save(self) -> None:
         """Save the contents. No container may be using them."""
-        await self._run(_SAVE)
+        await self._run(_SAVE, self._changeable())
 
     async def restore(self) -> None:
         """Restore the volumes that have changed since ``save``."""
-        await self._run(_RESTORE)
+        await self._run(_RESTORE, self._changeable())
 
-    async def _run(self, script: str) -> None:
-        argv = ("sh", "-ec", f"exec 2>/proc/1/fd/2; {script}")
-        if self._volumes and not await self._keeper.execute(argv, _TIMEOUT_S):
+    async def check_sources(self, node: str) -> None:
+        """Docker follows links on this machine, so a node must not mount one that another has made."""
+        changeable = set(map(PurePosixPath, self._changeable()))
+        own = (view.path for view in self.views if view.node == node)
+        await self._run(
+            _CHECK, [str(path) for path in own if changeable.intersection(path.parents)]
+        )
+
+    async def take_sockets(self, paths: Iterable[PurePosixPath]) -> list[SocketFile]:
+        """Return the sockets at or below these paths, with their use since the previous call.
+
+        The kernel sets a socket's access time at a connection, however brief that is.
+        """
+        argv = ("sh", "-c", _SOCKETS, "sh", *_outermost(map(str, paths)))
+        output = _split(await self._keeper.output_of(argv))
+        if not output:
+            raise HostError("cannot list the sockets in the project's volumes")
+        sockets = []
+        for line in output[1:]:
+            accessed_s, modified_s, path = line.split(" ", 2)
+            was_used = float(accessed_s) > float(modified_s) if output[0] == "atime" else None
+            sockets.append(SocketFile(PurePosixPath(path), was_used))
+        return sockets
+
+    async def _run(self, script: str, paths: Collection[str]) -> None:
+        argv = ("sh", "-ec", f"exec 2>/proc/1/fd/2; {script}", "sh", *paths)
+        if paths and not await self._keeper.execute(argv, _TIMEOUT_S):
             output = "; ".join(await self._keeper.log_tail(3)) or "it took too long"
             raise HostError(f"cannot copy the project's volumes: {output}")
 
@@ -107,11 +207,38 @@ def _mount(
     return {"Type": kind, "Source": source, "Target": target, "ReadOnly": is_read_only}
 
 
+def _split(output: bytes) -> list[str]:
+    return output.decode(errors="replace").split("\0")[:-1]
+
+
+def _canonical(sources: Collection[str]) -> dict[str, str]:
+    """Give each directory one path, even if this machine has links to it or mounts it twice."""
+    real = {source: os.path.realpath(source) for source in sources}
+    outermost = _outermost(real.values())
+    known: dict[tuple[int, int], PurePosixPath] = {}
+    result = {}
+    for source in sorted(
+        real, key=lambda each: real[each] in outermost
+    ):  # nested ones stay nested
+        canonical = PurePosixPath("/")
+        for part in PurePosixPath(real[source]).parts[1:]:
+            canonical /= part
+            if os.path.isdir(canonical):
+                status = os.stat(canonical)
+                canonical = known.setdefault((status.st_dev, status.st_ino), canonical)
+        # The other mount may be missing a submount.
+        is_same = not os.path.exists(source) or (
+            os.path.exists(canonical) and os.path.samefile(source, canonical)
+        )
+        result[source] = str(canonical) if is_same else real[source]
+    return result
+
+
 def _outermost(paths: Iterable[str]) -> list[str]:
     """Omit the paths that are inside others.
 
-    >>> _outermost(["/a/b", "/ab", "/a"])
+    >>> _outermost(["/a/b", "/ab", "/a", "/a"])
     ['/a', '/ab']
     """
-    paths = sorted(paths)
-    return [path for path in paths if not any(path.startswith(f"{it}/") for it in paths)]
+    paths = sorted(set(paths))
+    return [path for path in paths if not any(path.startswith(f"{other}/") for other in paths)]

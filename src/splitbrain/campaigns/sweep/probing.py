@@ -1,0 +1,77 @@
+"""Watches a container start, to find out whether it is the server that it appears to be."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from splitbrain.campaigns.sweep.application import are_busy
+from splitbrain.campaigns.sweep.servers import Kind, Running, identify
+from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.substrates.docker.compose import sockets
+from splitbrain.substrates.tools import procfs
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.docker.compose.container import Container
+
+_POLL_S: Final = 0.05
+_SETTLED_S: Final = 3.0
+"""How long a container that listens must be idle before its ports count as final."""
+_SILENT_S: Final = 10.0
+"""How long a container without a port may be idle before it counts as a program."""
+
+
+class Probe(NamedTuple):
+    """The server that a container runs, if any, and the ports at which it listens."""
+
+    kind: Kind | None
+    ports: set[int]
+
+
+async def probe(container: Container, image: str, expected: Kind, limit_s: float) -> Probe:
+    """Wait until a running container has shown what it is. One that exits is not a server."""
+    active_s, ports = time.monotonic(), set[int]()
+    while container.state().status == "running":
+        previous, ports = ports, sockets.listening_ports(container.pid)
+        kind = identify(image, _running(container.pid, _children()))
+        if kind and kind.port in ports:
+            return Probe(kind, ports)
+        now_s = time.monotonic()
+        if ports != previous or await are_busy(with_descendants([container.pid])):
+            active_s = now_s
+        if ports:
+            is_settled = now_s > active_s + _SETTLED_S
+        else:
+            is_settled = kind is None and now_s > active_s + _SILENT_S
+        is_likely = kind or expected.has_image(image)
+        if is_settled or now_s > container.started_s + (limit_s if is_likely else READY_S):
+            return Probe(kind if ports else None, ports)
+        await asyncio.sleep(_POLL_S)
+    return Probe(None, set())
+
+
+def with_descendants(pids: Iterable[int]) -> set[int]:
+    found, children = list(pids), _children()
+    for pid in found:
+        found += children.pop(pid, ())
+    return set(found)
+
+
+def _children() -> dict[int, list[int]]:
+    children = defaultdict(list)
+    for process in procfs.processes():
+        if process.alive:
+            children[process.parent].append(process.pid)
+    return children
+
+
+def _running(pid: int, children: Mapping[int, Sequence[int]]) -> Running:
+    try:
+        command = Path(f"/proc/{pid}/cmdline").read_text("utf-8", "replace").replace("\0", " ")
+    except OSError:
+        command = ""
+    return Running(command, [_running(child, children) for child in children.get(pid, ())])
