@@ -74,12 +74,18 @@ POSTGRES_SETUP = """CREATE SCHEMA shop; CREATE EXTENSION hstore;
     CREATE ROLE clerk LOGIN; CREATE ROLE gone; GRANT gone TO clerk;
     CREATE DATABASE "a 'b" OWNER clerk;
     ALTER DATABASE postgres SET search_path = shop, public;
+    ALTER SYSTEM SET search_path = "B", public;
     REVOKE TEMP ON DATABASE postgres FROM PUBLIC;
     ALTER ROLE clerk IN DATABASE "a 'b" SET work_mem = '7MB'; COMMENT ON DATABASE "a 'b" IS 'kept'"""
 POSTGRES_CHANGES = """INSERT INTO orders (item) VALUES ('new'); DROP EXTENSION hstore; DROP ROLE gone;
     CREATE ROLE late; CREATE DATABASE late OWNER late IS_TEMPLATE true;
     ALTER TABLE orders OWNER TO late;
     ALTER ROLE clerk NOLOGIN; ALTER DATABASE "a 'b" OWNER TO late; ALTER DATABASE postgres RESET ALL;
+    SELECT pg_replication_origin_create('late'), pg_create_physical_replication_slot('late');
+    CREATE SUBSCRIPTION late CONNECTION 'host=127.0.0.1' PUBLICATION p WITH (connect = false);
+    SET allow_in_place_tablespaces = on; CREATE TABLESPACE late LOCATION '';
+    CREATE TABLE placed (a int) TABLESPACE late; ALTER DATABASE template1 TABLESPACE late;
+    ALTER SYSTEM RESET search_path; ALTER SYSTEM SET work_mem = '9MB'; SELECT pg_reload_conf();
     ALTER ROLE splitbrain SET default_transaction_read_only = on"""
 POSTGRES_STATE = """TABLE orders; SELECT nextval('orders_id_seq'); SELECT extname FROM pg_extension;
     SELECT rolname, rolcanlogin FROM pg_roles; SELECT roleid, member FROM pg_auth_members;
@@ -87,6 +93,8 @@ POSTGRES_STATE = """TABLE orders; SELECT nextval('orders_id_seq'); SELECT extnam
         shobj_description(oid, 'pg_database') FROM pg_database WHERE datname NOT LIKE 'splitbrain%';
     SELECT datname, setrole, setconfig::text FROM pg_db_role_setting
         LEFT JOIN pg_database d ON d.oid = setdatabase;
+    TABLE pg_replication_origin; TABLE pg_replication_slots; TABLE pg_subscription; SHOW work_mem;
+    SELECT spcname FROM pg_tablespace; SELECT name, setting FROM pg_file_settings;
     SELECT refobjid, deptype, datname FROM pg_shdepend JOIN pg_database d ON d.oid = objid"""
 
 
@@ -134,8 +142,12 @@ def test_redis_returns_to_its_saved_state(with_service, system):
         other.xgroup_create("jobs", "workers", id="0")
         other.xreadgroup("workers", "w", {"jobs": ">"})
         first.function_load(library.format("seed"))
+        first.execute_command("ACL SETUSER clerk on >a ~a* +get (~b* +set)")
+        clerk = first.acl_getuser("clerk")
         restore = await db.save()
-        for _ in range(2):
+        for change in ("SETUSER clerk off +del", "DELUSER clerk"):
+            first.execute_command(f"ACL {change}")
+            first.execute_command("ACL SETUSER late")
             first.flushdb()
             other.persist("lease")
             other.xack("jobs", "workers", "1-1")
@@ -154,6 +166,10 @@ def test_redis_returns_to_its_saved_state(with_service, system):
             assert 90 < other.ttl("lease") <= 100
             assert other.xpending("jobs", "workers")["pending"] == 1
             assert (first.fcall("seed", 0), len(first.function_list())) == (7, 1)
+            assert sorted(first.acl_users()) == ["clerk", "default"]
+            restored = first.acl_getuser("clerk")
+            assert {**restored, "flags": clerk["flags"]} == clerk
+            assert restored["enabled"]
             assert first.script_exists(script) == [False]
             assert first.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
             subscriber.close()
@@ -175,17 +191,25 @@ MYSQL_SETUP = """CREATE DATABASE shop; CREATE DATABASE `a``%b` CHARACTER SET lat
     DELETE FROM orders WHERE id = 2; INSERT INTO items VALUES (1);
     CREATE FUNCTION seven() RETURNS INT DETERMINISTIC RETURN 7; CREATE PROCEDURE noop() DO 1;
     CREATE VIEW z AS SELECT id, seven() AS s FROM orders; CREATE VIEW `a``%b`.a AS SELECT * FROM shop.z;
+    CREATE USER clerk IDENTIFIED BY 'a'; CREATE TABLE mysql.kept (id INT PRIMARY KEY) SELECT 1 AS id;
     CREATE TRIGGER a AFTER INSERT ON orders FOR EACH ROW INSERT INTO audit (note) VALUES ('100%');
     CREATE TRIGGER b AFTER INSERT ON orders FOR EACH ROW PRECEDES a
         INSERT INTO audit (note) VALUES ('é')"""
 MYSQL_STATE = """USE shop; SELECT *, price + 0e0, hidden FROM orders; SELECT * FROM items; CALL noop();
     SELECT * FROM `a``%b`.a; SHOW CREATE TABLE items; SHOW CREATE DATABASE `a``%b`; SHOW TABLES;
     SHOW DATABASES LIKE 'late'; SELECT user FROM mysql.user; XA RECOVER;
-    INSERT INTO orders (price) VALUES (1); SELECT id FROM orders; SELECT * FROM audit"""
+    INSERT INTO orders (price) VALUES (1); SELECT id FROM orders; SELECT * FROM audit;
+    SELECT authentication_string FROM mysql.user; SHOW GRANTS FOR clerk; SELECT * FROM mysql.kept;
+    SHOW TABLES FROM mysql; SHOW EVENTS FROM sys; SELECT COUNT(*) FROM information_schema.routines;
+    SELECT @@sql_mode, @@long_query_time, @@max_connections, @@sql_select_limit, @@init_connect"""
 MYSQL_CHANGES = (
     "USE shop; DELETE FROM orders WHERE id = 1; CREATE DATABASE late; CREATE USER late; CREATE ROLE r",
     "USE shop; DROP DATABASE `a``%b`; DROP TRIGGER a; ALTER TABLE items ADD x INT; DROP VIEW z",
-    "USE shop; UPDATE orders SET price = 9",
+    """USE shop; UPDATE orders SET price = 9; DROP USER clerk; DELETE FROM mysql.kept;
+    CREATE TABLE mysql.late (id INT); CREATE VIEW mysql.seen AS SELECT 1;
+    CREATE PROCEDURE mysql.late() DO 1; CREATE EVENT sys.late ON SCHEDULE EVERY 1 DAY DO DO 1""",
+    """ALTER USER clerk IDENTIFIED BY 'b'; SET GLOBAL sql_mode = 'ANSI', GLOBAL long_query_time = 0.5,
+    GLOBAL max_connections = 77, GLOBAL sql_select_limit = 1, GLOBAL init_connect = 'DO 1'""",
 )
 
 

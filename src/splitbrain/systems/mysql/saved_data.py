@@ -2,6 +2,8 @@
 
 The rows are copied to tables on the same server, so that no value is converted. Creating tables is
 slow, so a database is recreated only if its definitions have changed. Otherwise it is refilled.
+The server's own databases cannot be recreated. New objects in them are dropped, and the tables of
+``mysql``, which define users and grants, are refilled if their checksums have changed.
 """
 
 from __future__ import annotations
@@ -9,7 +11,8 @@ from __future__ import annotations
 import contextlib
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from decimal import Decimal
 from typing import Any, Final, NamedTuple
 
 import pymysql
@@ -20,6 +23,17 @@ from splitbrain.systems.mysql.endpoints import Server
 
 _COPIES: Final = "splitbrain_saved"
 _NOT_SAVED: Final = ("information_schema", "mysql", "performance_schema", "sys", _COPIES)
+_SYSTEM_DATABASES: Final = ("mysql", "sys")
+_SERVER_TABLES: Final = re.compile(
+    r"(gtid|help|innodb|ndb|replication|slave|wsrep)_\w+|time_zone\w*|(column|index|table)_stats"
+    r"|component|event|func|general_log|plugin|proc|slow_log|transaction_registry"
+)
+"""The tables of ``mysql`` that the server maintains, or that are too large to compare."""
+_SYSTEM_PROGRAMS: Final = (
+    """SELECT routine_type, routine_schema, routine_name FROM information_schema.routines
+    WHERE routine_schema = %s""",
+    "SELECT 'EVENT', event_schema, event_name FROM information_schema.events WHERE event_schema = %s",
+)
 _ENGINES: Final = ("InnoDB", "MyISAM", "Aria", "MEMORY")
 _XA_ROLLED_BACK: Final = 1402
 _POLL_S: Final = 0.002
@@ -27,7 +41,7 @@ _TIMEOUT_S: Final = 60
 _SQL_MODE: Final = "NO_AUTO_VALUE_ON_ZERO,ALLOW_INVALID_DATES"
 _SESSION: Final = (
     f"SET sql_mode = '{_SQL_MODE}', time_zone = '+00:00', foreign_key_checks = 0, sql_log_bin = 0, "
-    f"sql_safe_updates = 0, innodb_lock_wait_timeout = {_TIMEOUT_S}"
+    f"sql_safe_updates = 0, sql_select_limit = {2**64 - 1}, innodb_lock_wait_timeout = {_TIMEOUT_S}"
 )
 _COUNTER: Final = re.compile(r"^(\) ENGINE=\w+) AUTO_INCREMENT=(\d+)", re.MULTILINE)
 _SESSIONS: Final = """SELECT id FROM information_schema.processlist WHERE id <> CONNECTION_ID()
@@ -84,8 +98,36 @@ class _Session:
     def databases(self) -> list[str]:
         return [name for (name,) in self.ask("SHOW DATABASES") if name not in _NOT_SAVED]
 
-    def users(self) -> set[tuple[Any, ...]]:
-        return set(self.ask("SELECT user, host FROM mysql.user"))
+    def variables(self) -> dict[str, str]:
+        """Return the global variables, except for the positions of replication."""
+        rows = self.ask("SHOW GLOBAL VARIABLES")
+        return {name: value for name, value in rows if not name.startswith(("gtid_", "wsrep_"))}
+
+    def set_variable(self, name: str, value: str) -> None:
+        """Set a global variable to a value that SHOW has reported. That shows NULL as empty."""
+        is_number = re.fullmatch(r"-?\d+(\.\d+)?", value)
+        with _ignoring(ER.INCORRECT_GLOBAL_LOCAL_VAR):  # it is read-only, and changes by itself
+            try:
+                self.ask(f"SET GLOBAL {name} = %s", Decimal(value) if is_number else value)
+            except pymysql.Error:
+                if value:
+                    raise
+                self.ask(f"SET GLOBAL {name} = DEFAULT")
+
+    def system_objects(self) -> set[tuple[str, str, str]]:
+        """Return the kind, the database and the name of each object in the server's databases."""
+        objects = set()
+        for database in _SYSTEM_DATABASES:
+            with _ignoring(ER.BAD_DB_ERROR):
+                for name, kind in self.ask(f"SHOW FULL TABLES FROM {database}"):
+                    objects.add(("VIEW" if kind == "VIEW" else "TABLE", database, name))
+            for query in _SYSTEM_PROGRAMS:
+                objects.update(self.ask(query, database))
+        return objects
+
+    def checksums(self, tables: Sequence[str]) -> dict[str, int]:
+        rows = self.ask(f"CHECKSUM TABLE {', '.join(tables)}")
+        return {table: checksum for table, (_, checksum) in zip(tables, rows, strict=True)}
 
     def has_rows(self, table: str) -> bool:
         return bool(self.ask(f"SELECT 1 FROM {table} LIMIT 1"))  # noqa: S608
@@ -105,7 +147,8 @@ class _Session:
                     definition = _Definition(kind, name, detail, row[1], collation=row[3])
                 else:
                     definition = _Definition(kind, name, detail, _COUNTER.sub(r"\1", row[1]))
-                    counters[name] = int(it[2]) if (it := _COUNTER.search(row[1])) else 1
+                    counter = _COUNTER.search(row[1])
+                    counters[name] = int(counter[2]) if counter else 1
             definitions.append(definition)
         return _Schema(definitions, counters)
 
@@ -152,7 +195,10 @@ class SavedDatabases:
 
     def __init__(self, server: Server) -> None:
         self._server = server
-        self._users: set[tuple[Any, ...]] = set()
+        self._variables: dict[str, str] = {}
+        self._system_objects: set[tuple[str, str, str]] = set()
+        self._checksums: dict[str, int] = {}
+        """The checksum of each saved table of ``mysql``."""
         self._schemas: dict[str, _Schema] = {}
         self._expected: dict[str, Sequence[_Definition]] = {}
         """What the server reports for an unchanged database. Recreating it can alter the text."""
@@ -164,7 +210,6 @@ class SavedDatabases:
         with self._connect() as session:
             if session.prepared():
                 raise Unsupported("a prepared XA transaction cannot be copied")
-            self._users = session.users()
             self._schemas = {name: session.schema(name) for name in session.databases()}
             for schema in self._schemas.values():
                 for kind, name, detail, *_ in schema.definitions:
@@ -178,13 +223,26 @@ class SavedDatabases:
                     self._save_rows(session, database, name)
                 for name in schema.names("SEQUENCE"):
                     self._save_sequence(session, _quoted(database, name))
+            self._save_system(session)
+
+    def _save_system(self, session: _Session) -> None:
+        self._variables = session.variables()
+        self._system_objects = session.system_objects()
+        names = [
+            name
+            for kind, database, name in sorted(self._system_objects)
+            if (kind, database) == ("TABLE", "mysql") and not _SERVER_TABLES.fullmatch(name)
+        ]
+        for name in names:
+            self._save_rows(session, "mysql", name)
+        self._checksums = session.checksums([_quoted("mysql", name) for name in names])
 
     def _save_rows(self, session: _Session, database: str, name: str) -> None:
         table, copy = _quoted(database, name), f"{_COPIES}.t{len(self._inserts)}"
         if session.has_rows(table):
             names = session.ask(_STORED_COLUMNS, database, name)
             columns = ", ".join(_quoted(column) for (column,) in names)
-            values = ", ".join(f"{_quoted(it)} AS c{i}" for i, (it,) in enumerate(names))
+            values = ", ".join(f"{_quoted(each)} AS c{i}" for i, (each,) in enumerate(names))
             copied = ", ".join(f"c{i}" for i in range(len(names)))
             session.ask(f"CREATE TABLE {copy} (position SERIAL) SELECT {values} FROM {table}")  # noqa: S608
             self._inserts[table] = (
@@ -200,30 +258,64 @@ class SavedDatabases:
     def restore(self) -> None:
         with self._connect() as session:
             session.end_others()
-            for user, host in session.users() - self._users:
-                if host:
-                    session.ask("DROP USER %s@%s", user, host)
-                else:
-                    session.ask("DROP ROLE %s", user)
-            current = {name: session.schema(name) for name in session.databases()}
-            for name, schema in list(current.items()):
-                if schema.definitions != self._expected.get(name):
-                    session.ask(f"DROP DATABASE {_quoted(name)}")
-                    del current[name]
-            missing = [name for name in self._schemas if name not in current]
-            self._create(session, missing)
-            current |= {name: session.schema(name) for name in missing}
-            for name, schema in current.items():
-                has_triggers = self._refill(session, name, schema)
-                self._expected[name] = (
-                    session.schema(name) if has_triggers else schema
-                ).definitions
-            for statement in self._restarts:
-                session.ask(statement)
+            if not self._restore_variables(session):
+                self._restore_data(session)
+                return
+        with self._connect() as session:  # the first one has inherited the changed variables
+            self._restore_data(session)
+
+    def _restore_variables(self, session: _Session) -> bool:
+        """Restore the global variables. Return whether any had changed."""
+        current = session.variables()
+        changed = [
+            name for name, value in self._variables.items() if current.get(name) != value
+        ]
+        for name in changed:
+            if name in current:
+                session.set_variable(name, self._variables[name])
+        return bool(changed)
+
+    def _restore_data(self, session: _Session) -> None:
+        for kind, database, name in session.system_objects() - self._system_objects:
+            session.ask(f"DROP {kind} IF EXISTS {_quoted(database, name)}")
+        current = {name: session.schema(name) for name in session.databases()}
+        for name, schema in list(current.items()):
+            if schema.definitions != self._expected.get(name):
+                session.ask(f"DROP DATABASE {_quoted(name)}")
+                del current[name]
+        missing = [name for name in self._schemas if name not in current]
+        self._create(session, missing)
+        current |= {name: session.schema(name) for name in missing}
+        for name, schema in current.items():
+            has_triggers = self._refill(session, name, schema)
+            self._expected[name] = (
+                session.schema(name) if has_triggers else schema
+            ).definitions
+        for statement in self._restarts:
+            session.ask(statement)
+        self._restore_system_tables(session)
+
+    def _restore_system_tables(self, session: _Session) -> None:
+        tables = list(self._checksums)
+        current = session.checksums(tables)
+        if changed := [table for table in tables if current[table] != self._checksums[table]]:
+            self._fill(session, changed)
+            session.ask("FLUSH PRIVILEGES")
+            self._checksums = session.checksums(tables)
+
+    def _fill(self, session: _Session, tables: Iterable[str]) -> None:
+        session.ask("BEGIN")
+        for table in tables:
+            session.ask(f"DELETE FROM {table}")  # noqa: S608
+            if table in self._inserts:
+                session.ask(self._inserts[table])
+        session.ask("COMMIT")
 
     def _create(self, session: _Session, databases: Sequence[str]) -> None:
         """Create all objects. One that fails is retried, as it may depend on a later one."""
-        pending = [(name, it) for name in databases for it in self._schemas[name].definitions]
+        pending = [
+            (name, each) for name in databases for each in self._schemas[name].definitions
+        ]
         pending.sort(key=lambda each: _KINDS.index(each[1].kind))
         while pending:
             failed, errors = [], []
@@ -247,16 +339,13 @@ class SavedDatabases:
             if table in self._inserts or session.has_rows(table)
         }
         triggers = [
-            it for it in saved.definitions if it.kind == "TRIGGER" and it.detail in filled
+            each
+            for each in saved.definitions
+            if each.kind == "TRIGGER" and each.detail in filled
         ]
         for trigger in triggers:
             session.ask(f"DROP TRIGGER {_quoted(database, trigger.name)}")
-        session.ask("BEGIN")
-        for table in filled.values():
-            session.ask(f"DELETE FROM {table}")  # noqa: S608
-            if table in self._inserts:
-                session.ask(self._inserts[table])
-        session.ask("COMMIT")
+        self._fill(session, filled.values())
         for name, table in tables.items():
             if current.counters[name] != saved.counters[name]:
                 session.ask(f"ALTER TABLE {table} AUTO_INCREMENT = {saved.counters[name]}")

@@ -2,6 +2,7 @@
 
 A template has everything inside its database. Roles, grants on databases and the settings of both
 are in catalogs that all databases share. Those are copied to tables, and restored row by row.
+The file that ALTER SYSTEM writes is restored as a whole.
 """
 
 from __future__ import annotations
@@ -31,7 +32,8 @@ _OPTIONS: Final = (
 """Overrides the settings that the application may have given to its role."""
 
 _OBSTACLES: Final = """SELECT EXISTS (SELECT FROM pg_prepared_xacts)
-    OR EXISTS (SELECT FROM pg_replication_slots) OR EXISTS (SELECT FROM pg_subscription)"""
+    OR EXISTS (SELECT FROM pg_replication_slots) OR EXISTS (SELECT FROM pg_subscription)
+    OR EXISTS (SELECT FROM pg_replication_origin)"""
 _END_SESSIONS: Final = """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
     WHERE pid <> pg_backend_pid() AND backend_type IN ('client backend', 'walsender')"""
 _USAGE: Final = f"""SELECT datname, datistemplate, oid, pg_stat_get_db_sessions(oid),
@@ -40,6 +42,19 @@ _USAGE: Final = f"""SELECT datname, datistemplate, oid, pg_stat_get_db_sessions(
 """A database that has had no new session is unchanged, and does not need to be recreated."""
 _LAST_RECOVERY: Final = "SELECT pg_postmaster_start_time(), stats_reset FROM pg_stat_archiver"
 """Changes when the server has lost its statistics."""
+_SUBSCRIPTIONS: Final = """SELECT datname, subname
+    FROM pg_subscription JOIN pg_database d ON d.oid = subdbid"""
+_DROP_SUBSCRIPTION: Final = (
+    "ALTER SUBSCRIPTION {} DISABLE",
+    "ALTER SUBSCRIPTION {} SET (slot_name = NONE)",  # so that the publisher is not contacted
+    "DROP SUBSCRIPTION {}",
+)
+_NEW_TABLESPACES: Final = """SELECT spcname FROM pg_tablespace
+    WHERE oid NOT IN (SELECT oid FROM saved_pg_tablespace)"""
+_MOVED: Final = """SELECT l.datname FROM pg_database l JOIN saved_pg_database s USING (oid)
+    WHERE l.dattablespace <> s.dattablespace"""
+_SETTINGS_FILE: Final = "postgresql.auto.conf"
+_SETTINGS: Final = f"SELECT pg_read_binary_file('{_SETTINGS_FILE}'), pg_conf_load_time()"
 
 _CATALOGS: Final = {
     "pg_authid": "true",
@@ -86,6 +101,8 @@ class SavedDatabases:
         self._server = server
         self._databases: dict[str, _Database] = {}
         self._last_recovery: object = None
+        self._settings = b""
+        self._settings_loaded_at: object = None
 
     def save(self) -> None:
         """Copy every database. This ends all sessions, because a template cannot have any."""
@@ -94,15 +111,16 @@ class SavedDatabases:
                 raise Unsupported("saving a running server requires PostgreSQL 15 or later")
             if connection.execute(_OBSTACLES).fetchone() == (True,):
                 raise Unsupported(
-                    "a template cannot have prepared transactions, replication slots or "
-                    "subscriptions"
+                    "a template cannot have prepared transactions, replication slots, "
+                    "replication origins or subscriptions"
                 )
             earlier = "SELECT datname FROM pg_database WHERE starts_with(datname, %s)"
             for (name,) in connection.execute(earlier, [_ADMIN]).fetchall():
                 connection.execute(SQL("DROP DATABASE {}").format(Identifier(name)))
             connection.execute(f"CREATE DATABASE {_ADMIN} TEMPLATE template0")
         with self._connect(_ADMIN) as admin:
-            for catalog in ("pg_database", *_CATALOGS):
+            self._load_settings(admin)  # or else a later reset would change their values
+            for catalog in ("pg_database", "pg_tablespace", *_CATALOGS):
                 admin.execute(f"CREATE TABLE saved_{catalog} AS TABLE {catalog}")
             for name, *_ in admin.execute(_USAGE).fetchall():
                 admin.execute(
@@ -124,8 +142,11 @@ class SavedDatabases:
     def restore(self) -> None:
         with self._connect(_ADMIN) as admin:
             _end_sessions(admin)
+            self._restore_settings(admin)
             self._release_databases(admin)
             unchanged = self._drop_changed(admin)
+            for (name,) in admin.execute(_NEW_TABLESPACES).fetchall():
+                admin.execute(SQL("DROP TABLESPACE {}").format(Identifier(name)))
             for name, database in self._databases.items():
                 if name not in unchanged:
                     _recreate(admin, name, database)
@@ -137,21 +158,51 @@ class SavedDatabases:
                     )
                 admin.execute(_RESTORE_PROPERTIES)
 
+    def _restore_settings(self, admin: _Connection) -> None:
+        """Undo ALTER SYSTEM. Exporting a large object restores the file byte for byte."""
+        if admin.execute(_SETTINGS).fetchone() == (self._settings, self._settings_loaded_at):
+            return
+        with admin.transaction(force_rollback=True):
+            ((copy,),) = admin.execute("SELECT lo_from_bytea(0, %s)", [self._settings])
+            admin.execute("SELECT lo_export(%s::oid, %s)", [copy, _SETTINGS_FILE])
+        self._load_settings(admin)
+
+    def _load_settings(self, admin: _Connection) -> None:
+        ((self._settings, earlier),) = admin.execute(_SETTINGS)
+        admin.execute("SELECT pg_reload_conf()")
+        deadline_s = time.monotonic() + _TIMEOUT_S
+        while admin.execute("SELECT pg_conf_load_time()").fetchone() == (earlier,):
+            if time.monotonic() > deadline_s:
+                raise HostError(
+                    f"PostgreSQL has not reloaded its settings after {_TIMEOUT_S} s"
+                )
+            time.sleep(_POLL_S)
+        with self._connect(_ADMIN) as later:  # a new session reports the postmaster's time
+            ((_, self._settings_loaded_at),) = later.execute(_SETTINGS)
+
     def _release_databases(self, admin: _Connection) -> None:
-        """Remove the prepared transactions and replication slots, which outlive their sessions."""
+        """Remove the prepared transactions and the objects of replication, which outlive sessions."""
         prepared = admin.execute("SELECT database, gid FROM pg_prepared_xacts").fetchall()
         for name, gid in prepared:
             with self._connect(name) as connection:
                 connection.execute(SQL("ROLLBACK PREPARED {}").format(Literal(gid)))
+        for name, subscription in admin.execute(_SUBSCRIPTIONS).fetchall():
+            with self._connect(name) as connection:
+                for statement in _DROP_SUBSCRIPTION:
+                    connection.execute(SQL(statement).format(Identifier(subscription)))
+            _end_sessions(admin)
         admin.execute("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots")
+        admin.execute("SELECT pg_replication_origin_drop(roname) FROM pg_replication_origin")
 
     def _drop_changed(self, admin: _Connection) -> set[str]:
         """Drop the databases that are new or may have changed, and return the others."""
         last_recovery = admin.execute(_LAST_RECOVERY).fetchone()
-        expected = {(name, it.oid, *it.usage) for name, it in self._databases.items()}
+        expected = {(name, each.oid, *each.usage) for name, each in self._databases.items()}
+        moved = {name for (name,) in admin.execute(_MOVED)}
         unchanged = set()
         for name, is_template, *usage in admin.execute(_USAGE).fetchall():
-            if last_recovery == self._last_recovery and (name, *usage) in expected:
+            is_unused = last_recovery == self._last_recovery and (name, *usage) in expected
+            if is_unused and name not in moved:
                 unchanged.add(name)
                 continue
             if is_template:

@@ -1,4 +1,4 @@
-"""Saves the keys, functions and configuration of a server in memory, and restores them."""
+"""Saves a server's keys, functions, users and configuration in memory, and restores them."""
 
 from __future__ import annotations
 
@@ -22,27 +22,40 @@ _DISCONNECT: Final[Sequence[Command]] = (
     ("CLIENT", "KILL", "TYPE", "normal"),
     ("CLIENT", "KILL", "TYPE", "pubsub"),
 )
+_CONFIGURING: Final = (b"cmdstat_config:", b"cmdstat_config|set:", b"cmdstat_config|resetstat:")
 
 
 @dataclass(frozen=True)
 class SavedKeys:
-    """A server's configuration, and the commands that recreate its data."""
+    """A server's configuration, its users' rules, and the commands that recreate its data."""
 
     configuration: Mapping[bytes, bytes]
+    users: Mapping[bytes, Sequence[bytes]]
     commands: Sequence[Command]
 
     async def restore(self, connection: ReconnectingConnection) -> None:
         await connection.ask_all(_INTERRUPT)
         await _execute(connection, _DISCONNECT)
         current, used = self.configuration, await connection.ask("INFO", "commandstats")
-        if b"cmdstat_config:" in used or b"cmdstat_config|set:" in used:  # reading it is slow
+        if any(statistic in used for statistic in _CONFIGURING):  # reading it is slow
             current = await _configuration(connection)
         settings: list[Command] = [
             ("CONFIG", "SET", name, value)
             for name, value in self.configuration.items()
             if current.get(name) != value
         ]
-        await _execute(connection, [*settings, *self.commands])
+        await _execute(connection, [*settings, *await self._user_changes(connection)])
+        await _execute(connection, self.commands)
+
+    async def _user_changes(self, connection: ReconnectingConnection) -> list[Command]:
+        current = await _users(connection)
+        changes: list[Command] = [
+            ("ACL", "DELUSER", name) for name in current if name not in self.users
+        ]
+        for name, rules in self.users.items():
+            if current.get(name) != rules:
+                changes.append(("ACL", "SETUSER", name, "reset", *rules))
+        return changes
 
 
 async def save_keys(connection: ReconnectingConnection) -> SavedKeys:
@@ -64,7 +77,14 @@ async def save_keys(connection: ReconnectingConnection) -> SavedKeys:
                 for key, ttl_ms, value in zip(keys, replies[::2], replies[1::2], strict=True)
                 if value is not None and ttl_ms not in (0, -2)  # or else it has just expired
             ]
-    return SavedKeys(await _configuration(connection), commands)
+    return SavedKeys(await _configuration(connection), await _users(connection), commands)
+
+
+async def _users(connection: ReconnectingConnection) -> dict[bytes, Sequence[bytes]]:
+    (lines,) = await connection.ask_all([("ACL", "LIST")])
+    if isinstance(lines, ResponseError):  # Redis 6 introduced users
+        return {}
+    return {name: rules for _, name, *rules in map(bytes.split, lines)}
 
 
 async def _configuration(connection: ReconnectingConnection) -> dict[bytes, bytes]:
