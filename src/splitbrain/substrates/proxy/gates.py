@@ -57,7 +57,9 @@ class ParsedConnection:
         if responder and responder.discards(call, gate.side):
             return False
         number = self._pending.pop(call, 0) or next(self.watch.numbers)
-        if gate is self.requests and call.has_reply and len(self._pending) < _PENDING_MAX:
+        # A server may respond on a stream before the request has passed its gate.
+        awaits_reply = gate is self.requests and call.has_reply and not call.outcome
+        if awaits_reply and len(self._pending) < _PENDING_MAX:
             self._pending[call] = number
         if self._link not in self.watch.links:
             return False

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import queue
 
-import grpc
 import pytest
 
 from tests.substrates.proxy.protocols.grpc_bank import open_channel, serve_bank
@@ -58,7 +57,7 @@ def test_each_message_of_a_stream_is_a_call(tap):
         assert channel.stream_unary("/Bank/Upload")(iter([b"a", b"b"])) == b"2"
         assert [call.has_reply for call in tap.calls] == [False, False, False, True, True]
         assert tap.take() == [
-            "/Bank/Upload -> , writes",
+            "/Bank/Upload open -> , writes",
             *["/Bank/Upload send -> , writes"] * 2,
             "/Bank/Upload receive -> data",
             "/Bank/Upload end -> empty",
@@ -73,7 +72,7 @@ def test_each_message_of_a_stream_is_a_call(tap):
         requests.put(None)
         assert not list(chat)
         assert tap.take() == [
-            "/Bank/Chat -> , writes",
+            "/Bank/Chat open -> , writes",
             *["/Bank/Chat send -> , writes", "/Bank/Chat receive -> data"] * 2,
             "/Bank/Chat end -> empty",
         ]

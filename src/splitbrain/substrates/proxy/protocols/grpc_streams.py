@@ -1,9 +1,9 @@
 """The calls on one gRPC stream. The bytes do not reveal the kind of a method, so it is inferred.
 
 If the client ends its side promptly after one message, the call ``/pkg.Service/Method`` is that
-request and the server's first message or status. Otherwise, it only opens the stream, and has no
-reply. Every other message is a call by itself, whose shape ends with ``send`` or ``receive``. The
-status that follows them is the call ``end``.
+request and the server's first message or status. Otherwise, the stream begins with a call whose
+shape ends with ``open``, and which has no reply. Every other message is a call by itself, ending
+with ``send`` or ``receive``. The status that follows them is the call ``end``.
 """
 
 from __future__ import annotations
@@ -116,12 +116,13 @@ class GrpcStream(Http2Stream):
         self._stream_id = request.stream_id
         self._requests, self._replies = _Messages(), _Messages()
         self._first_request: _Message | None = None
+        self._first_request_wait: Wait | None = None
         self._first_reply: _Message | None = None
         self._client_ended = False
         self._reply_head: Slot | None = None
         self._reply_waits: list[Wait] = []
         self._status = _NO_STATUS
-        self._is_unary = True
+        self._is_unary = False
 
     def _new_call(self, suffix: str = "") -> Call:
         shape = self._name + suffix
@@ -135,7 +136,7 @@ class GrpcStream(Http2Stream):
 
     def from_client(self, slot: Slot) -> None:
         if self.opening is None:
-            self.opening = slot.withhold(lambda: self._mark_opening(slot))
+            self.opening = slot.withhold(lambda: self._mark_first_request(slot))
         if slot.frame.kind == DATA:
             for message in self._requests.feed(slot):
                 self._on_request(message)
@@ -143,29 +144,42 @@ class GrpcStream(Http2Stream):
         if self._client_ended or (self._first_request and self._first_request.is_too_long):
             self.finish_opening()
 
+    def finish_opening(self) -> None:
+        super().finish_opening()
+        if self._first_request_wait:
+            self._first_request_wait.finish()
+
     def _on_request(self, message: _Message) -> None:
-        if self.is_opening and self._requests.count == 1:
+        slot = message.slot
+        if self._requests.count == 1:
             self._first_request = message
+            if (
+                self.opening and self.opening.is_over
+            ):  # flow control can delay even a unary request
+                self._first_request_wait = slot.withhold(lambda: self._mark_first_request(slot))
             return
         self.finish_opening()
         self._is_unary = False
-        self.cancel(message.slot)  # a long first message was taken for a unary request
+        self.cancel(slot)  # a long first message was taken for a unary request
         message.withhold(self._mark_sent)
 
-    def _mark_opening(self, slot: Slot) -> None:
-        call, first = self._new_call(), self._first_request
-        slot.marks.append(call)
-        if first and (first.is_too_long or not first.is_complete):
-            self.pending = call
-        elif self._client_ended:
-            call.content = first.content(self._head) if first else self._head
-            self.pending = call
-        else:
+    def _mark_first_request(self, slot: Slot) -> None:
+        """Infer the kind of the method. ``slot`` is the first frame that is still withheld."""
+        first, self._first_request = self._first_request, None
+        is_long = first is not None and (first.is_too_long or not first.is_complete)
+        has_replied = self._replies.count > 0 or self._status != _NO_STATUS
+        self._is_unary = (self._client_ended or is_long) and not has_replied
+        if self._is_unary:
+            self.pending = self._new_call()
+            self.pending.content = first.content(self._head) if first else self._head
+            slot.marks.append(self.pending)
+            return
+        if slot.frame.kind != DATA:
+            call = self._new_call(" open")
             call.content, call.has_reply = self._head, False
-            self._is_unary = False
-            if first:
-                self._mark_sent(first)
-        self._first_request = None
+            slot.marks.append(call)
+        if first:
+            self._mark_sent(first)
 
     def _mark_sent(self, message: _Message) -> None:
         call = self._new_call(" send")

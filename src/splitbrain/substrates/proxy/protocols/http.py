@@ -2,13 +2,14 @@
 
 h11 parses the heads. A message is withheld until it is complete, so that its call has a content. If
 its body is long or late, the call is marked without it, and the rest of the body is only counted.
+An upload that pauses is taken for a stream, and each of its later chunks is a call without a reply.
 """
 
 from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 import h11
@@ -81,7 +82,16 @@ class Http:
         headers, body = dict(request.headers), Body(_BODY_BYTES_MAX)
         seconds = WAIT_S if b"transfer-encoding" in headers else _ANNOUNCED_WAIT_S
         wait = client.wait(seconds, partial(self._mark_request, client, request, body))
-        yield from _read_body(client, headers, body, wait)
+        is_stream = False
+
+        def read_chunk(size: int) -> Reading[None]:
+            nonlocal is_stream
+            is_stream = is_stream or http_calls.is_stream(headers, body, wait)
+            if is_stream:
+                return _read_streamed_chunk(client, request, size)
+            return _read_part(client, size, body, wait)
+
+        yield from _read_body(client, headers, body, wait, read_chunk)
         wait.finish()
 
     def _mark_request(self, client: Stream, request: h11.Request, body: Body) -> None:
@@ -109,6 +119,7 @@ class Http:
             status, headers = response.status_code, dict(response.headers)
             if status == 101 and headers.get(b"upgrade") == b"h2c" and len(self._pending) == 1:
                 self._upgraded = http2.Http2.upgrade(*self._pending.pop())
+                server.release()
                 yield from self._upgraded.replies(server)
             elif status >= 200 or status == 101:
                 yield from self._read_response(server, status, headers)
@@ -130,7 +141,8 @@ class Http:
         if status == 101 or (method == "CONNECT" and status < 300):
             raise Unreadable
         if method != "HEAD" and status not in (204, 304):
-            yield from _read_body(server, headers, body, wait)
+            read_chunk = partial(_read_part, server, body=body, wait=wait)
+            yield from _read_body(server, headers, body, wait, read_chunk)
             if not headers.keys() & {b"content-length", b"transfer-encoding"}:
                 yield from _read_until_closed(server, body, wait)
         wait.finish()
@@ -153,7 +165,11 @@ def _read_head(stream: Stream, connection: h11.Connection) -> Reading[object]:
 
 
 def _read_body(
-    stream: Stream, headers: dict[bytes, bytes], body: Body, wait: Wait
+    stream: Stream,
+    headers: dict[bytes, bytes],
+    body: Body,
+    wait: Wait,
+    read_chunk: Callable[[int], Reading[None]],
 ) -> Reading[None]:
     """Read as much as the head delimits. Finish the wait early if the body is long or may be late."""
     if http_calls.body_may_be_late(headers):
@@ -162,7 +178,7 @@ def _read_body(
         while size := int((yield from stream.line()).partition(b";")[0], 16):
             if size < 0:
                 raise Unreadable
-            yield from _read_part(stream, size, body, wait)
+            yield from read_chunk(size)
             if (yield from stream.line()):
                 raise Unreadable
         while (yield from stream.line()):  # trailers
@@ -170,6 +186,22 @@ def _read_body(
     else:
         yield from _read_part(stream, int(headers.get(b"content-length", 0)), body, wait)
     body.is_complete = True
+
+
+def _read_streamed_chunk(client: Stream, request: h11.Request, size: int) -> Reading[None]:
+    chunk = Body(_BODY_BYTES_MAX)
+
+    def mark() -> None:
+        client.mark(http_calls.new_message(request.method.decode(), request.target, chunk))
+        client.release()
+
+    yield from client.peek(1)
+    client.release()
+    client.hold(HELD_BYTES_MAX)
+    wait = client.wait(WAIT_S, mark)
+    yield from _read_part(client, size, chunk, wait)
+    chunk.is_complete = True
+    wait.finish()
 
 
 def _read_until_closed(stream: Stream, body: Body, wait: Wait) -> Reading[None]:

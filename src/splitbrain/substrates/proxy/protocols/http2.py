@@ -41,7 +41,7 @@ class Http2:
         """Hand over the pending calls, so that a wait that is finished later does not mark them."""
         calls = []
         for stream in self._streams.values():
-            if stream.pending:
+            if stream.pending and not stream.is_withheld:
                 calls.append(stream.pending)
                 stream.pending = None
         return calls
@@ -63,6 +63,7 @@ class Http2:
         if frame.kind == frames.HEADERS and frame.stream_id > self._last_stream_id:
             self._last_stream_id = frame.stream_id
             self._streams[frame.stream_id] = _new_stream(frame)
+            self._streams[frame.stream_id].request_slot = slot
         stream = self._streams.get(frame.stream_id)
         if stream is None:
             return
@@ -81,7 +82,7 @@ class Http2:
                 if stream_id > last_accepted:
                     refused.cancel(slot)
         stream = self._streams.get(frame.stream_id)
-        if stream is None or stream.is_opening:
+        if stream is None or stream.is_withheld:
             return
         if frame.kind in (frames.HEADERS, frames.DATA):
             stream.from_server(slot)

@@ -11,6 +11,7 @@ from splitbrain.substrates.proxy.protocols.http2_frames import (
     encode_frame,
     encode_headers,
 )
+from splitbrain.substrates.proxy.protocols.http_calls import Headers, body_may_be_late
 
 _HTTP_ERROR = ((b":status", b"503"), (b"content-length", b"0"))
 _GRPC_HEAD = ((b":status", b"200"), (b"content-type", b"application/grpc"))
@@ -34,6 +35,7 @@ class Http2Responder:
         self._last_stream_id = 0
         self._has_response: dict[int, bool] = {}  # for each open stream
         self._failed: set[int] = set()
+        self._uploading: set[int] = set()  # failed streams that have not got their error yet
         # A peer's preface must be the first thing that it receives.
         self._before_preface: dict[Side, list[Delivery]] = {"request": [], "reply": []}
 
@@ -48,18 +50,24 @@ class Http2Responder:
             return None
         self._failed.add(stream_id)
         self._forget(stream_id)
-        headers: tuple[tuple[bytes, bytes], ...] = _HTTP_ERROR
+        if call.protocol != "grpc" and not server_has_stream:
+            self._uploading.add(stream_id)
+            return []
+        headers: Headers = _HTTP_ERROR
         has_response = self._has_response.pop(stream_id, False)
         if call.protocol == "grpc":
             headers = _GRPC_ERROR if has_response else _GRPC_HEAD + _GRPC_ERROR
-        error = encode_headers(stream_id, headers, ends_stream=True)
-        # This tells the client to stop sending, without invalidating the response.
-        error += encode_frame(frames.RST_STREAM, stream_id, _NO_ERROR)
-        output = self._insert(error, "reply")
+        output = self._respond(stream_id, headers)
         if server_has_stream:
             cancellation = encode_frame(frames.RST_STREAM, stream_id, _CANCEL)
             output += self._insert(cancellation, "request")
         return output
+
+    def _respond(self, stream_id: int, headers: Headers) -> list[Delivery]:
+        response = encode_headers(stream_id, headers, ends_stream=True)
+        # This stops the client from sending more, without invalidating the response.
+        reset = encode_frame(frames.RST_STREAM, stream_id, _NO_ERROR)
+        return self._insert(response + reset, "reply")
 
     def discards(self, call: Call, side: Side) -> bool:
         return call.stream_id in self._failed
@@ -92,13 +100,33 @@ class Http2Responder:
                 self._has_response[stream_id] = True
 
     def _discard(self, frame: Frame, side: Side) -> list[Delivery]:
-        if frame.kind != frames.DATA or not frame.length:
-            return []
-        credit = encode_frame(frames.WINDOW_UPDATE, 0, frame.length.to_bytes(4))
-        return self._insert(credit, "reply" if side == "request" else "request")
+        output, stream_id = [], frame.stream_id
+        if frame.kind == frames.DATA and frame.length:
+            sender: Side = "reply" if side == "request" else "request"
+            size = frame.length.to_bytes(4)
+            output += self._insert(encode_frame(frames.WINDOW_UPDATE, 0, size), sender)
+            if stream_id in self._uploading and not frame.ends_stream:
+                output += self._insert(
+                    encode_frame(frames.WINDOW_UPDATE, stream_id, size), sender
+                )
+        if stream_id in self._uploading and not _upload_continues(frame):
+            self._uploading.remove(stream_id)
+            output += self._respond(stream_id, _HTTP_ERROR)
+        return output
 
     def _insert(self, data: bytes, side: Side) -> list[Delivery]:
         if side in self._before_preface:
             self._before_preface[side].append((side, data))
             return []
         return [(side, data)]
+
+
+def _upload_continues(frame: Frame) -> bool:
+    """Return whether the client will finish its request without a response.
+
+    Some clients, such as curl 7, lose a response that arrives during an upload.
+    """
+    if frame.kind == frames.HEADERS and not frame.ends_stream:
+        headers = dict(frame.headers)
+        return b"content-length" in headers and not body_may_be_late(headers)
+    return not frame.ends_stream

@@ -18,15 +18,17 @@ class Http2Stream:
     Attributes:
         pending: the call that awaits its reply.
         opening: withholds the request's HEADERS until its call is marked.
+        request_slot: the frame before which the first call is marked.
     """
 
     def __init__(self) -> None:
         self.pending: Call | None = None
         self.opening: Wait | None = None
+        self.request_slot: Slot | None = None
 
     @property
-    def is_opening(self) -> bool:
-        return self.opening is not None and not self.opening.is_over
+    def is_withheld(self) -> bool:
+        return self.request_slot is not None and not self.request_slot.is_forwarded
 
     def from_client(self, slot: Slot) -> None:
         """Handle a HEADERS or DATA frame."""
@@ -61,14 +63,27 @@ class PlainStream(Http2Stream):
         self._method = method
         self._request, self._response = Body(BODY_BYTES_MAX), Body(BODY_BYTES_MAX)
         self._responding: Wait | None = None
+        self._headers: dict[bytes, bytes] = {}
 
     def from_client(self, slot: Slot) -> None:
         if self.opening is None:
+            self._headers = dict(slot.frame.headers)
             self.opening = slot.withhold(lambda: self._mark_request(slot))
+        elif http_calls.is_stream(self._headers, self._request, self.opening):
+            self._mark_streamed(slot)
         _collect(slot, self._request, self.opening)
 
+    def _mark_streamed(self, slot: Slot) -> None:
+        if slot.frame.kind == DATA and slot.frame.payload:
+            part = Body(BODY_BYTES_MAX)
+            part.add(slot.frame.payload)
+            part.is_complete = True
+            call = http_calls.new_message(self._method, self._headers.get(b":path", b""), part)
+            call.stream_id = slot.frame.stream_id
+            slot.marks.append(call)
+
     def _mark_request(self, slot: Slot) -> None:
-        target = dict(slot.frame.headers).get(b":path", b"")
+        target = self._headers.get(b":path", b"")
         call = http_calls.new_call(self._method, target)
         call.content = self._request.content(http_calls.head_values(target, slot.frame.headers))
         call.stream_id = slot.frame.stream_id

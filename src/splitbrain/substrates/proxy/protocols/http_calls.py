@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from splitbrain.substrates.proxy.protocols.base import Call
 from splitbrain.substrates.proxy.protocols.shapes import mask_path, shorten
+from splitbrain.substrates.proxy.protocols.stream import Wait
 
 Headers = Iterable[tuple[bytes, bytes]]
 
@@ -64,6 +65,19 @@ def new_call(method: str, target: bytes) -> Call:
     if path and method != "CONNECT":
         shape = shorten(f"{method} {mask_path(path[1] or '/')}")
     return Call("http", shape, writes=method not in READS, accepts_error=True)
+
+
+def new_message(method: str, target: bytes, part: Body) -> Call:
+    """Return the call for a part of a streamed request."""
+    shape = shorten(f"{new_call(method, target).shape} send")
+    return Call("http", shape, has_reply=False, content=part.content(head_values(target, ())))
+
+
+def is_stream(headers: dict[bytes, bytes], body: Body, wait: Wait) -> bool:
+    """Return whether an upload of unknown length has paused until its wait expired."""
+    if b"content-length" in headers or body_may_be_late(headers):
+        return False
+    return wait.is_over and not body.is_too_long
 
 
 def head_values(target: bytes, headers: Headers) -> bytes:
