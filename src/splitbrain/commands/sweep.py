@@ -29,8 +29,8 @@ _SETTINGS = (
         str,
         "NAMES",
         (
-            "Comma-separated faults to inject, or none. Default: lost-reply, kill, dropped-request, "
-            "late-request, pause and partition."
+            "Comma-separated faults to inject, or none. Default: lost-reply, kill, error-reply, "
+            "dropped-request, rejected-request, late-request, pause, partition and silent-partition."
         ),
     ),
     (
@@ -71,7 +71,10 @@ _SETTINGS = (
         "--occurrences",
         _COUNT,
         "N",
-        "Number of identical calls that get faults, besides the last one. Default: 5.",
+        (
+            "Number of identical calls that get every fault, besides the last one. Further writes "
+            "get two faults, and further reads get none. Default: 5."
+        ),
     ),
 )
 
@@ -92,7 +95,7 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
             *("--load", "--system", "--compose"),
             *("--protect", "--setup", "--role", "--preload"),
         ),
-        "Search": (*(flag for flag, *_ in _SETTINGS), "--startup"),
+        "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup"),
         "Output": ("--junit", "--results-dir", "--json"),
     },
     exit_codes={
@@ -154,6 +157,13 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     "get no faults. Repeatable. Default: the role follows from what the service runs.",
 )
 @_settings
+@click.option(
+    "--exclude",
+    multiple=True,
+    metavar="PATTERN",
+    help="Calls that get no faults, such as 'web->metrics' or 'POST /v1/traces'. The only wildcard "
+    "is *. The verdict lists these calls. Repeatable.",
+)
 @click.option(
     "--startup/--no-startup",
     default=None,

@@ -24,18 +24,24 @@ Event = Mapping[str, Any]
 FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "lost-reply": ("lost reply", "lost replies"),
     "kill": ("kill", "kills"),
+    "error-reply": ("error reply", "error replies"),
     "dropped-request": ("dropped request", "dropped requests"),
+    "rejected-request": ("rejected request", "rejected requests"),
     "late-request": ("late request", "late requests"),
     "pause": ("pause", "pauses"),
     "partition": ("partition", "partitions"),
+    "silent-partition": ("silent partition", "silent partitions"),
 }
 _FAULT_TEXTS: Final = {
     "lost-reply": "the reply was lost",
     "kill": "{node} was killed before it got the reply",
     "dropped-request": "the request was dropped",
+    "error-reply": "it was executed, but answered with an error",
+    "rejected-request": "it was answered with an error, and not executed",
     "late-request": "the request arrived late",
     "pause": "{node} was paused before the request arrived",
     "partition": "{caller} was partitioned from {callee}",
+    "silent-partition": "the connections from {caller} to {callee} stalled",
 }
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
@@ -79,8 +85,15 @@ def faults_text(faults: Sequence[str]) -> str:
     >>> faults_text(["kill", "lost-reply", "kill"])
     '2 kills and a lost reply'
     """
-    nouns = ((FAULT_NOUNS[name], count) for name, count in Counter(faults).items())
-    return and_list([f"a {one}" if n == 1 else f"{n} {many}" for (one, many), n in nouns])
+    texts = []
+    for name, count in Counter(faults).items():
+        one, many = FAULT_NOUNS[name]
+        texts.append(with_article(one) if count == 1 else f"{count} {many}")
+    return and_list(texts)
+
+
+def with_article(noun: str) -> str:
+    return f"an {noun}" if noun.startswith(tuple("aeiou")) else f"a {noun}"
 
 
 def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:

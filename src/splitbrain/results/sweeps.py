@@ -40,6 +40,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         is_recovery: whether it occurs only after a fault.
         is_startup: whether a program causes it while it starts, before the test.
         skipped: why it gets no faults, if it gets none.
+        count: how many such calls a skipped row stands for, in the attempt that had the most.
     """
 
     caller: str
@@ -53,6 +54,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_recovery: bool = False
     is_startup: bool = False
     skipped: str = ""
+    count: int = 1
 
 
 class PlannedFault(msgspec.Struct, frozen=True, kw_only=True):

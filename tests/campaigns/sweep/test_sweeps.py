@@ -11,6 +11,7 @@ from xml.etree import ElementTree
 
 import pytest
 
+from splitbrain.nemesis.call_actions import ERROR_FAULTS
 from splitbrain.substrates.tools.procfs import find_program, read_process
 
 pytestmark = [
@@ -62,11 +63,11 @@ def require(directory, expected, *options):
 def test_each_kind_of_verdict_under_xdist(project):
     expected = {
         "retried_increment": "failure INVALID: the test failed after a lost reply\n.*INCRBY visits",
-        "single_increment": "VALID: the test passed with 4 faults at 1 call\n",
+        "single_increment": "VALID: the test passed with 5 faults at 1 call\n",
         "wrong_without_faults": "failure INVALID: the test failed without any fault",
         "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
         "no_call": "failure UNKNOWN: the test's actions caused no call",
-        "no_time": "failure UNKNOWN: the time ran out with 4 attempts left",
+        "no_time": "failure UNKNOWN: the time ran out with 5 attempts left",
         "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
         "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
         "slow_recovery": "VALID: .*skipped +the faults kill, ",
@@ -156,7 +157,7 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert (json.loads(done.stdout)["verdict"], done.returncode) == (verdict, code)
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
-    assert struck == ({"lost-reply"} if code else set(record["faults"]))
+    assert struck == ({"lost-reply"} if code else set(record["faults"]) - ERROR_FAULTS)
 
 
 def test_heal_stops_the_action_of_a_sweep_that_was_killed(project):

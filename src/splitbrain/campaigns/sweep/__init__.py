@@ -2,12 +2,18 @@
 
 settings.py     what the user can adjust
 handle.py       ``Sweep``, the object that the test uses
-execution.py    the sequence of attempts, with their retries and confirmations
-plan.py         chooses the next attempt (pure)
+execution.py    runs and stores the attempts
+search.py       the sequence of attempts, with their retries and confirmations
+plan.py         orders the attempts (pure)
+selection.py    decides how many faults each call gets (pure)
+ledger.py       accounts for every call, by its faults or by a reason (pure)
+gaps.py         finds what may have written without a fault, including ``leaks.py`` (pure)
 verdict.py      the verdict of all attempts (pure)
 attempt.py      one execution of the test, which ``storage.py`` writes as a run directory
-calls.py        the names of calls, and the points at which faults strike (pure)
-traffic.py      counts the calls of an attempt, and recognizes when only idle ones remain
+calls.py        the calls of an attempt, and the faults at them (pure)
+traffic.py      numbers the calls of an attempt, apart from the ``exclusions.py``
+idle.py         recognizes polls and heartbeats (pure)
+triggers.py     selects the calls that the proxy holds
 faults.py       injects the faults
 programs.py     waits for the application's processes to start, and restarts them
 startup.py      starts them in order before the test, with or without a fault

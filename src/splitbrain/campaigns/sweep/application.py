@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
 
@@ -128,7 +128,3 @@ def _is_active(pid: int) -> bool:
                 if file.read().rpartition(b") ")[2][:1] in (b"R", b"D"):
                     return True
     return False
-
-
-Clock = Callable[[], int]
-"""Returns the nanoseconds since an attempt began."""

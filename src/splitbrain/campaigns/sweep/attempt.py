@@ -6,26 +6,26 @@ import asyncio
 import itertools
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Point, Schedule
+from splitbrain.campaigns.sweep.application import Application, Bypass
+from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.race import Race
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.startup import Startup
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState, Trigger
+from splitbrain.nemesis.call_points import Point
+from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
-_IDLE_S: Final = 2.2
-"""How long the first attempt watches the application before the test, to learn its idle calls."""
 _RECHECK_S: Final = 0.25
 _HUNG_S: Final = 30.0
 _PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
@@ -45,17 +45,39 @@ class Wait:
     tried_s: float = 0.0
 
 
+class Study(NamedTuple):
+    """How an attempt without faults learns what the application does by itself.
+
+    Attributes:
+        idle_s: how long it watches the application before the test.
+        pauses_s: how long it waits after each action, before the test can make a call.
+    """
+
+    idle_s: float
+    pauses_s: Sequence[float] = ()
+
+
 class Attempt:
     """The state of one attempt.
 
+    The application is *quiet* when no fault is active or due, no program is starting or computing,
+    no call other than an idle one is waiting for its reply, and none has occurred for ``_quiet_s``.
+    A check passes only if the application was quiet both before and after its try, or is *late*: it
+    has only repeated itself for so long that it will probably never be quiet.
+
     Args:
-        stages: how many checks had passed before each point in earlier attempts.
+        recorded: the call that was at each point in earlier attempts.
         is_patient: whether a failing check gets ``PATIENCE`` times ``recovery_s``.
 
     Attributes:
         ops: the history so far.
         is_settled: false if a check passed although the application was still making calls.
-        has_trailing_calls: whether the application made calls after the test had ended.
+        trailing_calls: in a study, the calls that the application made after the test had ended.
+        paused_calls: the calls during the pauses of a study.
+        gaps_s: the time from the end of each action to the next one, or to the end of the test.
+        bypasses: what has bypassed the proxy in the phases ``startup``, ``idle`` and ``test``.
+        plumbing: how many exchanges were not calls.
+        ready_ns: when the application was ready for the test.
     """
 
     def __init__(
@@ -65,29 +87,40 @@ class Attempt:
         habits: Habits,
         schedule: Schedule,
         *,
-        stages: Mapping[Point, int],
+        recorded: Mapping[Point, Observed],
         is_patient: bool,
+        study: Study | None,
     ) -> None:
         self.application, self.settings, self.schedule = application, settings, schedule
-        self._stages, self._is_patient, self._habits = stages, is_patient, habits
+        self._recorded, self._is_patient, self._habits = recorded, is_patient, habits
+        self._study = study
         self._began_ns = time.monotonic_ns()
         self.ops: list[Op] = []
         self.choices: list[Choice] = []
-        self.traffic = Traffic(application, habits, self.time_ns)
+        self.traffic = Traffic(application, habits, self._began_ns, is_learning=bool(study))
         self.programs = Programs(application, habits, self.traffic, self._on_exit)
+        self._triggers = Triggers(
+            schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
+        )
         self.faults = Faults(
             schedule.steps,
             application,
             self.programs,
-            self.traffic,
+            self._triggers,
             stall_s=settings.stall_s,
             record=partial(self.record, NEMESIS, "info"),
         )
         self.processes = itertools.count(1)
-        self.is_settled, self.has_trailing_calls, self.has_raced = True, False, False
+        self.is_settled, self.has_raced = True, False
+        self.trailing_calls: list[Observed] = []
+        self.paused_calls: list[Observed] = []
+        self.gaps_s: list[float] = []
+        self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
+        self.plumbing = self.ready_ns = self.ended_ns = 0
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
-        self._is_over = self._is_checked = self._is_first = False
+        self._action_ended_s = 0.0
+        self._is_over = self._is_checked = self._was_blocked = False
 
     @property
     def _quiet_s(self) -> float:
@@ -119,48 +152,90 @@ class Attempt:
     def _on_exit(self, node: str) -> None:
         self.record(NEMESIS, "info", EXITED, {"node": node})
 
-    async def start(self, *, is_first: bool, is_repetition: bool, may_preload: bool) -> None:
+    async def start(self, *, is_repetition: bool, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
-        self._is_first = is_first
-        links, has_programs = list(self.application.links), bool(self.application.programs)
-        self.application.proxies.set_triggers([Trigger(id=1, links=frozenset(links))])
-        await self.application.proxies.watch(links, self._on_call, connections=has_programs)
+        application = self.application
+        links, has_programs = list(application.links), bool(application.programs)
+        early_steps = [step for step in self.schedule.steps if step.point.is_startup]
+        self._triggers.update(early_steps, may_act=False)
+        await application.proxies.watch(links, self._on_call, connections=has_programs)
         recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
         startup = Startup(
             self.programs, self.faults, self.traffic, self._habits, recovery_s=recovery_s
         )
-        await startup.run(self.application, may_preload=may_preload)
+        await startup.run(application, may_preload=may_preload)
+        self._triggers.update((), may_act=False)
         self._supervisor.append(start_task(self._supervise()))
-        if is_first and has_programs:
-            since_ns, self.traffic.learns_idle = self.time_ns(), True
-            await asyncio.sleep(_IDLE_S)
-            self.traffic.learns_idle = False
-            self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
+        self.ready_ns = self.time_ns()
+        if self._study and has_programs:
+            await self._watch_idle_calls(self._study.idle_s)
+
+    async def _watch_idle_calls(self, duration_s: float) -> None:
+        await self._collect_bypasses("startup")
+        self._habits.idle.begin_attempt()
+        since_ns, self.traffic.is_watching = self.time_ns(), True
+        await asyncio.sleep(duration_s)
+        self.traffic.is_watching = False
+        self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
+        await self._collect_bypasses("idle")
+
+    async def _collect_bypasses(self, phase: str) -> None:
+        """Checks and fixtures may connect wherever they like, because their calls get no faults."""
+        for bypass in await self.application.bypasses():
+            if bypass.caller != CLIENT or self.traffic.actions:
+                self.bypasses[phase].add(bypass)
 
     def _on_call(self, held: HeldCall) -> None:
-        caller = self.application.links[held.link][0]
+        proxies, caller = self.application.proxies, self.application.links[held.link][0]
         if self._is_over or (held.shape == CONNECT and caller not in self.traffic.starting):
-            self.application.proxies.release(held)
+            proxies.release(held)
             return
-        self.application.proxies.keep(held)
-        call, point = self.traffic.observe(held)
-        proceed = partial(self._proceed, held, call, point)
-        if self._race is not None and not call.is_observer:
+        call, points = self.traffic.observe(held)
+        self._triggers.compare(held, points)
+        is_held = proxies.keep(held)
+        if held.state == "held" and not is_held:
+            self._was_blocked, points = True, []
+        proceed = partial(self._proceed, held, call, points)
+        is_ordered = is_held or held.side == "abandoned"
+        if self._race is not None and is_ordered and not call.is_observer:
             self._race.hold(held.side, call, proceed)
         else:
             proceed()
 
-    def _proceed(self, held: HeldCall, call: Observed, point: Point | None) -> None:
+    def _proceed(self, held: HeldCall, call: Observed, points: Sequence[Point]) -> None:
         if held.side == "request" and call.actor:
             call.sent_ns = self.time_ns()
-        if held.side != "abandoned" and not (point and self.faults.strike(held, call, point)):
+        step = self.faults.step_at(points)
+        if step is not None and held.state != "forwarded":
+            self.traffic.has_fault = True
+            self.faults.strike(step, held, call)
+            if not step.point.is_startup:
+                self._update_triggers(may_act=bool(self.traffic.actions))
+        else:
             self.application.proxies.release(held)
 
+    def _update_triggers(self, *, may_act: bool) -> None:
+        steps = [step for step in self.faults.waiting if not step.point.is_startup]
+        self._triggers.update(steps, may_act=may_act, is_racing=self._race is not None)
+
     async def begin_action(self) -> None:
-        if not self.traffic.is_armed:
+        """The triggers must be in place before any call counts."""
+        traffic, proxies = self.traffic, self.application.proxies
+        self._end_gap()
+        await self._collect_bypasses("test" if traffic.is_armed else "startup")
+        self._update_triggers(may_act=bool(traffic.actions))
+        await proxies.catch_up()
+        if not traffic.is_armed:
             self._check_preparations()
         self._is_checked = False
-        self.traffic.begin_action()
+        traffic.begin_action()
+        self._update_triggers(may_act=True)
+        await proxies.catch_up()
+
+    def _end_gap(self) -> None:
+        if self._action_ended_s:
+            self.gaps_s.append(time.monotonic() - self._action_ended_s)
+            self._action_ended_s = 0.0
 
     def _check_preparations(self) -> None:
         """A test need not expect its preparations to fail, but a fault in a startup can cause that."""
@@ -173,9 +248,18 @@ class Attempt:
 
     async def end_action(self) -> None:
         """Wait until no fault is active, so that the test's next statement can reach the services."""
-        self.traffic.end_action()
+        traffic = self.traffic
+        await self._collect_bypasses("test")
+        self._update_triggers(may_act=traffic.actions > 1)
+        await self.application.proxies.catch_up()
+        traffic.end_action()
+        if self._study and len(self.gaps_s) < len(self._study.pauses_s):
+            known = len(traffic.all_calls)
+            await asyncio.sleep(self._study.pauses_s[len(self.gaps_s)])
+            self.paused_calls += traffic.all_calls[known:]
         while self._is_disturbed():  # noqa: ASYNC110 - exits can only be polled
             await asyncio.sleep(POLL_S)
+        self._action_ended_s = time.monotonic()
 
     def _is_disturbed(self) -> bool:
         self.programs.supervise()
@@ -213,22 +297,38 @@ class Attempt:
     async def run_race(self, race: Race) -> None:
         self._race = race
         try:
+            self._update_triggers(may_act=False)
+            await self.application.proxies.catch_up()
             await race.run()
         finally:
             self._race = None
 
     def _calm_since(self, wait: Wait) -> float:
         """Return the time from which the deadlines of a check count."""
-        return max(wait.began_s, self.faults.healed_s, self.programs.recovered_s)
+        due_s = self._due_s() or 0.0
+        return max(wait.began_s, self.faults.healed_s, self.programs.recovered_s, due_s)
+
+    def _due_s(self) -> float | None:
+        """Return when the calls of the faults that should precede this check are expected, if any."""
+        times_s = []
+        for step in self.faults.waiting:
+            call = self._recorded.get(step.point)
+            if call is None:
+                times_s.append(0.0)
+            elif call.stage <= self.traffic.stage:
+                times_s.append(self.traffic.armed_s + call.delay_s)
+        return max(times_s, default=None)
+
+    def _is_waiting(self) -> bool:
+        has_call = self.traffic.is_waiting(self._ago_ns(self.settings.recovery_s))
+        return has_call or bool(self.programs.starting)
 
     def _quiet_in(self, wait: Wait) -> float:
         """Return how long it takes at least until the application counts as quiet."""
         traffic, now_s = self.traffic, time.monotonic()
-        is_fault_due = any(
-            self._stages.get(step.point, 0) <= traffic.stage for step in self.faults.waiting
-        )
-        if traffic.is_waiting() or self.programs.starting:
+        if self._is_waiting():
             return POLL_S
+        is_fault_due = self._due_s() is not None
         if is_fault_due and now_s < self._calm_since(wait) + self.settings.recovery_s:
             return POLL_S
         last_s = max(traffic.active_s, self.faults.healed_s, self.programs.recovered_s)
@@ -237,10 +337,17 @@ class Attempt:
     def _is_late(self, wait: Wait) -> bool:
         """Whether the application has only repeated itself for too long to wait for quiet."""
         calm_s, recovery_s = self._calm_since(wait), self.settings.recovery_s
-        if self.traffic.is_waiting() or self.programs.starting:
+        if self._is_waiting():
             return time.monotonic() > calm_s + PATIENCE * recovery_s
         latest_s = min(max(calm_s, self.traffic.novel_s), calm_s + (PATIENCE - 1) * recovery_s)
-        return time.monotonic() > latest_s + max(recovery_s, 2 * self._quiet_s)
+        return time.monotonic() > latest_s + self._repetition_s
+
+    @property
+    def _repetition_s(self) -> float:
+        return max(self.settings.recovery_s, 2 * self._quiet_s)
+
+    def _ago_ns(self, seconds: float) -> int:
+        return self.time_ns() - round(seconds * 1e9)
 
     async def await_quiet(self, wait: Wait) -> None:
         """Wait until a check should be tried."""
@@ -257,6 +364,7 @@ class Attempt:
 
     async def is_decided(self, wait: Wait, *, has_passed: bool) -> bool:
         """Return whether the latest try of a check is final."""
+        await self.application.proxies.catch_up()
         if self._is_disturbed():
             return False
         if not has_passed:
@@ -265,10 +373,12 @@ class Attempt:
         if self.traffic.active_s > wait.tried_s or self._quiet_in(wait) > 0:
             if not self._is_late(wait):
                 return False
-            if self._is_first:
-                self.traffic.learn_polls(self.time_ns() - round(self.settings.recovery_s * 5e8))
+            if self._study:
+                self.traffic.learn_polls(self._ago_ns(self._repetition_s))
             else:
                 self.is_settled = False
+        elif self._study:
+            self.traffic.review_polls(self._ago_ns(self._quiet_s))
         self.traffic.stage += 1
         self._is_checked = True
         return True
@@ -279,13 +389,17 @@ class Attempt:
     async def finish(self, failure: tuple[OpType, str] | None) -> None:
         """End the attempt, given how the test's own statements have failed, if they have."""
         try:
+            self._end_gap()
+            self.plumbing = await self.application.proxies.catch_up()
+            self.ended_ns = self.time_ns()
             if failure is not None:
                 # Before the first action, a failure says nothing about the application.
                 kind = failure[0] if self.traffic.is_armed else "info"
                 self.record(0, "invoke", CHECK, {"name": ""})
                 self.record(0, kind, CHECK, {"name": ""}, failure[1])
-            elif self._is_first and self.traffic.is_armed and not self._is_checked:
+            elif self._study and self.traffic.is_armed and not self._is_checked:
                 await self._look_for_trailing_calls()
+            await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
             self.programs.supervise()
             await asyncio.sleep(0)  # records an exit that has just been noticed
             for node in () if self.programs.is_recovering else self.programs.starting:
@@ -296,6 +410,12 @@ class Attempt:
             await self._disarm()  # the programs keep running for the teardown of fixtures
 
     def _misses(self) -> Iterator[str]:
+        has_kept_lock = self._was_blocked and (self.faults.waiting or self.schedule.order)
+        if has_kept_lock:
+            yield (
+                "a call could not be held for a kill, a pause or a race, because the test kept "
+                "Python's global interpreter lock; perform the action in a subprocess"
+            )
         for step in self.faults.waiting:
             yield f"the fault {step.fault} found no call at {step.point}"
         order = self.schedule.order
@@ -303,16 +423,19 @@ class Attempt:
             yield f"the race did not follow the order {order}, because its calls vary"
 
     async def _look_for_trailing_calls(self) -> None:
-        calls, ended_ns = self.traffic.calls, self.time_ns()
-        await self.await_quiet(Wait(time.monotonic()))
-        self.has_trailing_calls = any(
-            call.has_effect and (call.replied_ns or 0) > ended_ns for call in calls
-        )
-        calls[:] = (call for call in calls if call.sent_ns <= ended_ns)
+        calls, wait = self.traffic.calls, Wait(time.monotonic())
+        await self.await_quiet(wait)
+        if self._quiet_in(wait) > 0:
+            self.traffic.learn_polls(self._ago_ns(self._repetition_s))
+        self.trailing_calls = [
+            call for call in calls if (call.replied_ns or call.sent_ns) > self.ended_ns
+        ]
+        calls[:] = (call for call in calls if call.sent_ns <= self.ended_ns)
 
     async def _disarm(self) -> None:
         if not self._is_over:
             self._is_over = True
+            self._triggers.update((), may_act=False)
             await end_tasks(self._supervisor)
             await self.faults.close()
 

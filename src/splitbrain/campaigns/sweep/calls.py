@@ -1,13 +1,8 @@
-"""The names of calls, and the points at which faults strike.
-
-A call is identified by its caller, its callee, its shape, the class of its reply, and its
-occurrence. Callers are services rather than nodes, because either replica may get the work.
+"""The calls of an attempt, and the faults that it injects at them.
 
 >>> step = Step.parse("kill at after-request(worker->bank POST /charges => data)#2")
->>> step.point.name.callee, step.point.occurrence
-('bank', 2)
->>> str(step)
-'kill at after-request(worker->bank POST /charges => data)#2'
+>>> step.fault, step.point.occurrence
+('kill', 2)
 """
 
 from __future__ import annotations
@@ -17,58 +12,26 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.errors import RequestError
+from splitbrain.nemesis.call_actions import CALL_FAULTS
+from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
 
 CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
-BEFORE, AFTER = "before", "after"
 FAULT_SIDES: Final = {
     "lost-reply": AFTER,
     "kill": AFTER,
-    "dropped-request": BEFORE,
-    "late-request": BEFORE,
+    **CALL_FAULTS,
     "pause": BEFORE,
     "partition": BEFORE,
+    "silent-partition": BEFORE,
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied."""
 PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
+UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
+"""The protocols whose calls are only exchanges of bytes, with their descriptions."""
 
-_STEP: Final = re.compile(
-    r"([a-z-]+) at (before|after)-request\((\S+?)->(\S+) (.+?)(?: => (data|empty|error))?\)"
-    r"#([1-9]\d{0,8})"
-    f"({DURING_STARTUP})?"
-)
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
-
-
-class Name(NamedTuple):
-    """What is known of a call before its reply."""
-
-    caller: str
-    callee: str
-    shape: str
-
-    def __str__(self) -> str:
-        return f"{self.caller}->{self.callee} {self.shape}"
-
-
-class Point(NamedTuple):
-    """A trigger point. ``outcome`` is empty before the request.
-
-    Occurrences count from the test's first action, or for ``is_startup`` from the attempt's start.
-    """
-
-    side: str
-    name: Name
-    outcome: str
-    occurrence: int
-    is_startup: bool = False
-
-    def __str__(self) -> str:
-        outcome = self.outcome and f" => {self.outcome}"
-        phase = DURING_STARTUP * self.is_startup
-        return f"{self.side}-request({self.name}{outcome})#{self.occurrence}{phase}"
 
 
 class Step(NamedTuple):
@@ -79,21 +42,18 @@ class Step(NamedTuple):
 
     @classmethod
     def parse(cls, text: str) -> Step:
-        match = _STEP.fullmatch(text)
-        if (
-            not match
-            or FAULT_SIDES.get(match[1]) != match[2]
-            or bool(match[6]) != (match[2] == AFTER)
-        ):
+        fault, _, at = text.partition(" at ")
+        try:
+            point = Point.parse(at)
+        except RequestError:
+            point = None
+        if point is None or FAULT_SIDES.get(fault) != point.side:
             raise RequestError(
                 f"invalid attempt {text!r}: expected a value from the command that a failing sweep "
                 "prints, such as 'kill at after-request(web->db COMMIT[INSERT t] => data)#1' or "
                 "'order ABB'"
             )
-        name = Name(match[3], match[4], match[5])
-        return cls(
-            match[1], Point(match[2], name, match[6] or "", int(match[7]), bool(match[8]))
-        )
+        return cls(fault, point)
 
     def __str__(self) -> str:
         return f"{self.fault} at {self.point}"
@@ -128,16 +88,21 @@ class Schedule(NamedTuple):
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class Observed:
-    """A call during an attempt.
+    """A call during an attempt. ``substrates.proxy.HeldCall`` describes the remaining attributes.
 
     Attributes:
         node: the caller's node. ``target`` is the callee's.
         before: its point before the request, if faults could strike when it was sent.
         after: its point after the reply, if there was one.
         stage: how many ``eventually`` checks had passed.
-        is_poll: whether the same request also occurs while the application is idle.
+        delay_s: how long after the start of the first action it occurred.
+        is_idle: whether the same request and reply also occur while the application is idle.
+        is_poll: whether the same request does.
         is_observer: whether a check or a fixture caused it, so that it is not swept.
         is_startup: whether the startup of a program caused it, before the test.
+        is_excluded: whether the setting ``exclude`` selects it.
+        is_in_action: whether an action was running when it was sent or answered.
+        follows_fault: whether a fault had struck before it ended.
         actor: the letter of the racing request that caused it.
     """
 
@@ -147,16 +112,25 @@ class Observed:
     protocol: str
     writes: bool
     sent_ns: int
+    may_write: bool = False
+    has_reply: bool = True
+    accepts_error: bool = False
+    request_digests: tuple[str, ...] = ()
+    reply_digests: tuple[str, ...] = ()
     replied_ns: int | None = None
     before: Point | None = None
     after: Point | None = None
     outcome: str = ""
     status: str = ""
     stage: int = 0
+    delay_s: float = 0.0
     is_idle: bool = False
     is_poll: bool = False
     is_observer: bool = False
     is_startup: bool = False
+    is_excluded: bool = False
+    is_in_action: bool = False
+    follows_fault: bool = False
     fault: str = ""
     actor: str = ""
 
@@ -168,8 +142,33 @@ class Observed:
         return point
 
     @property
+    def kind(self) -> tuple[Name, str]:
+        return self.name, self.outcome
+
+    @property
+    def signature(self) -> tuple[Name, str]:
+        """The name, and the words of the request. It distinguishes the methods of one endpoint."""
+        return self.name, self.request_digests[-1] if self.request_digests else ""
+
+    @property
     def has_effect(self) -> bool:
-        return self.writes and self.outcome == "data" and not self.is_idle
+        """A guess, which may only order the attempts."""
+        is_executed = self.outcome == "data" or not self.has_reply
+        return self.writes and is_executed and not self.is_idle
+
+    @property
+    def is_possible_write(self) -> bool:
+        """Whether nothing rules out a lasting effect."""
+        return self.may_write or self.has_effect
+
+    @property
+    def needs_fault(self) -> bool:
+        """Whether the verdict is unknown if the call gets no fault and has no reason for that.
+
+        The test's author knows what its own GET requests do, and clients commonly cache them.
+        """
+        is_own_read = self.name.caller == CLIENT and not self.writes
+        return self.is_possible_write and not is_own_read and self.outcome != "error"
 
 
 class Choice(NamedTuple):

@@ -18,24 +18,23 @@ import asyncio
 import secrets
 import shutil
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, NamedTuple, Self
+from typing import Final, Self
 
 from msgspec.structs import replace
 
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import CLIENT, Observed, Schedule
+from splitbrain.campaigns.sweep.calls import Schedule
 from splitbrain.campaigns.sweep.handle import Sweep, failure_of
 from splitbrain.campaigns.sweep.loop import BackgroundLoop
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.search import NextAttempt, Search, Tried
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.storage import log_sizes, store_attempt
-from splitbrain.campaigns.sweep.traffic import Habits
-from splitbrain.campaigns.sweep.verdict import Findings, Finished, conclude
-from splitbrain.checkers.attempts import ACT, CHECK, NO_EFFECT, TEST_ERROR
+from splitbrain.campaigns.sweep.verdict import Finished, conclude
+from splitbrain.checkers.attempts import CHECK, NO_EFFECT
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NodeFailed
@@ -53,22 +52,7 @@ from splitbrain.results.sweeps import (
 from splitbrain.results.text import plural
 from splitbrain.runner.run import open_journal
 
-_TRIES: Final = 3
 _SAVE_INTERVAL_S: Final = 2.0
-
-
-class _Next(NamedTuple):
-    schedule: Schedule
-    purpose: Purpose
-
-
-class _Tried(NamedTuple):
-    attempt: Attempt
-    finished: Finished
-
-    @property
-    def result(self) -> AttemptResult | None:
-        return self.finished.record.result
 
 
 class Sweeper:
@@ -101,17 +85,13 @@ class Sweeper:
         kills_client: bool = False,
     ) -> None:
         self._application, self._settings, self._store = application, settings, store
-        self._only, self._repeat, self._progress = only, repeat, progress
-        self._plan = Plan(settings, application.protected, () if kills_client else (CLIENT,))
-        self._habits = Habits()
-        self._may_preload = settings.preload and only is None
-        self._findings = Findings(
-            is_single=only is not None, has_programs=bool(application.programs)
-        )
+        self._repeat, self._progress = repeat, progress
+        self._search = Search(application, settings, only=only, kills_client=kills_client)
+        self._plan, self._findings = self._search.plan, self._search.findings
         self._attempts: list[AttemptRecord] = []
-        self._search = self._search_all()
-        self._next: _Next | None = None
-        self._tried: _Tried | None = None
+        self._requests = self._search.attempts()
+        self._next: NextAttempt | None = None
+        self._tried: Tried | None = None
         self._current: tuple[Attempt, Sweep, dict[Path, int]] | None = None
         self._resources = ExitStack()
         self._began_s = self._saved_s = time.monotonic()
@@ -152,11 +132,13 @@ class Sweeper:
             self._loop.run(self._current[0].stop())
             self._current = None
         try:
-            self._next = self._search.send(self._tried) if self._tried else next(self._search)
+            self._next = (
+                self._requests.send(self._tried) if self._tried else next(self._requests)
+            )
         except StopIteration:
             return False
         now_s, count = time.monotonic(), len(self._attempts) + 1
-        schedule, purpose = self._next
+        schedule, purpose, _ = self._next
         total = "" if purpose == "recording" else f" of {count + len(self._plan)}"
         text = purpose if purpose in ("recording", "confirmation") else schedule.texts[-1]
         self._progress(f"attempt {count}{total}: {text}", now_s - self._began_s)
@@ -175,27 +157,23 @@ class Sweeper:
         attempt = Attempt(
             self._application,
             self._settings,
-            self._habits,
+            self._search.habits,
             self._next.schedule,
-            stages=self._plan.stages,
+            recorded=self._plan.ledger.recorded,
             is_patient=self._next.purpose != "confirmation",
+            study=self._next.study,
         )
         sweep = Sweep(attempt, self._loop)
         self._current = attempt, sweep, log_sizes(directory)
-        is_first = not self._attempts
         is_repetition = self._next.purpose in ("retry", "confirmation")
-        may_preload = self._may_preload and not is_repetition
+        may_preload = self._search.may_preload and not is_repetition
         try:
-            self._loop.run(
-                attempt.start(
-                    is_first=is_first, is_repetition=is_repetition, may_preload=may_preload
-                )
-            )
+            self._loop.run(attempt.start(is_repetition=is_repetition, may_preload=may_preload))
         except NodeFailed:
-            if is_first or not may_preload:
+            if not (self._attempts and may_preload):
                 raise
             self._loop.run(attempt.stop())
-            self._may_preload = False
+            self._search.may_preload = False
             return self.begin()
         return sweep
 
@@ -219,7 +197,7 @@ class Sweeper:
         assert self._current is not None
         assert self._next is not None
         assert self.directory is not None
-        (attempt, _, log_offsets), (schedule, purpose) = self._current, self._next
+        (attempt, _, log_offsets), (schedule, purpose, _) = self._current, self._next
         number = len(self._attempts) + 1
         result = store_attempt(attempt, attempt_directory(self.directory, number), log_offsets)
         outcome: AttemptResult = "missed" if result.reason == NO_EFFECT else "error"
@@ -236,7 +214,7 @@ class Sweeper:
         checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, schedule, result.sentence, result.details, waited_s)
-        self._tried = _Tried(attempt, finished)
+        self._tried = Tried(attempt, finished)
 
     def _open(self) -> Path:
         resources, store = self._resources, self._store
@@ -259,93 +237,6 @@ class Sweeper:
             await asyncio.gather(self._current[0].stop(), return_exceptions=True)
         await self._application.close()
 
-    def _search_all(self) -> Generator[_Next, _Tried, None]:
-        plan, findings = self._plan, self._findings
-        if not (yield from self._record()):
-            return
-        if self._only is not None:
-            yield from self._try(self._only, "sweep")
-            return
-        while findings.failure is None and len(plan):
-            if time.monotonic() > self._began_s + 60 * self._settings.minutes:
-                findings.obstacle = (
-                    "budget",
-                    f"the time ran out with {plural(len(plan), 'attempt')} left; raise minutes",
-                )
-                return
-            if attempt := (yield from self._try(schedule := plan.pop(), "sweep")):
-                traffic = attempt.traffic
-                calls = traffic.startup_calls if schedule.is_startup else traffic.calls
-                plan.add_recovery(schedule, calls)
-                if schedule.order:
-                    plan.add_orders(schedule.order, attempt.choices)
-
-    def _record(self) -> Generator[_Next, _Tried, bool]:
-        """Run the test without faults, plan the sweep, and return whether it can begin.
-
-        The first attempt warms up the test's own caches, and finds the idle calls.
-        """
-        findings, recordings = self._findings, list[Attempt]()
-        while len(recordings) < (1 if self._only else 3) + _differ(recordings[1:3]):
-            if (attempt := (yield from self._try(Schedule(), "recording"))) is None:
-                return False
-            recordings.append(attempt)
-            if obstacle := _obstacle(attempt):
-                findings.obstacle = obstacle
-                return False
-        calls = [each.traffic.calls for each in recordings[1:] or recordings]
-        self._habits.writes = [call for call in calls[-1] if _may_write(call)]
-        traffic = recordings[-1].traffic
-        findings.is_inspected = bool(traffic.stage or traffic.is_inspected)
-        findings.has_race = recordings[-1].has_raced
-        self._plan.add_recordings(calls, queues=self._only is None)
-        startups = [each.traffic.startup_calls for each in recordings]
-        self._plan.add_startups(startups, queues=self._only is None)
-        if self._only is None:
-            self._plan.add_orders("", recordings[-1].choices)
-            if not len(self._plan):
-                findings.obstacle = "vacuous", "none of the chosen faults applies to any call"
-        return findings.obstacle is None
-
-    def _try(
-        self, schedule: Schedule, purpose: Purpose
-    ) -> Generator[_Next, _Tried, Attempt | None]:
-        """Make an attempt, with any retries and confirmations. Return it if it has passed."""
-        findings = self._findings
-        tried = yield _Next(schedule, purpose)
-        is_suspect = self._may_preload and purpose == "recording" and len(self._attempts) > 1
-        if (
-            is_suspect and tried.result != "passed"
-        ):  # preloading may have broken the application
-            self._may_preload = False
-            tried = yield _Next(schedule, purpose)
-        had_error = tried.result == "error"
-        for _ in range(_retries(tried.result, schedule, purpose)):
-            if tried.result not in ("passed", "failed"):
-                tried = yield _Next(schedule, "retry")
-        if tried.result == "passed":
-            findings.passed += [schedule] * (schedule != Schedule())
-            findings.swallowed += any(
-                op.f == ACT and (op.error or "").startswith("AssertionError")
-                for op in tried.attempt.ops
-            )
-            findings.retried += had_error
-            findings.unsettled += not tried.attempt.is_settled
-            return tried.attempt
-        if tried.result == "failed":
-            for findings.repetitions in range(1, _TRIES + 1):
-                if (yield _Next(schedule, "confirmation")).result == "failed":
-                    findings.failure = tried.finished
-                    return None
-            findings.doubts.append(("unconfirmed", tried.finished))
-        elif tried.result == "error":
-            findings.doubts.append((TEST_ERROR, tried.finished))
-        elif len(schedule.steps) > 1 and self._only is None:
-            findings.unrepeated += 1
-        else:
-            findings.doubts.append((NO_EFFECT, tried.finished))
-        return None
-
     def _describe(self, schedule: Schedule, purpose: Purpose) -> AttemptRecord:
         faults = tuple(map(self._plan.describe, schedule.steps))
         return AttemptRecord(purpose=purpose, faults=faults, order=schedule.order)
@@ -354,7 +245,7 @@ class Sweeper:
         self._saved_s = time.monotonic()
         self.record = replace(
             self.record,
-            calls=tuple(self._plan.calls),
+            calls=tuple(entry.row for entry in self._plan.ledger.entries),
             attempts=tuple(self._attempts),
             remaining=tuple(self._describe(each, "sweep") for each in self._plan.remaining),
             seconds=round(self._saved_s - self._began_s, 1),
@@ -363,6 +254,8 @@ class Sweeper:
             write_sweep(self.directory, self.record)
 
     def _conclude(self) -> None:
+        if self._attempts:
+            self._findings.remarks += self._application.remarks()
         verdict, reason, sentence, lines = conclude(self._findings, self._plan, self._settings)
         shown, seconds = self._findings.shown, time.monotonic() - self._began_s
         self.record = replace(
@@ -377,41 +270,3 @@ class Sweeper:
         self._save()
         if self.directory is not None:
             write_sweep_page(self.directory)
-
-
-def _retries(result: AttemptResult | None, schedule: Schedule, purpose: Purpose) -> int:
-    """The call of a second fault has been seen only once, so it gets fewer chances to recur."""
-    if result == "missed":
-        return _TRIES - 1 if len(schedule.steps) < 2 else 1
-    return int(result == "error" and purpose != "recording")
-
-
-def _may_write(call: Observed) -> bool:
-    """A program's GET request can have an effect, although it should not."""
-    is_foreign = call.protocol == "http" and call.name.caller != CLIENT
-    return call.has_effect or (is_foreign and call.outcome == "data" and not call.is_idle)
-
-
-def _differ(recordings: Sequence[Attempt]) -> bool:
-    points = {
-        frozenset(call.point for call in each.traffic.calls if not call.is_idle)
-        for each in recordings
-    }
-    return len(points) > 1
-
-
-def _obstacle(recording: Attempt) -> tuple[str, str] | None:
-    """Return why a test that passes without faults cannot be swept."""
-    if not recording.traffic.is_armed:
-        return "vacuous", "the test has no action; perform one with sweep.act or sweep.race"
-    if all(call.is_idle for call in recording.traffic.calls):
-        return "vacuous", (
-            "the test's actions caused no call through the proxy; connect to the services at the "
-            "URLs that the sweep provides"
-        )
-    if recording.has_trailing_calls:
-        return "unchecked", (
-            "the application was still writing after the test had ended; check its result with "
-            "sweep.eventually"
-        )
-    return None

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import CLIENT, Observed, Point, Step
+from splitbrain.campaigns.sweep.calls import CLIENT, PROCESS_FAULTS, Observed, Step
 from splitbrain.campaigns.sweep.programs import Programs
-from splitbrain.campaigns.sweep.traffic import Traffic
+from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
-from splitbrain.substrates.proxy import HeldCall, LinkState
+from splitbrain.nemesis.call_actions import describe
+from splitbrain.nemesis.call_points import Point
+from splitbrain.substrates.proxy import HeldCall
 
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
@@ -47,7 +49,7 @@ class Faults:
         steps: Sequence[Step],
         application: Application,
         programs: Programs,
-        traffic: Traffic,
+        triggers: Triggers,
         *,
         stall_s: float,
         record: Record,
@@ -55,7 +57,7 @@ class Faults:
         self.waiting, self.struck = list(steps), list[Step]()
         self.healed_s = 0.0
         self.client: ClientProcess | None = None
-        self._application, self._programs, self._traffic = application, programs, traffic
+        self._application, self._programs, self._triggers = application, programs, triggers
         self._stall_s, self._record = stall_s, record
         self._tasks: list[asyncio.Task[None]] = []
 
@@ -63,16 +65,17 @@ class Faults:
     def is_active(self) -> bool:
         return not all(task.done() for task in self._tasks)
 
-    def strike(self, held: HeldCall, call: Observed, point: Point) -> bool:
-        """Take over a held call if a fault waits for this point, and return whether one did."""
-        step = next((step for step in self.waiting if step.point == point), None)
-        if step is not None:
-            self.waiting.remove(step)
-            self.struck.append(step)
-            call.fault = step.fault
-            fault_id = f"f{len(self.struck)}"
-            self._tasks.append(asyncio.create_task(self._inject(fault_id, step, held, call)))
-        return step is not None
+    def step_at(self, points: Collection[Point]) -> Step | None:
+        """Return the step that waits for one of these points."""
+        return next((step for step in self.waiting if step.point in points), None)
+
+    def strike(self, step: Step, held: HeldCall, call: Observed) -> None:
+        """Take over a call that is held, or on which the proxy has begun the step's action."""
+        self.waiting.remove(step)
+        self.struck.append(step)
+        call.fault = step.fault
+        fault_id = f"f{len(self.struck)}"
+        self._tasks.append(asyncio.create_task(self._inject(fault_id, step, held, call)))
 
     async def close(self) -> None:
         """End the faults that are still active, and raise the error of any that failed."""
@@ -87,7 +90,7 @@ class Faults:
         value = {
             "id": fault_id,
             "fault": fault,
-            "targets": [call.node if fault in ("kill", "pause") else link],
+            "targets": [call.node if fault in PROCESS_FAULTS else link],
             "parameters": {"at": str(step.point), "node": call.node},
         }
 
@@ -101,18 +104,10 @@ class Faults:
                 await self._kill(held, call.node, prove)
             elif fault == "pause":
                 await self._pause(held, call.node, prove)
-            elif fault == "partition":
-                prove(True, "the proxy held the request, and then reset the connections")
-                await self._cut(call)
-            elif fault == "late-request":
-                prove(True, f"the proxy held the request for {self._stall_s:g} s")
-                await asyncio.sleep(self._stall_s)
-                proxies.release(held)
-                await asyncio.sleep(_LATE_REPLY_S)
             else:
-                prove(True, f"the proxy held the {held.side}, and then reset the connection")
+                await self._act(held, step, prove)
         finally:
-            proxies.drop(held)  # has no effect after a release
+            proxies.drop(held)  # ends an action that is still in progress
             self._record(f"stop-{fault}", value)
             self._record(f"stop-{fault}", {**value, "proof": []})
             self.healed_s = time.monotonic()
@@ -151,15 +146,15 @@ class Faults:
         self._application.proxies.release(held)
         await asyncio.sleep(_LATE_REPLY_S)
 
-    async def _cut(self, call: Observed) -> None:
-        services, proxies = self._traffic.service_of, self._application.proxies
-        links = [
-            link
-            for link, (caller, callee) in self._application.links.items()
-            if (services[caller], services[callee]) == call.name[:2]
-        ]
-        try:
-            await proxies.set(dict.fromkeys(links, LinkState(reset=True)))
-            await asyncio.sleep(self._stall_s)
-        finally:
-            await proxies.set(dict.fromkeys(links, LinkState()))
+    async def _act(
+        self, held: HeldCall, step: Step, prove: Callable[[bool, str], None]
+    ) -> None:
+        action, proxies = self._triggers.action(step), self._application.proxies
+        began_s = held.time_ns / 1e9
+        if held.state != "struck":
+            began_s = time.monotonic()
+            proxies.act(held, action)
+        prove(True, describe(action, step.point.side))
+        duration_s = action.hold_s + (_LATE_REPLY_S if action.ending == "forward" else 0)
+        await asyncio.sleep(began_s + duration_s - time.monotonic())
+        await proxies.catch_up()  # the links have been restored when this returns

@@ -1,35 +1,39 @@
 """Chooses the attempts of a sweep, the most promising first. It does no I/O.
 
 1. Lose the reply to each write, and kill its caller. Preempt each race once.
-2. Drop each request.
+2. Drop each request, and answer each write with an error.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
 5. Kill or partition each program at the calls of its startup.
 6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
+
+Guesses about a call only determine this order. ``selection`` decides which calls get faults, and
+the ``ledger`` accounts for the others.
 """
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
 from typing import Final
 
+from splitbrain.campaigns.sweep import ledger as reasons
 from splitbrain.campaigns.sweep.calls import (
-    AFTER,
-    BEFORE,
     CLIENT,
     FAULT_SIDES,
     PROCESS_FAULTS,
+    UNPARSED,
     Choice,
-    Name,
     Observed,
-    Point,
     Schedule,
     Step,
 )
+from splitbrain.campaigns.sweep.ledger import Entry, Ledger
+from splitbrain.campaigns.sweep.selection import Recording, select_calls, select_startup_calls
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.results.sweeps import PlannedFault, SweptCall
+from splitbrain.nemesis.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.call_points import AFTER, Name, Point
+from splitbrain.results.sweeps import PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
     range(9)
@@ -42,14 +46,12 @@ _STARTUP_RANKS: Final = {
     "kill": _STARTUP,
     "lost-reply": _READS,
     "late-request": _READS,
+    "rejected-request": _READS,
 }
-"""The faults for a write during a startup. A read gets only the partition."""
-
-PROTECTED: Final = "whose caller is protected"
-UNSTABLE: Final = "seen in only one recording"
-REPEATED: Final = "repeating an earlier call"
-NO_STARTUP: Final = "during startup, which the settings exclude"
-VARYING_STARTUP: Final = "absent from some startups"
+"""The faults for a call during a startup that may write. Any other gets only the partition."""
+_REDUCED_FAULTS: Final = ("lost-reply", "dropped-request")
+_MISSES_MAX: Final = 3
+"""After this many faults have missed an optional call, and none has struck, it gets no more."""
 
 
 def _urgency(fault: str, call: Observed) -> int:
@@ -57,28 +59,43 @@ def _urgency(fault: str, call: Observed) -> int:
 
     No transaction can undo a call to another program, and a task queue makes many writes of its own.
     """
-    position = 2 if call.protocol == "redis" else 0 if call.protocol == "http" else 1
-    return (
-        6 * (not call.has_effect) + 2 * position + (fault not in ("lost-reply", "late-request"))
-    )
+    position = {"http": 0, "grpc": 0, "redis": 2, "amqp": 2}.get(call.protocol, 1)
+    urgency = 2 * position
+    if fault not in ("lost-reply", "late-request"):
+        urgency += 1
+    return urgency if call.has_effect else urgency + _URGENCIES // 2
 
 
-def _points(call: Observed) -> dict[str, Point | None]:
-    if call.is_poll:  # how many polls precede this one is a matter of timing
-        return {BEFORE: Point(BEFORE, call.name, "", 1, call.is_startup), AFTER: call.after}
-    return {BEFORE: call.before, AFTER: call.after}
+def _rank(fault: str, call: Observed) -> int:
+    occurrence, is_after = call.point.occurrence, FAULT_SIDES[fault] == AFTER
+    if call.is_startup:
+        if occurrence > 1:
+            return _REPETITIONS
+        return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
+    if call.is_idle:
+        return _OTHER_WRITES if call.is_in_action and call.writes else _IDLE
+    if occurrence > _EARLY_OCCURRENCES:
+        return _REPETITIONS
+    if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
+        return _READS  # the application sees no request, or an ordinary one
+    if fault == "dropped-request" or (fault in ERROR_FAULTS and call.has_effect):
+        return _DROPS if occurrence == 1 else _OTHER_WRITES
+    if fault == "partition" and call.is_poll:  # the caller must reconnect by itself
+        return _RETRIED
+    if not call.has_effect:
+        return _READS
+    return _WRITES if occurrence == 1 and is_after else _OTHER_WRITES
 
 
 class Plan:
-    """The calls that a sweep has seen, and the attempts that it has not made yet.
+    """The attempts that a sweep has not made yet.
 
     Args:
         protected: the callers whose calls get no faults.
         unkillable: the callers that cannot be killed or paused.
 
     Attributes:
-        calls: the rows of the table of calls against faults.
-        stages: how many checks had passed before each point.
+        ledger: the calls that the sweep has seen.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
     """
 
@@ -86,14 +103,15 @@ class Plan:
         self, settings: SweepSettings, protected: Collection[str], unkillable: Collection[str]
     ) -> None:
         self._settings, self._protected, self._unkillable = settings, protected, unkillable
-        self.calls: list[SweptCall] = []
-        self.stages: dict[Point, int] = {}
+        self.ledger = Ledger()
         self.has_more_orders = False
-        self._rows: dict[Point, list[int]] = {}
+        self._skipped: dict[Point, str] = {}
         self._recorded: set[Point | None] = set()
         self._recorded_names: set[Name] = set()
         self._recorded_kinds: set[tuple[Name, str]] = set()
         self._startup_kinds: set[tuple[Name, str]] = set()
+        self._signatures: dict[Name, set[tuple[Name, str]]] = {}
+        """The signatures of each name that has the same ones in all recordings."""
         self._recoveries: dict[Point, set[frozenset[str]]] = {}
         """For each call that only a fault causes, the sets of services written to before it."""
         self._partitioned: set[tuple[str, str]] = set()
@@ -112,119 +130,172 @@ class Plan:
         return len(self._queue)
 
     def describe(self, step: Step) -> PlannedFault:
-        rows = tuple(self._rows.get(step.point, ()))
+        rows = self.ledger.rows_at(step.point)
         return PlannedFault(fault=step.fault, at=str(step.point), calls=rows)
 
-    def add_recordings(self, recordings: Sequence[Sequence[Observed]], *, queues: bool) -> None:
-        """Plan a fault at each call. A read counts only if it is in more than one recording."""
-        seen = Counter(point for calls in recordings for point in {it.point for it in calls})
-        by_point = {call.point: call for calls in recordings for call in calls}
-        counts = [Counter(it.point[:3] for it in calls) for calls in recordings]
-        for point, call in by_point.items():
-            is_last = all(each[point[:3]] == point.occurrence for each in counts)
-            if call.is_idle and point.occurrence > 1:
-                continue
-            skipped = ""
-            if point.occurrence > self._settings.occurrences and not is_last:
-                skipped = REPEATED
-            elif seen[point] < min(2, len(recordings)) and (
-                not call.has_effect or point.occurrence > 1
-            ):
-                skipped = UNSTABLE
-            for rank, step in self._add_call(call, skipped=skipped):
-                if queues:
-                    self._push(rank, Schedule((step,)), _urgency(step.fault, call))
-        self._recorded_names |= {call.name for call in by_point.values()}
-        self._recorded_kinds |= {(call.name, call.outcome) for call in by_point.values()}
-        self._recorded |= {it for call in by_point.values() for it in (call.before, call.after)}
+    def add_recordings(self, recordings: Sequence[Recording]) -> None:
+        """Plan the faults at the calls of the test."""
+        for entry in select_calls(recordings, self._settings.occurrences):
+            self._add_entry(entry)
+        calls = [call for recording in recordings for call in recording]
+        self._recorded_names |= {call.name for call in calls}
+        self._recorded_kinds |= {call.kind for call in calls}
+        self._recorded |= {point for call in calls for point in (call.before, call.after)}
+        first, *others = map(_signatures_by_name, recordings)
+        self._signatures = {
+            name: signatures
+            for name, signatures in first.items()
+            if all(other.get(name) == signatures for other in others)
+        }
 
-    def add_startups(self, startups: Sequence[Sequence[Observed]], *, queues: bool) -> None:
-        """Plan faults at the calls and connections that the programs always start with."""
-        seen = Counter(p for calls in startups for it in calls for p in (it.before, it.after))
-        by_point = {it.point: it for calls in startups[1:] or startups for it in calls}
-        for point, call in by_point.items():
-            self._startup_kinds.add((call.name, call.outcome))
-            is_stable = seen[point] == len(startups)
-            if call.is_idle and (point.occurrence > 1 or not is_stable):
-                continue
-            if seen[call.before] < len(startups):  # a varying number of tries has preceded it
-                call = replace(call, before=point._replace(side=BEFORE, outcome=""))
-            skipped = "" if is_stable else VARYING_STARTUP
-            skipped = REPEATED if point.occurrence > self._settings.occurrences else skipped
-            if not (self._settings.startup and any(self._faults_for(call))):
-                skipped = NO_STARTUP
-            for rank, step in self._add_call(call, skipped=skipped):
-                if queues:
-                    self._push(rank, Schedule((step,)), int(call.has_effect))
+    def add_startups(self, startups: Sequence[Recording]) -> None:
+        """Plan the faults at the calls and connections with which the programs start."""
+        for entry in select_startup_calls(startups, self._settings.occurrences):
+            self._startup_kinds.add(entry.call.kind)
+            self._add_entry(entry)
+
+    def account(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
+        """Enter all calls of an attempt in the ledger. A new one that may write gets faults."""
+        with_reasons = [(call, self._reason(call, schedule)) for call in calls]
+        self.ledger.tally((call, reason) for call, reason in with_reasons if reason)
+
+    def scope_reason(self, call: Observed) -> str:
+        """Return why the settings or the test leave a call without faults, or ""."""
+        if call.is_excluded:
+            return reasons.EXCLUDED
+        if call.is_observer:
+            return reasons.OBSERVER
+        if call.name.caller in self._protected:
+            return reasons.PROTECTED
+        if call.before is None and call.after is None:
+            return reasons.IDLE if call.is_idle else reasons.PRELUDE
+        if call.is_startup and not (self._settings.startup and self._steps(Entry(call))):
+            return reasons.NO_STARTUP
+        return "" if self._steps(Entry(call)) else reasons.NO_FAULT
+
+    def _reason(self, call: Observed, schedule: Schedule) -> str:
+        """Return why a call gets no faults, or "" if it gets some."""
+        if reason := self.scope_reason(call):
+            return reason
+        if call.fault or self.ledger.rows_at(call.point):
+            return ""
+        if call.is_idle:
+            return reasons.IDLE
+        if call.follows_fault:
+            return reasons.AFTER_FAULT
+        if schedule.order and (call.kind in self._recorded_kinds or not call.needs_fault):
+            return reasons.OTHER_ORDER
+        if not call.needs_fault or call.is_startup:
+            varying = reasons.VARYING_STARTUP if call.is_startup else reasons.UNSTABLE
+            return self._skipped.get(call.point, varying)
+        self._add_entry(Entry(call, is_optional=True, order=schedule.order))
+        return ""
+
+    def record_miss(self, schedule: Schedule) -> bool:
+        """Record that a fault has not found its call. Return whether that was to be expected."""
+        entries = self.ledger.targets_of(schedule)
+        for entry in entries:
+            entry.misses += 1
+            misses_max = 1 if entry.call.is_idle else _MISSES_MAX
+            if entry.is_optional and entry.is_open and entry.misses >= misses_max:
+                self._withdraw(entry)
+        return bool(entries) and all(entry.is_optional for entry in entries)
+
+    def _withdraw(self, entry: Entry) -> None:
+        for schedule in list(self._queue):
+            if self.ledger.targets_of(schedule) == [entry]:
+                del self._queue[schedule]
 
     def add_recovery(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
         """Plan the attempts that the application's reaction to a schedule suggests."""
         if not schedule.steps:
             return
-        points = {step.point for step in schedule.steps}
-        struck = (n for n, call in enumerate(calls) if points & {call.before, call.after})
+        struck = (position for position, call in enumerate(calls) if call.fault)
         last = max(struck, default=len(calls))  # a late request may outlast the startup
-        written = frozenset[str]()
+        written, signatures = frozenset[str](), set[tuple[Name, str]]()
         for position, call in enumerate(calls):
             if position > last and not call.is_idle:
                 is_retry = call.name == calls[last].name and call.before not in self._recorded
                 if is_retry and not (call.is_poll or call.is_startup):
                     self._prefer_stalls(calls[last])
                 if len(schedule.steps) < self._settings.max_faults:
-                    self._add_further_faults(schedule, call, written)
+                    is_new = call.signature not in signatures and self._is_new_request(call)
+                    self._add_further_faults(schedule, call, written, is_new_request=is_new)
+            signatures.add(call.signature)
             if call.has_effect and call.name.caller != CLIENT:
                 written |= {call.name.callee}
 
+    def _is_new_request(self, call: Observed) -> bool:
+        """Whether a call may write something new, although it has the shape of a recorded one."""
+        usual = self._signatures.get(call.name)
+        if usual is None or call.is_startup or call.protocol in UNPARSED:
+            return False
+        return call.needs_fault and call.signature not in usual
+
     def _prefer_stalls(self, call: Observed) -> None:
         """A retry can overtake a late request, and a partition can exhaust the retries."""
-        faults = ["late-request"] * call.writes
-        faults += ["partition"] * (call.name[:2] not in self._partitioned)
-        self._partitioned.add(call.name[:2])
+        faults = ["late-request"] if call.writes else []
+        if call.name[:2] not in self._partitioned:
+            self._partitioned.add(call.name[:2])
+            faults.append("partition")
+        if call.before is None:
+            return
         for fault in faults:
-            if (
-                call.before
-                and (schedule := Schedule((Step(fault, call.before),))) in self._queue
-            ):
+            schedule = Schedule((Step(fault, call.before),))
+            if schedule in self._queue:
                 self._queue[schedule] = _RETRIED, self._queue[schedule][1]
 
     def _add_further_faults(
-        self, schedule: Schedule, call: Observed, written: frozenset[str]
+        self,
+        schedule: Schedule,
+        call: Observed,
+        written: frozenset[str],
+        *,
+        is_new_request: bool,
     ) -> None:
         """Plan faults at a call that only a fault causes, once for each stage of the work.
 
         A recovery that loses a job does no harm if the job has already had its effect. The services
         that have been written to distinguish such cases.
         """
-        point, is_new = call.point, call.name not in self._recorded_names
-        limit = _EARLY_OCCURRENCES if call.has_effect else int(is_new)
-        if point in self._recorded or point.occurrence > limit:
+        is_routine = call.kind in self._startup_kinds
+        is_usual = is_routine or call.kind in self._recorded_kinds
+        is_recovery_code = is_new_request or (not is_usual and call.point.occurrence == 1)
+        if not (is_new_request or self._deserves_further_fault(call, is_usual=is_usual)):
             return
-        is_routine = (call.name, call.outcome) in self._startup_kinds
-        is_usual = is_routine or (call.name, call.outcome) in self._recorded_kinds
-        is_recovery_code = not is_usual and point.occurrence == 1
-        if call.is_startup and (is_routine or not call.after):
+        if self.scope_reason(call) or (call.is_startup and (is_routine or not call.after)):
             return
-        stages = self._recoveries.setdefault(point, set())
+        entry = Entry(call, is_optional=True, is_recovery=True)
+        stages = self._recoveries.setdefault(call.point, set())
         if not stages:
-            self._add_call(call, is_recovery=True)
+            self.ledger.enter(entry)
         elif written in stages or not is_recovery_code:
             return
         stages.add(written)
         rank = _OTHER_WRITES if call.has_effect and not is_routine else _READS
-        for _, step in () if call.name.caller in self._protected else self._steps(call):
-            is_drop = step.fault == ("partition" if call.is_startup else "dropped-request")
-            if is_drop or (call.has_effect and step.point.side == AFTER):
-                further = Schedule((*schedule.steps, step))
-                if is_recovery_code and step.fault == "lost-reply":
-                    self._push(_RECOVERY, further, len(written))
-                else:
-                    self._push(rank, further, _urgency(step.fault, call) + _URGENCIES)
+        for step in self._steps(entry):
+            if step.fault not in _further_faults(call, is_recovery_code=is_recovery_code):
+                continue
+            further = schedule._replace(steps=(*schedule.steps, step))
+            if is_recovery_code and call.has_effect and step.fault == "lost-reply":
+                self._push(_RECOVERY, further, len(written))
+            else:
+                self._push(rank, further, _urgency(step.fault, call) + _URGENCIES)
+
+    def _deserves_further_fault(self, call: Observed, *, is_usual: bool) -> bool:
+        if call.point in self._recorded:
+            return False
+        if call.has_effect:
+            return call.point.occurrence <= _EARLY_OCCURRENCES
+        is_new = call.name not in self._recorded_names or (call.needs_fault and not is_usual)
+        return is_new and call.point.occurrence == 1
 
     def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``."""
         taken, preemptions = "", 0
         for position, choice in enumerate(choices):
-            for letter in choice.enabled.replace(choice.chosen, "") * (position >= len(order)):
+            others = choice.enabled.replace(choice.chosen, "") if position >= len(order) else ""
+            for letter in others:
                 cost = preemptions + (choice.previous not in ("", letter))
                 if cost > self._settings.preemptions:
                     self.has_more_orders = True
@@ -239,61 +310,55 @@ class Plan:
             self._queued.add(schedule)
             self._queue[schedule] = rank, tie
 
-    def _add_call(
-        self, call: Observed, *, skipped: str = "", is_recovery: bool = False
-    ) -> list[tuple[int, Step]]:
-        """Add a row to the table, and return its faults with their ranks."""
-        skipped = PROTECTED if call.name.caller in self._protected else skipped
-        self.calls.append(
-            SweptCall(
-                **call.name._asdict(),
-                outcome=call.outcome,
-                occurrence=call.point.occurrence,
-                protocol=call.protocol,
-                writes=call.has_effect,
-                is_idle=call.is_idle,
-                is_recovery=is_recovery,
-                is_startup=call.is_startup,
-                skipped=skipped,
-            )
-        )
-        for point in () if skipped else filter(None, _points(call).values()):
-            self._rows.setdefault(point, []).append(len(self.calls) - 1)
-            self.stages.setdefault(point, call.stage)
-        return [] if skipped else list(self._steps(call))
+    def _add_entry(self, entry: Entry) -> None:
+        """Plan the faults at a call. ``account`` counts one that gets none."""
+        call = entry.call
+        if entry.skipped or self.scope_reason(call):
+            self._skipped[call.point] = entry.skipped
+            return
+        self.ledger.enter(entry)
+        for step in self._steps(entry):
+            tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
+            self._push(_rank(step.fault, call), Schedule((step,), entry.order), tie)
 
-    def _steps(self, call: Observed) -> Iterator[tuple[int, Step]]:
-        for fault in self._faults_for(call):
-            if point := _points(call)[FAULT_SIDES[fault]]:
-                yield self._rank(fault, call), Step(fault, point)
+    def _steps(self, entry: Entry) -> list[Step]:
+        points = entry.points
+        steps = [
+            Step(fault, points[FAULT_SIDES[fault]])
+            for fault in self._faults_for(entry.call)
+            if FAULT_SIDES[fault] in points
+        ]
+        if not entry.is_reduced:
+            return steps
+        preferred = [step for step in steps if step.fault in _REDUCED_FAULTS]
+        return preferred or steps[: len(_REDUCED_FAULTS)]
 
     def _faults_for(self, call: Observed) -> Iterator[str]:
+        writes_in_startup = (call.writes or call.may_write) and not call.is_idle
         for fault in self._settings.faults:
-            if call.is_startup:
-                may_write = (
-                    call.writes and not call.is_idle
-                )  # a script may write and return nil
-                if fault == "partition" or (may_write and fault in _STARTUP_RANKS):
-                    yield fault
-            elif not (fault in PROCESS_FAULTS and call.name.caller in self._unkillable):
+            if fault in ERROR_FAULTS and not call.accepts_error:
+                continue
+            if fault in PROCESS_FAULTS and call.name.caller in self._unkillable:
+                continue
+            is_for_startup = fault == "partition" or (
+                writes_in_startup and fault in _STARTUP_RANKS
+            )
+            if is_for_startup or not call.is_startup:
                 yield fault
 
-    def _rank(self, fault: str, call: Observed) -> int:
-        if call.is_startup:
-            if call.point.occurrence > 1:
-                return _REPETITIONS
-            return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
-        if call.is_idle:
-            return _IDLE
-        if call.point.occurrence > _EARLY_OCCURRENCES:
-            return _REPETITIONS
-        is_first, is_after = call.point.occurrence == 1, FAULT_SIDES[fault] == AFTER
-        if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
-            return _READS  # the application sees no request, or an ordinary one
-        if fault == "dropped-request":
-            return _DROPS if is_first else _OTHER_WRITES
-        if fault == "partition" and call.is_poll:  # the caller must reconnect by itself
-            return _RETRIED
-        if not call.has_effect:
-            return _READS
-        return _WRITES if is_first and is_after else _OTHER_WRITES
+
+def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:
+    faults = ["partition" if call.is_startup else "dropped-request"]
+    if call.has_effect or (is_recovery_code and call.needs_fault):
+        faults += ["lost-reply", "kill"]
+    if is_recovery_code and call.needs_fault:
+        faults.append("rejected-request")
+    return faults
+
+
+def _signatures_by_name(calls: Recording) -> dict[Name, set[tuple[Name, str]]]:
+    signatures = defaultdict(set)
+    for call in calls:
+        if not call.is_idle:
+            signatures[call.name].add(call.signature)
+    return dict(signatures)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -10,6 +11,7 @@ import msgspec
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.nemesis.call_patterns import split_call
 
 PATIENCE: Final = 4
 """A check that has not passed after ``recovery_s`` gets this many times as long."""
@@ -21,6 +23,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See docs/guides/sweeps.md."""
 
     faults: tuple[str, ...] = tuple(FAULT_SIDES)
+    exclude: tuple[str, ...] = ()
     minutes: float = 60.0
     recovery_s: float = 5.0
     quiet_s: float = 1.5
@@ -44,6 +47,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
                 raise UnknownName("setting of a sweep", name, cls.__struct_fields__)
             if name == "faults":
                 values[name] = _faults(value)
+            elif name == "exclude":
+                values[name] = _patterns(value)
             elif expected := _expectation(name, value):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
         return cls(**values)
@@ -58,6 +63,19 @@ def _faults(value: object) -> tuple[str, ...]:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
     return tuple(name for name in FAULT_SIDES if name in value)
+
+
+def _patterns(value: object) -> tuple[str, ...]:
+    patterns = [value] if isinstance(value, str) else value
+    if not isinstance(patterns, list | tuple):
+        raise RequestError(f"invalid value {value!r} for exclude: expected a list of patterns")
+    for pattern in patterns:
+        if not isinstance(pattern, str) or not pattern.strip() or split_call(pattern)[3]:
+            raise RequestError(
+                f"invalid pattern {pattern!r} for exclude: expected a link, a shape or both, "
+                "such as 'web->metrics' or 'web->db INSERT audit*'"
+            )
+    return tuple(re.sub(r"^(\S+) -> ", r"\1->", pattern.strip()) for pattern in patterns)
 
 
 def _expectation(name: str, value: object) -> str:

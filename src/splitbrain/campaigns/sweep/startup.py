@@ -11,11 +11,11 @@ import time
 from collections.abc import Collection, Mapping
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import Name
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.nemesis.call_points import Name
 from splitbrain.systems.stack.running import Launch
 
 

@@ -61,12 +61,13 @@ def store_attempt(
 
 
 def _scheduled(steps: Sequence[Step]) -> Iterator[ScheduledFault]:
-    """Express faults as a schedule. Ordinary runs accept it, unless a fault is in a startup."""
-    for number, step in enumerate(steps, 1):
+    """Express faults as a schedule. Ordinary runs accept it, unless a point is specific to sweeps."""
+    names = [step.fault.removeprefix("silent-") for step in steps]
+    for number, (name, step) in enumerate(zip(names, steps, strict=True), 1):
         at = {"at": str(step.point)}
-        yield ScheduledFault(time_ns=0, f=f"start-{step.fault}", parameters=at, id=f"f{number}")
-    for number, step in enumerate(steps, 1):
-        yield ScheduledFault(time_ns=_STOP_NS, f=f"stop-{step.fault}", id=f"f{number}")
+        yield ScheduledFault(time_ns=0, f=f"start-{name}", parameters=at, id=f"f{number}")
+    for number, name in enumerate(names, 1):
+        yield ScheduledFault(time_ns=_STOP_NS, f=f"stop-{name}", id=f"f{number}")
 
 
 def _event(call: Observed) -> dict[str, Any]:

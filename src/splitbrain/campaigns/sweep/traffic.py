@@ -1,28 +1,22 @@
-"""Counts the calls of an attempt, and recognizes when only idle ones remain."""
+"""Records and numbers the calls of an attempt, and recognizes when only idle ones remain."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application, Clock
-from splitbrain.campaigns.sweep.calls import (
-    AFTER,
-    BEFORE,
-    CLIENT,
-    FAULT_SIDES,
-    Name,
-    Observed,
-    Point,
-)
+from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, UNPARSED, Observed
+from splitbrain.campaigns.sweep.exclusions import Exclusions
+from splitbrain.campaigns.sweep.idle import IdleCalls
+from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 
 _CLEANUP_S: Final = 0.1
 """How long after answering a check a service may still make calls on its behalf."""
-_POLLS_MIN: Final = 4
 
 
 @dataclass
@@ -30,109 +24,159 @@ class Habits:
     """What the application does by itself, as the attempts without faults have shown.
 
     Attributes:
-        idle: the name and outcome of each poll and heartbeat. A call that blocks has no outcome.
+        late_polls: the idle calls that begin only with the test.
+        unprompted: the signatures of calls that can coincide with a check, which does not cause them.
         startup: the calls that each program makes before it is ready.
         prelude: the calls that each program makes before the test, including those of its setup.
         failed_preparations: the test's calls that fail before its first action.
         writes: the calls of the test that have, or may have, an effect.
     """
 
-    idle: set[tuple[Name, str]] = field(default_factory=set)
+    exclusions: Exclusions
+    idle: IdleCalls = field(default_factory=IdleCalls)
+    late_polls: set[Name] = field(default_factory=set)
+    unprompted: set[tuple[Name, str]] = field(default_factory=set)
     startup: dict[str, set[Name]] = field(default_factory=dict)
     prelude: dict[str, set[Name]] = field(default_factory=dict)
     failed_preparations: set[Name] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
 
-    def is_idle_request(self, name: Name) -> bool:
-        return any((name, outcome) in self.idle for outcome in ("", "empty", "data", "error"))
-
 
 class Traffic:
     """The calls of one attempt.
 
+    Args:
+        began_ns: the monotonic time at which the attempt began.
+        is_learning: whether the attempt learns which calls are idle.
+
     Attributes:
-        calls: the calls since the first action, except those that checks and fixtures caused.
+        all_calls: every call that the proxy has reported.
+        calls: those since the first action, unless they are excluded or a check caused them.
         starting: the nodes that are in their startup.
         startup_calls: the calls that they have caused.
         failed_preparations: the test's calls that have failed before its first action.
         pending: the calls that have no reply yet, by their number.
         first_requests: for each node, when it first made each request since it was started.
-        is_armed: whether the first action has begun.
+        armed_s: the monotonic time at which the first action began, or 0 before that.
         actions: the number of actions in progress.
         is_inspected: whether the test has made a call since its latest action.
+        is_watching: whether all calls are idle, because the test has not begun.
+        has_fault: whether a fault has struck.
         stage: the number of ``eventually`` checks that have passed.
         active_s: the monotonic time of the latest call that was not idle.
         novel_s: the time of the latest such call that was the first of its kind.
     """
 
-    def __init__(self, application: Application, habits: Habits, clock: Clock) -> None:
-        self._links, self._habits, self._clock = application.links, habits, clock
+    def __init__(
+        self, application: Application, habits: Habits, began_ns: int, *, is_learning: bool
+    ) -> None:
+        self._links, self._habits = application.links, habits
+        self._began_ns, self._is_learning = began_ns, is_learning
         self.service_of: Mapping[str, str] = {CLIENT: CLIENT} | {
             node: name for name, nodes in application.services.items() for node in nodes
         }
+        self.all_calls: list[Observed] = []
         self.calls: list[Observed] = []
         self.starting: set[str] = set()
         self.startup_calls: list[Observed] = []
         self.failed_preparations: set[Name] = set()
         self.pending: dict[int, Observed] = {}
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
-        self.is_armed = self.is_inspected = self.learns_idle = False
+        self.is_inspected = self.is_watching = self.has_fault = False
         self.actions = self.stage = 0
-        self.active_s = self.novel_s = 0.0
-        self._counts = Counter[tuple[str, Name, str]]()
+        self.armed_s = self.active_s = self.novel_s = 0.0
+        self._counts = Counter[Point]()
+        """The number of calls so far, by the point of the first of them."""
+        self._seen: set[Hashable] = set()
         self._observed_until: dict[str, float] = {}
 
-    def observe(self, held: HeldCall) -> tuple[Observed, Point | None]:
-        """Record a side of a call. Return the call, and its point if faults may strike there."""
+    @property
+    def is_armed(self) -> bool:
+        return bool(self.armed_s)
+
+    def observe(self, held: HeldCall) -> tuple[Observed, list[Point]]:
+        """Record a side of a call. Return the call, and the points at which it is now."""
         call = self.pending.pop(held.number, None) or self._new_call(held)
-        if held.shape == CONNECT:
-            call.is_startup, call.status = True, "connected"
-            call.before = self._count(BEFORE, call)
-            return call, call.before
+        call.is_in_action |= bool(self.actions)
+        call.follows_fault = self.has_fault
         if held.side == "request":
-            self.pending[held.number] = call
-            self.first_requests[call.node].setdefault(call.name, time.monotonic())
-            call.is_idle = call.is_poll = self._habits.is_idle_request(call.name)
-            call.is_observer = self._is_observer(call)
-            self.is_inspected |= call.is_observer
-            call.is_startup = self._is_startup(call)
-            if call.is_startup or (self.is_armed and not call.is_observer):
-                call.before = self._count(BEFORE, call)
-            return call, call.before
-        if call.is_observer:
-            self._observed_until[call.target] = time.monotonic() + _CLEANUP_S
-        if call.node == CLIENT and not self.is_armed and held.outcome in ("", "error"):
-            self.failed_preparations.add(call.name)
-        if held.side == "abandoned" or call.is_observer:
-            return call, None
-        call.outcome, call.status, call.writes = held.outcome, held.status, held.writes
-        call.replied_ns = self._clock()
-        if self.learns_idle:
-            self._habits.idle.add((call.name, call.outcome))
-        # A blocking pop that times out is as idle as one that is still waiting.
-        kinds = (call.outcome, "") if call.outcome == "empty" else (call.outcome,)
-        call.is_idle = any((call.name, kind) in self._habits.idle for kind in kinds)
-        if self.is_armed or call.is_startup:
-            call.after = self._count(AFTER, call)
-        return call, call.after
+            points = self._observe_request(held, call)
+        else:
+            points = self._observe_ending(held, call)
+        has_ended = held.number not in self.pending
+        if has_ended and self.is_watching and not (call.is_observer or call.is_startup):
+            self._habits.idle.learn(call)
+            call.is_idle = True
+        return call, points
 
     def _new_call(self, held: HeldCall) -> Observed:
         node, target = self._links[held.link]
-        return Observed(
-            name=Name(self.service_of[node], self.service_of[target], held.shape),
+        name = Name(self.service_of[node], self.service_of[target], held.shape)
+        call = Observed(
+            name=name,
             node=node,
             target=target,
             protocol=held.protocol,
             writes=held.writes,
-            sent_ns=self._clock(),
+            may_write=held.may_write,
+            has_reply=held.has_reply,
+            accepts_error=held.accepts_error,
+            request_digests=held.request_digests,
+            sent_ns=held.time_ns - self._began_ns,
+            is_excluded=self._habits.exclusions.includes(name),
         )
+        call.is_idle = call.is_poll = self._habits.idle.includes(call)
+        call.is_observer = self._is_observer(call)
+        call.is_startup = self._is_startup(call)
+        self.is_inspected |= call.is_observer
+        self.all_calls.append(call)
+        return call
+
+    def _observe_request(self, held: HeldCall, call: Observed) -> list[Point]:
+        if held.shape == CONNECT:
+            call.status = "connected"
+        else:
+            self.first_requests[call.node].setdefault(call.name, held.time_ns / 1e9)
+        if call.has_reply:
+            self.pending[held.number] = call
+        if not self._is_swept(call):
+            return []
+        points = self._count(BEFORE, call, held)
+        call.before = points[0]
+        return points
+
+    def _observe_ending(self, held: HeldCall, call: Observed) -> list[Point]:
+        if call.is_observer:
+            self._observed_until[call.target] = held.time_ns / 1e9 + _CLEANUP_S
+        if call.node == CLIENT and not self.is_armed and held.outcome in ("", "error"):
+            self.failed_preparations.add(call.name)
+        if held.side == "abandoned":
+            return []
+        call.outcome, call.status = held.outcome, held.status
+        call.writes, call.may_write = held.writes, held.may_write
+        call.reply_digests, call.replied_ns = held.reply_digests, held.time_ns - self._began_ns
+        call.is_idle = self._habits.idle.includes(call)
+        if not self._is_swept(call):
+            return []
+        points = self._count(AFTER, call, held)
+        call.after = points[0]
+        return points
+
+    def _is_swept(self, call: Observed) -> bool:
+        if call.is_excluded or call.is_observer:
+            return False
+        return call.is_startup or self.is_armed
 
     def _is_observer(self, call: Observed) -> bool:
         if call.node == CLIENT:
             return not self.actions
-        if call.is_idle or self.actions:
+        if call.is_idle or self.actions or call.node in self.starting:
             return False
-        return time.monotonic() < self._observed_until.get(call.node, 0) or any(
+        if call.signature in self._habits.unprompted:
+            return False
+        if (self._began_ns + call.sent_ns) / 1e9 < self._observed_until.get(call.node, 0):
+            return True
+        return any(
             each.is_observer and each.target == call.node for each in self.pending.values()
         )
 
@@ -144,26 +188,44 @@ class Traffic:
             for each in self.pending.values()
         )
 
-    def _count(self, side: str, call: Observed) -> Point:
-        key = side, call.name, call.outcome
-        self._counts[key] += 1
+    def _count(self, side: str, call: Observed, held: HeldCall) -> list[Point]:
+        """Number a call among all with its name, and among those that are not idle.
+
+        The first point identifies it. If idle calls share its name, that is the one that skips
+        them, because their number varies.
+        """
+        time_s = held.time_ns / 1e9
         if call.before is None:
             (self.startup_calls if call.is_startup else self.calls).append(call)
         call.stage = self.stage
-        if not call.is_idle:
-            self.active_s = time.monotonic()
-            self.novel_s = self.active_s if self._counts[key] == 1 else self.novel_s
-        return Point(*key, self._counts[key], call.is_startup)
+        call.delay_s = time_s - self.armed_s if self.is_armed else 0.0
+        first = Point(side, call.name, call.outcome, 1, call.is_startup)
+        points = [self._next(first)]
+        if call.is_idle:
+            return points
+        self.active_s = time_s
+        novelty = (first, call.request_digests) if self._is_learning else first
+        if novelty not in self._seen:
+            self._seen.add(novelty)
+            self.novel_s = time_s
+        if not call.is_startup:
+            points.append(self._next(first._replace(skips_idle=True)))
+            if self._habits.idle.likeness(*call.kind) is not None:
+                points.reverse()
+        return points
+
+    def _next(self, first: Point) -> Point:
+        self._counts[first] += 1
+        return first._replace(occurrence=self._counts[first])
 
     def end_startup(self) -> None:
         """The reply to a call that is still waiting, such as a blocking pop, belongs to the test."""
         for call in self.pending.values():
             call.is_startup, call.before = False, None
         self.startup_calls = [call for call in self.startup_calls if call.is_startup]
-        self._counts.clear()
 
     def begin_action(self) -> None:
-        self.is_armed = True
+        self.armed_s = self.armed_s or time.monotonic()
         self.actions += 1
         self._observed_until.clear()
 
@@ -172,16 +234,21 @@ class Traffic:
         self.is_inspected = False
         self.active_s = self.novel_s = time.monotonic()
 
-    def is_waiting(self) -> bool:
-        """Whether a call that is not idle has no reply yet."""
-        return any(call.before and not call.is_idle for call in self.pending.values())
+    def is_waiting(self, unparsed_since_ns: int) -> bool:
+        """Whether a call that is not idle has no reply yet. Older unparsed bytes may need none."""
+        return any(
+            call.protocol not in UNPARSED or call.sent_ns > unparsed_since_ns
+            for call in self.pending.values()
+            if call.before and not call.is_idle
+        )
 
     def has_unfinished_work(self) -> bool:
         """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
         confirmed = Counter(
             call.name
             for call in self.calls
-            if call.after and not call.is_idle and FAULT_SIDES.get(call.fault) != AFTER
+            if call.after or not (call.has_reply or call.fault)
+            if not call.is_idle and FAULT_SIDES.get(call.fault) != AFTER
             if call.outcome != "error"
         )
         expected = Counter(
@@ -192,12 +259,27 @@ class Traffic:
     def learn_blocking_calls(self, since_ns: int) -> None:
         """Treat the calls as idle that have been waiting for their reply since a time."""
         for call in self.pending.values():
-            if call.sent_ns <= since_ns and call.node != CLIENT:
-                self._habits.idle.add((call.name, ""))
+            may_be_one_way = call.protocol in UNPARSED and self.is_armed
+            if call.sent_ns <= since_ns and call.node != CLIENT and not may_be_one_way:
+                self._habits.idle.learn(call)
                 call.is_idle = True
 
     def learn_polls(self, since_ns: int) -> None:
         """Treat the calls as idle that have kept recurring since a time."""
-        recent = Counter((c.name, c.outcome) for c in self.calls if c.sent_ns > since_ns)
-        self._habits.idle.update(key for key, count in recent.items() if count >= _POLLS_MIN)
+        recent = self._ended_since(since_ns)
+        counts = Counter(call.kind for call in recent if not call.is_idle)
+        for call in recent:
+            if counts[call.kind] > 1:
+                self._habits.idle.learn(call)
+                self._habits.late_polls.add(call.name)
         self.learn_blocking_calls(since_ns)
+
+    def review_polls(self, since_ns: int) -> None:
+        """Learn from the polls that an earlier attempt has found, so that it can be compared."""
+        for call in self._ended_since(since_ns):
+            if call.is_idle and call.name in self._habits.late_polls:
+                self._habits.idle.learn(call)
+
+    def _ended_since(self, since_ns: int) -> list[Observed]:
+        waiting = set(self.pending.values())
+        return [call for call in self.calls if call.sent_ns > since_ns and call not in waiting]

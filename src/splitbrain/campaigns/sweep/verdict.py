@@ -1,24 +1,27 @@
-"""The verdict of a sweep. It is valid only if every planned fault struck, and the test passed."""
+"""The verdict of a sweep.
+
+It is valid only if the test passed in every planned attempt, and the ledger has no open entry.
+"""
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Schedule
-from splitbrain.campaigns.sweep.plan import REPEATED, Plan
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Schedule
+from splitbrain.campaigns.sweep.ledger import REPEATED, Entry
+from splitbrain.campaigns.sweep.plan import Plan
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.results.attempts import FAULT_NOUNS, faults_text
-from splitbrain.results.sweeps import AttemptRecord, SweptCall
+from splitbrain.results.sweeps import AttemptRecord
 from splitbrain.results.text import and_list, plural, visible
 
 _LABEL_WIDTH: Final = 10
 _EXAMPLES_MAX: Final = 3
-_UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 
 
 @dataclass
@@ -42,7 +45,9 @@ class Findings:
         passed: the schedules with a fault or an order under which the test has passed.
         doubts: the reasons for an unknown verdict, each with its attempt.
         obstacle: a reason and a text, if the sweep could not begin or continue.
-        unrepeated: how many further faults were dropped, because their call did not recur.
+        gaps: the same for each possible write that got no fault, although the sweep was completed.
+        remarks: the label and text of further lines.
+        unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
         retried: how many attempts ended with an error, but passed when they were repeated.
         swallowed: in how many attempts an assertion failed inside an action.
@@ -54,6 +59,8 @@ class Findings:
     passed: list[Schedule] = field(default_factory=list)
     doubts: list[tuple[str, Finished]] = field(default_factory=list)
     obstacle: tuple[str, str] | None = None
+    gaps: list[tuple[str, str]] = field(default_factory=list)
+    remarks: list[tuple[str, str]] = field(default_factory=list)
     has_race: bool = False
     has_programs: bool = False
     is_single: bool = False
@@ -74,10 +81,13 @@ def conclude(
 ) -> tuple[Verdict, str | None, str, list[str]]:
     """Return the verdict, the reason for an unknown one, the headline and the evidence."""
     if failure := findings.failure:
-        return INVALID, None, failure.sentence, [*failure.details, *_confirmation(findings)]
+        evidence = (*failure.details, *_confirmation(findings))
+        roles = [_line(label, text) for label, text in findings.remarks if label == "roles"]
+        return INVALID, None, failure.sentence, [*evidence, *roles]
     lines = [_line(label, text) for label, text in _coverage(findings, plan, settings)]
     reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
     reasons += [findings.obstacle] if findings.obstacle else []
+    reasons += findings.gaps
     if not reasons:
         return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
     others = [_line("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
@@ -113,31 +123,25 @@ def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
     if reason == "test-error":
         faults = [step.fault for step in attempt.schedule.steps]
         when = f"after {faults_text(faults)}" if faults else "without any fault"
-        when += DURING_STARTUP * attempt.schedule.is_startup
+        if attempt.schedule.is_startup:
+            when += DURING_STARTUP
         return reason, f"{when if not attempt.schedule.order else 'in a race'}, {text}"
     return reason, text
 
 
-def _covered(findings: Findings, plan: Plan) -> list[SweptCall]:
-    rows = {
-        row
-        for schedule in findings.passed
-        for step in schedule.steps[-1:]
-        for row in plan.describe(step).calls
-        if plan.calls[row].is_recovery == (len(schedule.steps) > 1)
-    }
-    return [plan.calls[row] for row in sorted(rows)]
+def _covered(plan: Plan) -> list[Entry]:
+    return [entry for entry in plan.ledger.entries if entry.has_fault]
 
 
 def _achievement(findings: Findings, plan: Plan) -> str:
     if findings.is_single:
         return "the test passed in this one attempt"
     parts = []
-    if covered := _covered(findings, plan):
+    if covered := _covered(plan):
         faults = sum(bool(schedule.steps) for schedule in findings.passed)
         parts.append(f"with {plural(faults, 'fault')} at {plural(len(covered), 'call')}")
     if findings.has_race:
-        orders = 1 + sum(bool(schedule.order) for schedule in findings.passed)
+        orders = 1 + sum(not schedule.steps for schedule in findings.passed)
         parts.append(f"in {plural(orders, 'order')} of its race")
     return f"the test passed {' and '.join(parts)}"
 
@@ -145,10 +149,10 @@ def _achievement(findings: Findings, plan: Plan) -> str:
 def _coverage(
     findings: Findings, plan: Plan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
-    links = Counter(f"{call.caller} -> {call.callee}" for call in _covered(findings, plan))
+    links = Counter(_link(entry.call) for entry in _covered(plan))
     if links:
         yield "calls", ", ".join(f"{link}: {count}" for link, count in links.items())
-    faults = Counter(it.steps[-1].fault for it in findings.passed if it.steps)
+    faults = Counter(each.steps[-1].fault for each in findings.passed if each.steps)
     if faults:
         nouns = (
             plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]
@@ -166,14 +170,24 @@ def _coverage(
         yield "retried", f"{attempts} ended with an error, but passed when repeated"
     if not findings.is_inspected:
         yield "warning", "the test has no check, and made no call after its last action"
-    if findings.is_single or not plan.calls:
-        return
-    for protocol, name in _UNPARSED.items():
-        if unparsed := _links([call for call in plan.calls if call.protocol == protocol]):
+    if not findings.is_single and plan.ledger.entries:
+        yield from _limits(findings, plan, settings)
+    yield from findings.remarks
+
+
+def _limits(
+    findings: Findings, plan: Plan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
+    covered = _covered(plan)
+    for protocol, name in UNPARSED.items():
+        if links := _links([entry for entry in covered if entry.call.protocol == protocol]):
             yield (
                 "unparsed",
-                f"{unparsed} used {name}, so each exchange of bytes counted as a call",
+                f"{links} used {name}, so each exchange of bytes counted as a call",
             )
+    if reduced := [entry for entry in covered if entry.is_reduced]:
+        calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
+        yield "sampled", f"{calls}, resembling earlier or idle ones, got at most two faults"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
     if findings.has_programs:
@@ -183,8 +197,12 @@ def _coverage(
         yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
 
 
-def _links(calls: Sequence[SweptCall]) -> str:
-    return and_list(list(dict.fromkeys(f"{call.caller} -> {call.callee}" for call in calls)))
+def _link(call: Observed) -> str:
+    return f"{call.name.caller} -> {call.name.callee}"
+
+
+def _links(entries: Sequence[Entry]) -> str:
+    return and_list(list(dict.fromkeys(_link(entry.call) for entry in entries)))
 
 
 def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Iterator[str]:
@@ -192,15 +210,26 @@ def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Itera
         yield "all faults"
     elif omitted := [name for name in FAULT_SIDES if name not in settings.faults]:
         yield f"the {'faults' if omitted[1:] else 'fault'} {and_list(omitted)}"
-    for reason in dict.fromkeys(call.skipped for call in plan.calls if call.skipped):
-        calls = [call for call in plan.calls if call.skipped == reason]
-        advice = "; raise occurrences to include them" if reason == REPEATED else ""
-        if settings.faults:
-            yield f"{plural(len(calls), 'call')} ({_links(calls)}), {reason}{advice}"
+    if settings.faults:
+        yield from _skipped_calls(plan)
     if findings.unrepeated:
-        yield f"{plural(findings.unrepeated, 'second fault')}, whose call did not occur again"
+        yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"
     if plan.has_more_orders:
         yield f"the orders with more than {plural(settings.preemptions, 'preemption')}"
     if findings.unsettled:
         attempts = plural(findings.unsettled, "attempt")
         yield f"waiting for quiet in {attempts}, because the application kept repeating calls"
+
+
+def _skipped_calls(plan: Plan) -> Iterator[str]:
+    by_reason = defaultdict(list)
+    for entry in plan.ledger.entries:
+        if entry.skipped:
+            by_reason[entry.skipped].append(entry)
+    for reason, entries in by_reason.items():
+        calls = plural(sum(entry.count for entry in entries), "call")
+        advice = "; raise occurrences to include them" if reason == REPEATED else ""
+        yield f"{calls} ({_links(entries)}) {reason}{advice}"
+    if plan.ledger.plumbing:
+        exchanges = plural(plan.ledger.plumbing, "exchange")
+        yield f"{exchanges} without any effect, such as logins and pings"

@@ -27,8 +27,8 @@ _WIDTH, _GUTTER, _LANE_MIN, _LANE_MAX = 1100, 70, 110, 480
 _CHARACTER_WIDTH: Final = 7.3
 _LABEL_MAX, _NOTE_MAX = 72, 120
 _HEIGHTS: Final = {"request": 28, "reply": 21, "note": 30, "gap": 28}
-_LOST_REPLIES: Final = frozenset({"lost-reply", "kill"})
-_LOST_REQUESTS: Final = frozenset({"dropped-request", "partition"})
+_LOST_REPLIES: Final = frozenset({"lost-reply", "kill", "error-reply"})
+_LOST_REQUESTS: Final = frozenset({"dropped-request", "rejected-request", "partition"})
 _FAULT_NOTES: Final = {
     "start-kill": "{node} was killed",
     "stop-kill": "{node} was restarted",

@@ -8,7 +8,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from splitbrain.results.attempts import FAULT_NOUNS
+from splitbrain.results.attempts import FAULT_NOUNS, with_article
 from splitbrain.results.stored_sweeps import Trial, steps_of, trials_of
 from splitbrain.results.sweeps import PlannedFault, SweepRecord, SweptCall
 
@@ -92,7 +92,7 @@ def _at(items: Sequence[_T], fault: PlannedFault) -> list[_T]:
 
 def _describe(fault: PlannedFault, record: SweepRecord) -> str:
     names = (f"{it.caller} \u2192 {it.callee} {it.shape}" for it in _at(record.calls, fault))
-    return f"a {_noun(fault.fault)} at {next(names, fault.at)}"
+    return f"{with_article(_noun(fault.fault))} at {next(names, fault.at)}"
 
 
 def _rank(trial: Trial) -> int:

@@ -1,0 +1,57 @@
+"""The setting ``exclude``, whose patterns select calls like those of trigger points."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from fnmatch import fnmatchcase
+
+from splitbrain.campaigns.sweep.application import Bypass
+from splitbrain.nemesis.call_patterns import CallPattern, split_call
+from splitbrain.nemesis.call_points import Name
+
+
+class Exclusions:
+    """The links and shapes that the user has excluded.
+
+    >>> exclusions = Exclusions(["*->metrics", "web->db INSERT audit*"])
+    >>> exclusions.includes(Name("web", "metrics", "POST /v1/traces"))
+    True
+    >>> exclusions.includes(Name("web", "db", "INSERT orders")), exclusions.unused
+    (False, ['web->db INSERT audit*'])
+
+    Attributes:
+        unused: the patterns that have not matched anything yet.
+    """
+
+    def __init__(self, patterns: Sequence[str]) -> None:
+        self.unused = list(dict.fromkeys(patterns))
+        self._patterns = {text: CallPattern.parse(_with_shape(text)) for text in patterns}
+
+    def includes(self, name: Name) -> bool:
+        return self._use(
+            [
+                text
+                for text, pattern in self._patterns.items()
+                if pattern.matches([name.caller], [name.callee], name.shape, "")
+            ]
+        )
+
+    def includes_bypass(self, bypass: Bypass) -> bool:
+        """The shapes of such calls are unknown, so only a pattern for their whole link matches."""
+        link = f"{bypass.caller}->{bypass.callee}"
+        return self._use(
+            [
+                text
+                for text, pattern in self._patterns.items()
+                if pattern.glob.endswith(" *") and fnmatchcase(link, pattern.glob[:-2])
+            ]
+        )
+
+    def _use(self, matching: Sequence[str]) -> bool:
+        self.unused = [text for text in self.unused if text not in matching]
+        return bool(matching)
+
+
+def _with_shape(text: str) -> str:
+    _, callee, shape, _ = split_call(text)
+    return f"{text} *" if callee and not shape else text

@@ -1,0 +1,148 @@
+"""Finds what may have written without getting a fault, once the plan is complete. It does no I/O."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.application import Bypass
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed
+from splitbrain.campaigns.sweep.exclusions import Exclusions
+from splitbrain.campaigns.sweep.idle import IdleCalls
+from splitbrain.campaigns.sweep.ledger import AFTER_FAULT, IDLE, OTHER_ORDER, UNSTABLE, Ledger
+from splitbrain.results.text import and_list
+
+BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"
+_NAMES_MAX: Final = 3
+
+Gap = tuple[str, str]
+"""The reason for an unknown verdict, and its text."""
+
+
+class Bypasses:
+    """The traffic of all attempts that has not gone through the proxy."""
+
+    def __init__(
+        self, services: Collection[str], protected: Collection[str], exclusions: Exclusions
+    ) -> None:
+        self._services, self._protected, self._exclusions = services, protected, exclusions
+        self._by_phase: dict[str, set[Bypass]] = {}
+
+    def add(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
+        for phase, bypasses in by_phase.items():
+            self._by_phase.setdefault(phase, set()).update(bypasses)
+
+    def unexplained(self) -> list[Bypass]:
+        return [bypass for bypass in self._all() if not self._reason(bypass)]
+
+    def omissions(self) -> Iterator[str]:
+        """Describe those that do not prevent a valid verdict."""
+        by_reason: dict[str, list[str]] = {}
+        for bypass in self._all():
+            if reason := self._reason(bypass):
+                by_reason.setdefault(reason, []).append(f"{_caller(bypass)} -> {bypass.callee}")
+        for reason, links in by_reason.items():
+            yield f"traffic outside the proxy ({_some(links)}) {reason}"
+
+    def _all(self) -> list[Bypass]:
+        return sorted(set[Bypass]().union(*self._by_phase.values()))
+
+    def _reason(self, bypass: Bypass) -> str:
+        if self._exclusions.includes_bypass(bypass):
+            return "that the setting exclude selects"
+        if bypass.caller in self._protected:
+            return "whose caller is protected"
+        if bypass.callee in self._services:
+            return ""
+        if bypass[:2] in {other[:2] for other in self._by_phase.get("idle", ())}:
+            return "that the application also sends when it is idle"
+        if bypass not in self._by_phase.get("test", ()):
+            return "that precedes the test"
+        return ""
+
+
+def bypass_gap(bypass: Bypass) -> Gap:
+    link = f"{bypass.caller or '*'}->{bypass.callee}"
+    return BYPASSED, (
+        f"{_caller(bypass)} reached {bypass.callee} {bypass.route}, which bypassed the proxy, so "
+        f"those calls got no faults; use an address that the sweep provides, or exclude '{link}'"
+    )
+
+
+def leak_gap(calls: Sequence[Observed]) -> Gap:
+    return LEAKED_STATE, (
+        f"only the first attempt made {_calls(calls)}, so state has leaked between attempts; keep "
+        "files in a program's {data}, and the test's own objects in the test or its fixtures"
+    )
+
+
+def unswept_gap(calls: Sequence[Observed]) -> Gap:
+    return UNSWEPT, (
+        f"{_calls(calls)} may write, but got no fault because only some attempts made "
+        f"{'them' if len(_names(calls)) > 1 else 'it'}; make the test deterministic, or use exclude"
+    )
+
+
+def background_gap(calls: Sequence[Observed]) -> Gap:
+    return UNSWEPT, (
+        f"the test's process made {_calls(calls)} after its action had returned, when its calls get "
+        "no faults; wait for that work inside the action, or use exclude"
+    )
+
+
+def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
+    """Return the calls that every fault has missed, although the test may write with them."""
+    return [
+        entry.call
+        for entry in ledger.open_entries
+        if entry.call.needs_fault and not (entry.is_recovery or entry.order)
+        if not (entry.call.is_idle or idle.includes(entry.call))
+    ]
+
+
+def close_entries(ledger: Ledger, idle: IdleCalls) -> None:
+    """Give a reason to each call that every fault has missed."""
+    for entry in ledger.open_entries:
+        if entry.call.is_idle or idle.includes(entry.call):
+            entry.skipped = IDLE
+        elif entry.is_recovery:
+            entry.skipped = AFTER_FAULT
+        else:
+            entry.skipped = OTHER_ORDER if entry.order else UNSTABLE
+
+
+def background_writes(
+    paused: Sequence[Observed], earlier: Sequence[Observed]
+) -> list[Observed]:
+    """Return the writes that the test's process made while the test itself was paused.
+
+    One that recurs, or that also preceded the first action, is taken for a heartbeat.
+    """
+    counts = Counter(call.signature for call in (*earlier, *paused))
+    return [
+        call
+        for call in paused
+        if call.node == CLIENT and call.needs_fault and not call.is_excluded
+        if counts[call.signature] == 1 and not call.is_in_action
+    ]
+
+
+def _caller(bypass: Bypass) -> str:
+    return bypass.caller or "a program"
+
+
+def _names(calls: Sequence[Observed]) -> list[str]:
+    return list(dict.fromkeys(str(call.name) for call in calls))
+
+
+def _calls(calls: Sequence[Observed]) -> str:
+    names = _names(calls)
+    return f"the {'calls' if len(names) > 1 else 'call'} {_some(names)}"
+
+
+def _some(texts: Sequence[str]) -> str:
+    texts = list(dict.fromkeys(texts))
+    if len(texts) > _NAMES_MAX:
+        texts[_NAMES_MAX:] = [f"{len(texts) - _NAMES_MAX} more"]
+    return and_list(texts)

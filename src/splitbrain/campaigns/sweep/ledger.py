@@ -1,0 +1,145 @@
+"""The ledger, in which every call of every attempt either gets faults or has a reason. It does no I/O.
+
+A call that the plan selects has its own entry. All others are counted by their kind and reason. An
+entry that has neither had a fault nor a reason at the end is *open*, and prevents a valid verdict.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from splitbrain.campaigns.sweep.calls import Observed, Schedule
+from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.results.sweeps import SweptCall
+
+# Each reason follows the words "a call" or "3 calls".
+PROTECTED: Final = "whose caller is protected"
+EXCLUDED: Final = "that the setting exclude selects"
+NO_STARTUP: Final = "during startup, which the settings exclude"
+NO_FAULT: Final = "to which none of the chosen faults applies"
+OBSERVER: Final = "made for the test's checks and fixtures"
+PRELUDE: Final = "made between the startup and the first action"
+IDLE: Final = "that the application also makes when it is idle"
+REPEATED: Final = "repeating an earlier read"
+UNSTABLE: Final = "that occurred in only some attempts"
+VARYING_STARTUP: Final = "absent from some startups"
+FIRST_ATTEMPT: Final = "that occurred more often in the first attempt"
+AFTER_FAULT: Final = "that followed a fault, and got no further one"
+OTHER_ORDER: Final = "that occurred only in other orders of the race"
+AFTER_TEST: Final = "made after the test had ended"
+
+
+@dataclass(eq=False)
+class Entry:
+    """A call that may get faults, or a count of calls that get none.
+
+    Attributes:
+        skipped: why it gets no faults, if it gets none.
+        is_optional: whether it is absent from some attempts, so that a fault may miss it.
+        is_reduced: whether it gets only a few faults, because it resembles calls that get all.
+        is_recovery: whether it occurs only after a fault.
+        order: the order of a race, if it occurs only in that one.
+        has_fault: whether the test has passed with a fault at it.
+        misses: how many faults have not found it.
+    """
+
+    call: Observed
+    skipped: str = ""
+    is_optional: bool = False
+    is_reduced: bool = False
+    is_recovery: bool = False
+    order: str = ""
+    count: int = 1
+    has_fault: bool = False
+    misses: int = 0
+
+    @property
+    def points(self) -> dict[str, Point]:
+        """The points at which its faults strike, by their side."""
+        call, before = self.call, self.call.before
+        if call.is_poll and not call.is_idle:  # how many polls precede it is a matter of timing
+            before = Point(BEFORE, call.name, "", 1, call.is_startup)
+        sides = {BEFORE: before, AFTER: call.after}
+        return {side: point for side, point in sides.items() if point is not None}
+
+    @property
+    def is_open(self) -> bool:
+        return not (self.has_fault or self.skipped)
+
+    @property
+    def row(self) -> SweptCall:
+        call = self.call
+        point = call.after or call.before
+        return SweptCall(
+            **call.name._asdict(),
+            outcome=call.outcome,
+            occurrence=point.occurrence if point and self.count == 1 else 1,
+            protocol=call.protocol,
+            writes=call.has_effect,
+            is_idle=call.is_idle,
+            is_recovery=self.is_recovery,
+            is_startup=call.is_startup,
+            skipped=self.skipped,
+            count=self.count,
+        )
+
+
+class Ledger:
+    """The calls of a sweep.
+
+    Attributes:
+        entries: the rows of the table of calls against faults. Their positions never change.
+        recorded: the call at each point that gets faults.
+        plumbing: the most exchanges in one attempt that certainly had no effect, such as logins.
+    """
+
+    def __init__(self) -> None:
+        self.entries: list[Entry] = []
+        self.recorded: dict[Point, Observed] = {}
+        self.plumbing = 0
+        self._rows = defaultdict[Point, list[int]](list)
+        self._tallies: dict[tuple[Name, str, str], Entry] = {}
+
+    def enter(self, entry: Entry) -> None:
+        """Add a call that gets faults."""
+        for point in entry.points.values():
+            self._rows[point].append(len(self.entries))
+            self.recorded.setdefault(point, entry.call)
+        self.entries.append(entry)
+
+    def tally(self, calls: Iterable[tuple[Observed, str]]) -> None:
+        """Count the calls of one attempt that get no faults, each with its reason."""
+        counts = Counter[tuple[Name, str, str]]()
+        for call, reason in calls:
+            key = (*call.kind, reason)
+            counts[key] += 1
+            if key not in self._tallies:
+                self._tallies[key] = Entry(call, skipped=reason)
+                self.entries.append(self._tallies[key])
+            self._tallies[key].count = max(self._tallies[key].count, counts[key])
+
+    def rows_at(self, point: Point) -> tuple[int, ...]:
+        return tuple(self._rows.get(point, ()))
+
+    def entries_at(self, point: Point) -> list[Entry]:
+        return [self.entries[row] for row in self.rows_at(point)]
+
+    def targets_of(self, schedule: Schedule) -> list[Entry]:
+        """Return the calls for which an attempt is made, which its last fault strikes."""
+        if not schedule.steps:
+            return []
+        is_recovery = len(schedule.steps) > 1
+        entries = self.entries_at(schedule.steps[-1].point)
+        return [entry for entry in entries if entry.is_recovery == is_recovery]
+
+    def record_pass(self, schedule: Schedule) -> None:
+        """Record that the test has passed with the faults of a schedule."""
+        for entry in self.targets_of(schedule):
+            entry.has_fault = True
+
+    @property
+    def open_entries(self) -> list[Entry]:
+        return [entry for entry in self.entries if entry.is_open]

@@ -1,0 +1,99 @@
+"""Decides how many faults each recorded call gets. It does no I/O.
+
+A call that may write gets faults, unless it is byte for byte an idle call that has already got them.
+Resembling other calls can only reduce the number of its faults.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+
+from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
+from splitbrain.campaigns.sweep.ledger import IDLE, REPEATED, UNSTABLE, VARYING_STARTUP, Entry
+from splitbrain.nemesis.call_points import BEFORE, Point
+
+Recording = Sequence[Observed]
+
+
+def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entry]:
+    """Return an entry for each point of the test. The recording that asks for more faults wins."""
+    seen = Counter(point for calls in recordings for point in {call.point for call in calls})
+    entries: dict[Point, Entry] = {}
+    for calls in recordings:
+        for call, is_copy in _with_copies(calls):
+            point = call.point
+            following = point._replace(occurrence=point.occurrence + 1)
+            is_last = seen[point] == len(recordings) and following not in seen
+            is_early = point.occurrence <= occurrences
+            entry = Entry(call, is_optional=call.is_idle or seen[point] < len(recordings))
+            is_stable = seen[point] >= min(2, len(recordings))
+            if call.is_idle:
+                _limit_idle(entry, is_copy=is_copy, is_early=is_early, is_stable=is_stable)
+            elif call.is_possible_write:
+                entry.is_reduced = is_copy and not (is_early or is_last)
+            elif not (is_early or is_last):
+                entry.skipped = REPEATED
+            elif not is_stable:
+                entry.skipped = UNSTABLE
+            if point not in entries or _thrift(entry) <= _thrift(entries[point]):
+                entries[point] = entry
+    return list(entries.values())
+
+
+def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> list[Entry]:
+    """Return an entry for each point of the startups. The first startup lasts longer than others."""
+    seen = Counter(
+        point for calls in startups for call in calls for point in (call.before, call.after)
+    )
+    entries: dict[Point, Entry] = {}
+    for calls in startups[1:] or startups:
+        for call, is_copy in _with_copies(calls):
+            point = call.point
+            is_stable = seen[point] == len(startups)
+            is_early = point.occurrence <= occurrences
+            entry = entries[point] = Entry(call, is_optional=not is_stable)
+            if call.before and seen[call.before] < len(startups):
+                # A varying number of failed tries has preceded it.
+                entry.call = replace(call, before=point._replace(side=BEFORE, outcome=""))
+            if call.is_idle and (point.occurrence > 1 or not is_stable):
+                entry.skipped = IDLE
+            elif call.needs_fault:
+                entry.is_reduced = is_copy and not is_early
+            elif not is_early:
+                entry.skipped = REPEATED
+            elif not is_stable:
+                entry.skipped = VARYING_STARTUP
+    return list(entries.values())
+
+
+def _limit_idle(entry: Entry, *, is_copy: bool, is_early: bool, is_stable: bool) -> None:
+    """The test may have caused a call that looks idle, especially during an action."""
+    call = entry.call
+    if call.point.occurrence == 1:
+        return
+    is_blocking = call.has_reply and not call.outcome and call.protocol not in UNPARSED
+    if call.may_write and not is_blocking:
+        if call.is_in_action:
+            entry.is_reduced = not is_early
+        elif is_copy:
+            entry.skipped = IDLE
+        else:
+            entry.is_reduced = True
+    elif not (call.is_in_action and is_early and is_stable):
+        entry.skipped = IDLE
+
+
+def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
+    """Yield each call, and whether an earlier one is known to have made the very same request."""
+    requests = set()
+    for call in calls:
+        is_known = bool(call.request_digests) and call.protocol not in UNPARSED
+        request = call.kind, call.is_idle, call.request_digests
+        yield call, is_known and request in requests
+        requests.add(request)
+
+
+def _thrift(entry: Entry) -> tuple[bool, bool, bool]:
+    return bool(entry.skipped), entry.is_reduced, entry.call.is_idle

@@ -1,0 +1,85 @@
+"""Keeps the proxy informed of the calls that an attempt's faults and races wait for.
+
+During an action, every call counts, so the proxy can count them and strike by itself. That works
+even if the test's client keeps Python's global interpreter lock. At other times, a call counts only
+if no check has caused it. The proxy then holds each candidate, and ``Traffic`` numbers it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, Step
+from splitbrain.campaigns.sweep.idle import IdleCalls
+from splitbrain.campaigns.sweep.traffic import Traffic
+from splitbrain.nemesis.call_actions import action_of
+from splitbrain.nemesis.call_points import PROXY_SIDES, Point
+from splitbrain.substrates.proxy import Action, HeldCall, Trigger
+
+_RACE_ID: Final = 0
+
+
+class Triggers:
+    """The triggers of one attempt. Each has the position of its step as its ID, counted from 1."""
+
+    def __init__(
+        self,
+        steps: Sequence[Step],
+        application: Application,
+        traffic: Traffic,
+        idle: IdleCalls,
+        *,
+        stall_s: float,
+    ) -> None:
+        self._steps = dict(enumerate(steps, 1))
+        self._application, self._traffic, self._idle = application, traffic, idle
+        self._stall_s = stall_s
+        self._uncounted = Counter[int]()
+
+    def update(
+        self, steps: Collection[Step], *, may_act: bool, is_racing: bool = False
+    ) -> None:
+        """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself."""
+        triggers = [
+            self._trigger(trigger_id, step, may_act=may_act and not is_racing)
+            for trigger_id, step in self._steps.items()
+            if step in steps
+        ]
+        if is_racing:
+            triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
+        self._application.proxies.set_triggers(triggers)
+
+    def compare(self, held: HeldCall, points: Collection[Point]) -> None:
+        """Note the triggers that have counted a call which ``Traffic`` has not counted."""
+        counted = {point._replace(occurrence=0) for point in points}
+        for trigger_id in self._steps.keys() & held.triggers:
+            if self._steps[trigger_id].point._replace(occurrence=0) not in counted:
+                self._uncounted[trigger_id] += 1
+
+    def action(self, step: Step) -> Action:
+        """Return the action of a fault that affects no process."""
+        return action_of(step.fault, self._stall_s, self._links(step.point))
+
+    def _trigger(self, trigger_id: int, step: Step, *, may_act: bool) -> Trigger:
+        point = step.point
+        return Trigger(
+            id=trigger_id,
+            links=frozenset(self._links(point)),
+            side=PROXY_SIDES[point.side],
+            shape=point.name.shape,
+            outcome=point.outcome,
+            unlike=self._idle.likeness(point.name, point.outcome) if point.skips_idle else None,
+            first=point.occurrence + self._uncounted[trigger_id],
+            action=self.action(step) if may_act and step.fault not in PROCESS_FAULTS else None,
+        )
+
+    def _links(self, point: Point) -> tuple[str, ...]:
+        services = self._traffic.service_of
+        return tuple(
+            link
+            for link, (caller, callee) in self._application.links.items()
+            if (services[caller], services[callee]) == point.name[:2]
+        )
