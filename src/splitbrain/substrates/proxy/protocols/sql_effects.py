@@ -39,7 +39,7 @@ _SESSION_VERBS = {
     "mysql": vocabulary("DEALLOCATE PREPARE RELEASE SAVEPOINT USE"),
 }
 _POSTGRES_TRANSACTIONAL = vocabulary("ALTER COMMENT CREATE DROP GRANT NOTIFY REVOKE TRUNCATE")
-_MYSQL_TABLE_READS = vocabulary("CHECKSUM HANDLER LOCK UNLOCK")
+_MYSQL_READS = vocabulary("CHECKSUM DO HANDLER LOCK UNLOCK")
 _MYSQL_SESSION_SETTINGS = vocabulary("CHARACTER CHARSET LOCAL NAMES ROLE SESSION TRANSACTION")
 _MYSQL_SESSION_VARIABLE = re.compile(r'(@@(SESSION\.|LOCAL\.)?|@)?"?\w+')
 
@@ -134,7 +134,7 @@ def _mysql_effect(words: Sequence[str]) -> Effect:
     if verb == "SHOW":  # only its condition is evaluated
         start = words.index("WHERE") if "WHERE" in words else len(words)
         return _query_effect(words[start:], "mysql")
-    if verb in _MYSQL_TABLE_READS:
+    if verb in _MYSQL_READS:
         return max(Effect.READS, _query_effect(words, "mysql"))
     return Effect.ANY
 

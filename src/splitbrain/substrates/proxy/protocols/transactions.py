@@ -103,6 +103,7 @@ class Execution:
         commits: whether the statements include a commit.
         only_commits: whether the call is nothing but a commit.
         counts_rows: whether a row count of zero suggests that nothing was written.
+        is_housekeeping: whether it seems to be only that. It then affects no commit's outcome.
         found: whether a row was returned or affected, or the reply has no row count.
         error: the code of the error in the reply.
         is_undone: whether that error proves that the request has committed nothing.
@@ -116,6 +117,7 @@ class Execution:
     commits: bool
     only_commits: bool
     counts_rows: bool
+    is_housekeeping: bool
     found: bool = False
     error: str = ""
     is_undone: bool = False
@@ -123,7 +125,8 @@ class Execution:
 
     def complete(self) -> None:
         """Record the call's effect on its transaction. Later commits depend on it."""
-        if self.writes and not self.error and (self.found or not self.counts_rows):
+        wrote = self.writes and not self.error and (self.found or not self.counts_rows)
+        if wrote and not self.is_housekeeping:
             self.transaction.changed = True
         if not self.error and not self.found and self.exposure.counts_changes:
             self.exposure.rule_out_changes()
@@ -144,7 +147,8 @@ class Execution:
             call.writes &= self.commits and not self.only_commits  # it may follow the commit
         else:
             wrote = self.writes and (self.found or not self.counts_rows)
-            call.writes = (self.commits and changed) or (is_committed and wrote)
+            has_changes = changed or not self.transaction.writes  # ``may_write`` then decides
+            call.writes = (self.commits and has_changes) or (is_committed and wrote)
             has_data = changed if self.only_commits else self.found
             call.outcome = "data" if has_data else "empty"
         call.writes &= call.may_write
@@ -217,6 +221,7 @@ class Session:
             exposure,
             writes=writes,
             commits=committed is not None,
+            is_housekeeping=not shapes,
             only_commits=committed is not None and not calls,
             counts_rows=bool(shapes) and all(each.counts_rows for each in calls if each.writes),
         )
