@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from types import FrameType
-from typing import Any, Final, Self
+from typing import Any, Final
 
 import pytest
 from _pytest.runner import runtestprotocol
@@ -230,10 +230,10 @@ class TimeLimit:
         self.expired: OutOfTime | None = None
 
     @contextmanager
-    def applied(self) -> Iterator[Self]:
+    def applied(self) -> Iterator[None]:
         config = self._item.config
         if not hasattr(config.hook, "pytest_timeout_set_timer"):
-            yield self
+            yield
             return
         self._wrap_handler()
         try:
@@ -241,7 +241,7 @@ class TimeLimit:
                 _intercept(config, "pytest_timeout_set_timer", self._set_timer),
                 _intercept(config, "pytest_timeout_cancel_timer", self._cancel_timer),
             ):
-                yield self
+                yield
         finally:
             if self._is_started:
                 config.hook.pytest_timeout_cancel_timer(item=self._item)
@@ -249,7 +249,7 @@ class TimeLimit:
                 signal.signal(signal.SIGALRM, self._handler)
 
     def defer(self) -> None:
-        """From now on, only note an expiry, so that it cannot interrupt the cleanup."""
+        """From now on, only note an expiry, so that it cannot interrupt cleanup or reporting."""
         self._is_deferred = True
 
     def _set_timer(self, proceed: Callable[[], Any], _: object) -> bool:

@@ -23,6 +23,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
+import importlib
 import os
 import re
 import secrets
@@ -378,15 +379,25 @@ def _expected_verdict(item: pytest.Item) -> str | None:
 # --- sweeps -------------------------------------------------------------------------------------
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
-    """Run all attempts of a sweep. A project's own marker ``sweep`` has no stack, and is ignored."""
+def _is_swept(item: pytest.Item) -> bool:
+    """A project's own marker ``sweep`` has no stack, and is ignored."""
     markers = list(item.iter_markers("sweep"))
     kinds = (type(argument) for marker in markers for argument in marker.args)
     modules = (base.__module__ for kind in kinds for base in kind.__mro__)
     has_stack = any(module.startswith("splitbrain.") for module in modules)
-    has_project = any("compose" in marker.kwargs for marker in markers)
-    if not (has_stack or has_project) or item.config.getoption("setupplan", False):
+    return has_stack or any("compose" in marker.kwargs for marker in markers)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Import the code for sweeps now, because a test's time limit must not interrupt that."""
+    if not session.config.getoption("collectonly") and any(map(_is_swept, session.items)):
+        importlib.import_module("splitbrain.pytest_sweeps")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> bool | None:
+    """Run all attempts of a sweep."""
+    if not _is_swept(item) or item.config.getoption("setupplan", False):
         return None
     from splitbrain.pytest_sweeps import SweptTest
 

@@ -93,21 +93,8 @@ class SweptTest:
     def run(self, next_item: pytest.Item | None) -> None:
         item = self._item
         item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
-        call: pytest.CallInfo[Any]
-        try:
-            call = pytest.CallInfo.from_call(self._sweep, "call", reraise=_ENDS_SESSION)
-        except _ENDS_SESSION:
-            self._line.clear()
-            self._print_partial_verdict()
-            raise
-        self._line.clear()
-        item.user_properties += self._properties()
-        if call.excinfo is not None:
-            reports = [pytest.TestReport.from_item_and_call(item, call)]
-        elif isinstance(call.result, _Ending):
-            reports = self._verdict_reports(call.result, call)
-        else:
-            reports = [each.report for each in call.result.reported]
+        with self._limit.applied():
+            reports = self._reports()
         teardown = pytest.CallInfo.from_call(
             lambda: item.session._setupstate.teardown_exact(next_item),
             "teardown",
@@ -120,14 +107,28 @@ class SweptTest:
             item.ihook.pytest_runtest_logreport(report=report)
         item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
 
+    def _reports(self) -> list[pytest.TestReport]:
+        """Run the sweep, and return the reports to log."""
+        call: pytest.CallInfo[Any]
+        try:
+            call = pytest.CallInfo.from_call(self._sweep, "call", reraise=_ENDS_SESSION)
+        except _ENDS_SESSION:
+            self._line.clear()
+            self._print_partial_verdict()
+            raise
+        self._limit.defer()
+        self._line.clear()
+        self._item.user_properties += self._properties()
+        if call.excinfo is not None:
+            return [pytest.TestReport.from_item_and_call(self._item, call)]
+        if isinstance(call.result, _Ending):
+            return self._verdict_reports(call.result, call)
+        return [each.report for each in call.result.reported]
+
     def _sweep(self) -> _Ending | ItemRun:
         """Run all attempts. If pytest ends the test in the first, return that one instead."""
         try:
-            with (
-                self._limit.applied(),
-                expected_failure_as_xfail(self._item),
-                self._new_sweeper() as sweeper,
-            ):
+            with expected_failure_as_xfail(self._item), self._new_sweeper() as sweeper:
                 try:
                     while sweeper.advance():
                         self._attempt(sweeper)
