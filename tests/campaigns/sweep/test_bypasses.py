@@ -32,9 +32,9 @@ CALLER = "import sys; sys.path[0] = sys.argv[1]; import puppet; puppet.call({})"
 class Puppets:
     """A running stack of two puppets and a server."""
 
-    def __init__(self, directory, environment):
+    def __init__(self, directory, environment, servers):
         services = {
-            "cache": sb.Service("redis"),
+            "cache": sb.Service("redis", nodes=servers),
             "bank": sb.Service(command=PUPPET),
             "shop": sb.Service(command=PUPPET, env={"BANK": "{bank.port}", **environment}),
         }
@@ -73,8 +73,8 @@ class Puppets:
 
 
 @contextlib.contextmanager
-def running(directory, **environment):
-    puppets = Puppets(directory, environment)
+def running(directory, servers=1, **environment):
+    puppets = Puppets(directory, environment, servers)
     label = f"splitbrain-test-{secrets.token_hex(4)}"
     try:
         puppets.loop.run(puppets.application.open(directory, label, NullJournal()))
@@ -181,9 +181,9 @@ def test_a_connection_to_a_mock_counts_whenever_the_program_sends_on_it(stack, r
         assert not found_soon(stack)
         stack.run("shop", send)
         assert found_soon(stack) == expected
-        stack.run("shop", send)
-        stack.run("shop", "kept.close()")
-        assert found_soon(stack) == expected
+        if route == "over TCP":  # only these have counters, which survive a close
+            stack.run("shop", f"{send}; kept.close()")
+            assert found_soon(stack) == expected
 
 
 @pytest.mark.parametrize("service", ["bank", "cache"])
@@ -242,3 +242,12 @@ def test_without_records_a_bypass_of_a_service_is_still_found_and_the_gap_is_sta
         [(label, text)] = stack.application.remarks()
         assert label == "assumed"
         assert "connection of shop" in text
+
+
+@pytest.mark.deep
+def test_neither_a_cluster_nor_its_failover_controller_bypasses_the_proxy(tmp_path):
+    with running(tmp_path, servers=3) as stack:
+        stack.loop.run(asyncio.sleep(3))
+        assert not stack.found()
+        stack.run("shop", f"call({stack.own('cache')})")
+        assert stack.found() == {("shop", "cache", "at its own port")}

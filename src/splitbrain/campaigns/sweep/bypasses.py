@@ -64,6 +64,10 @@ class BypassFinder:
         self._members, self._links, self._counts = members, links, counts
         self._programs = {member.service for member in members if member.is_program}
         self._destinations = Destinations(members, [port for port, _ in links.values()])
+        nodes = Counter(member.service for member in members if not member.is_program)
+        self._monitored = {service for service, count in nodes.items() if count > 1}
+        """The servers to which splitbrain itself may connect at any time, as for a failover."""
+        self._excused: set[str] = set()
         self._problem = ""
         self._connections: Connections | None = None
         try:
@@ -92,13 +96,23 @@ class BypassFinder:
                 found |= await self._read_connections(self._connections)
             except OSError as error:
                 self._problem = _NO_DIAGNOSTICS.format(error.strerror)
-        return found
+        ambiguous = {
+            bypass
+            for bypass in found
+            if bypass.caller in ("", CLIENT) and bypass.callee in self._monitored
+        }
+        self._excused.update(bypass.callee for bypass in ambiguous)
+        return found - ambiguous
 
     def remarks(self) -> list[tuple[str, str]]:
         texts = [
             f"no unrecorded connection of {service} bypassed the proxy ({reason})"
             for service, reason in self._destinations.gaps.items()
             if service in self._programs
+        ]
+        texts += [
+            f"the direct connections to {service} were splitbrain's, not the test's"
+            for service in sorted(self._excused)
         ]
         problem = self._problem
         if not problem and self._connections is not None and self._connections.has_lost_some:
@@ -136,6 +150,8 @@ class BypassFinder:
             self._is_startup
         ):  # splitbrain itself has connected, to restore data and to run setups
             found = {bypass for bypass in found if bypass.caller != CLIENT}
+            kept = (bypass for _, bypass in self._followed.values() if bypass.caller == CLIENT)
+            self._monitored |= {bypass.callee for bypass in kept} - self._programs
         elif _by_port(anonymous) - expected:
             found |= await self._unexplained(anonymous)
         if missing or self._is_startup:

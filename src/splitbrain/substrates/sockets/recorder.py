@@ -9,7 +9,7 @@ appends JSON objects to a file, each before the call executes::
     {"kind": "listen", "socket": INODE}
     {"kind": "connect", "protocol": "tcp", "address": HOST, "port": PORT, "socket": INODE,
      "listener": INODE}                                     the listener is 0 if it is not local
-    {"kind": "send", ...}                                   likewise, but never for TCP
+    {"kind": "send", ...}                                   the same fields, for UDP or Unix
     {"kind": "unwatched", "reason": TEXT, ...}              sends on this connection are missing
     {"kind": "off", "reason": TEXT}                         nothing is recorded
     {"kind": "gap", "reason": TEXT}                         something may be missing
