@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from splitbrain.substrates.local.testbed import LocalTestbed
 
 _SIDES: Final = {held: side for side, held in PROXY_SIDES.items()}
+_FORMERLY_BYTES: Final = ("grpc", "amqp", "mongodb")
+"""Schedules of version 0.1.0 wait for the calls of these protocols by the shape ``bytes``."""
 
 
 class _Call(NamedTuple):
@@ -36,6 +38,7 @@ class _Call(NamedTuple):
     callee: str
     shape: str
     outcome: str
+    protocol: str
 
 
 class CallGates:
@@ -98,7 +101,9 @@ class CallGates:
             return
         if is_probe and held.side == "request" and held.has_reply:
             self._probes.add(held.number)
-        call = _Call(_SIDES[held.side], *self.links[held.link], held.shape, held.outcome)
+        call = _Call(
+            _SIDES[held.side], *self.links[held.link], held.shape, held.outcome, held.protocol
+        )
         if not is_probe:
             for wait in self._waits:
                 wait.offer(held, call)
@@ -225,8 +230,10 @@ class CallWait:
 
     def _matches(self, event: Event, call: _Call) -> bool:
         pattern, names = self._patterns.get(event) or event.call_pattern, self._gates.names
-        return event.side == call.side and pattern.matches(
-            names(call.caller), names(call.callee), call.shape, call.outcome
+        shapes = [call.shape, "bytes"] if call.protocol in _FORMERLY_BYTES else [call.shape]
+        return event.side == call.side and any(
+            pattern.matches(names(call.caller), names(call.callee), shape, call.outcome)
+            for shape in shapes
         )
 
     def _point(self, call: _Call) -> str:

@@ -158,7 +158,12 @@ class Attempt:
         links, has_programs = list(application.links), bool(application.programs)
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
         self._triggers.update(early_steps, may_act=False)
-        await application.proxies.watch(links, self._on_call, connections=has_programs)
+        old_shapes = [
+            link for ends in self._habits.old_shapes for link in self._triggers.links(*ends)
+        ]
+        await application.proxies.watch(
+            links, self._on_call, connections=has_programs, old_shapes=old_shapes
+        )
         recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
         startup = Startup(
             self.programs, self.faults, self.traffic, self._habits, recovery_s=recovery_s

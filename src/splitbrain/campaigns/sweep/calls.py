@@ -153,7 +153,7 @@ class Observed:
     @property
     def has_effect(self) -> bool:
         """A guess, which may only order the attempts."""
-        is_executed = self.outcome == "data" or not self.has_reply
+        is_executed = self.outcome == "data" or self.status == "OK" or not self.has_reply
         return self.writes and is_executed and not self.is_idle
 
     @property

@@ -74,7 +74,9 @@ class Search:
         self._application, self._settings, self._only = application, settings, only
         self._unkillable = set[str]() if kills_client else {CLIENT}
         self.plan = Plan(settings, application.protected, self._unkillable)
-        self.habits = Habits(Exclusions(settings.exclude))
+        names = [step.point.name for step in (only or _NO_FAULTS).steps]
+        old_shapes = frozenset(name[:2] for name in names if name.shape == "bytes")
+        self.habits = Habits(Exclusions(settings.exclude), old_shapes)
         self.findings = Findings(
             is_single=only is not None, has_programs=bool(application.programs)
         )

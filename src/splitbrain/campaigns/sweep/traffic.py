@@ -24,6 +24,7 @@ class Habits:
     """What the application does by itself, as the attempts without faults have shown.
 
     Attributes:
+        old_shapes: the callers and callees whose calls a repeat command names ``bytes``.
         late_polls: the idle calls that begin only with the test.
         unprompted: the signatures of calls that can coincide with a check, which does not cause them.
         startup: the calls that each program makes before it is ready.
@@ -33,6 +34,7 @@ class Habits:
     """
 
     exclusions: Exclusions
+    old_shapes: frozenset[tuple[str, str]] = frozenset()
     idle: IdleCalls = field(default_factory=IdleCalls)
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)

@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, Step
 from splitbrain.campaigns.sweep.idle import IdleCalls
@@ -20,6 +22,9 @@ from splitbrain.nemesis.call_points import PROXY_SIDES, Point
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 _RACE_ID: Final = 0
+_RESET_DELAY_S: Final = 0.03
+"""Lets a caller begin to wait for its reply. If gRPC is still sending when the connection is reset,
+an immediate retry fails on the same connection, which would hide a duplicate."""
 
 
 class Triggers:
@@ -61,13 +66,16 @@ class Triggers:
 
     def action(self, step: Step) -> Action:
         """Return the action of a fault that affects no process."""
-        return action_of(step.fault, self._stall_s, self._links(step.point))
+        action = action_of(step.fault, self._stall_s, self.links(*step.point.name[:2]))
+        if action.ending == "reset" and not action.hold_s:
+            return replace(action, hold_s=_RESET_DELAY_S)
+        return action
 
     def _trigger(self, trigger_id: int, step: Step, *, may_act: bool) -> Trigger:
         point = step.point
         return Trigger(
             id=trigger_id,
-            links=frozenset(self._links(point)),
+            links=frozenset(self.links(*point.name[:2])),
             side=PROXY_SIDES[point.side],
             shape=point.name.shape,
             outcome=point.outcome,
@@ -76,10 +84,11 @@ class Triggers:
             action=self.action(step) if may_act and step.fault not in PROCESS_FAULTS else None,
         )
 
-    def _links(self, point: Point) -> tuple[str, ...]:
+    def links(self, caller: str, callee: str) -> tuple[str, ...]:
+        """Return the names of the proxy's links from one service to another."""
         services = self._traffic.service_of
         return tuple(
             link
-            for link, (caller, callee) in self._application.links.items()
-            if (services[caller], services[callee]) == point.name[:2]
+            for link, (node, target) in self._application.links.items()
+            if (services[node], services[target]) == (caller, callee)
         )

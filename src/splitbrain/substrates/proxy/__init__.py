@@ -225,6 +225,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
             are reported from now on.
         connections: for ``watch``, whether new connections are also reported.
+        old_shapes: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
         triggers: all calls that are held from now on, for ``triggers``.
         call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
@@ -240,6 +241,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
     connections: bool = False
+    old_shapes: tuple[str, ...] = ()
     triggers: tuple[Trigger, ...] = ()
     call: int = 0
     side: str = ""

@@ -73,6 +73,7 @@ class _Server:
         if request.op == "watch":
             self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
             self._watch.connections = request.connections
+            self._watch.old_shapes = request.old_shapes
             self._watch.plumbing = 0
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)

@@ -84,15 +84,23 @@ class Proxies:
         listener: Callable[[HeldCall], None],
         *,
         connections: bool = False,
+        old_shapes: Sequence[str] = (),
     ) -> None:
         """Report the calls of these links, and of no others. The links must have ``parses``.
 
         ``listener`` gets each call, and must answer a held one with ``keep``, ``act``, ``release``
-        or ``drop``. With ``connections``, each new connection is also reported.
+        or ``drop``. With ``connections``, each new connection is also reported. ``Request``
+        describes ``old_shapes``.
         """
         self._listener = listener
         await self._request(
-            Request(id=0, op="watch", names=tuple(names), connections=connections)
+            Request(
+                id=0,
+                op="watch",
+                names=tuple(names),
+                connections=connections,
+                old_shapes=tuple(old_shapes),
+            )
         )
 
     def set_triggers(self, triggers: Sequence[Trigger]) -> None:

@@ -110,6 +110,8 @@ class ParsedConnection:
 
     def _describe(self, call: Call, number: int, side: Side | Literal["abandoned"]) -> HeldCall:
         is_reply = side == "reply"
+        if side == "request" or not call.request_digests:  # unparsed content may grow later
+            call.request_digests = digests_of(call.content)
         return HeldCall(
             number=number,
             side=side,
@@ -123,7 +125,7 @@ class ParsedConnection:
             has_reply=call.has_reply,
             time_ns=time.monotonic_ns(),
             accepts_error=call.accepts_error,
-            request_digests=digests_of(call.content),
+            request_digests=call.request_digests,
             reply_digests=digests_of(call.result) if is_reply else (),
         )
 

@@ -353,7 +353,8 @@ class Link:
             return None
         from splitbrain.substrates.proxy.protocols.detection import ConnectionParser  # is slow
 
-        return ParsedConnection(self.spec.name, ConnectionParser(), self._watch, reset)
+        parser = ConnectionParser(has_old_shapes=self.spec.name in self._watch.old_shapes)
+        return ParsedConnection(self.spec.name, parser, self._watch, reset)
 
     def set(self, state: LinkState) -> None:
         self.state = state

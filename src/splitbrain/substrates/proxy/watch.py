@@ -39,6 +39,7 @@ class Watch:
     Attributes:
         links: the names of the links whose calls are reported.
         connections: whether their new connections are also reported, at the client's first bytes.
+        old_shapes: the links whose new connections are parsed as in version 0.1.0.
         plumbing: how many exchanges on these links were not calls, such as logins.
     """
 
@@ -47,6 +48,7 @@ class Watch:
     ) -> None:
         self.links: frozenset[str] = frozenset()
         self.connections = False
+        self.old_shapes: tuple[str, ...] = ()
         self.plumbing = 0
         self.numbers = itertools.count(1)
         self._report, self._set_state = report, set_state

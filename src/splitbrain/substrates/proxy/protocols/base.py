@@ -30,6 +30,7 @@ class Call:
             what the protocol changes by itself, such as sequence numbers. None means that the
             values are unknown, or too long to keep.
         result: the reply's values, or a part of them.
+        request_digests: stand for ``content`` once the call has been reported.
         accepts_error: whether a ``Responder`` can answer the call with an error.
         stream_id: the HTTP/2 stream that carries the call, or 0.
     """
@@ -43,6 +44,7 @@ class Call:
     has_reply: bool = True
     content: bytes | None = field(default=None, repr=False)
     result: bytes | None = field(default=None, repr=False)
+    request_digests: tuple[str, ...] = field(default=(), repr=False)
     accepts_error: bool = field(default=False, repr=False)
     stream_id: int = field(default=0, repr=False)
 

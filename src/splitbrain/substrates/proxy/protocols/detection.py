@@ -31,10 +31,17 @@ _WORD = re.compile(rb"[A-Za-z-]{0,24}")
 
 
 class ConnectionParser:
-    """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse."""
+    """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse.
 
-    def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
-        self._clock = clock
+    Args:
+        has_old_shapes: whether HTTP/2, AMQP and MongoDB are divided into exchanges, in the way that
+            the repeat commands of version 0.1.0 count them.
+    """
+
+    def __init__(
+        self, clock: Callable[[], float] = time.monotonic, *, has_old_shapes: bool = False
+    ) -> None:
+        self._clock, self._has_old_shapes = clock, has_old_shapes
         self._client, self._server = Stream(), Stream()
         self._conversation: Conversation | None = None
         self._exchanges: Exchanges | None = None
@@ -79,15 +86,24 @@ class ConnectionParser:
             return stream.abandon()
         return stream.drain(), b""
 
+    def _adopt(self, conversation: Conversation) -> None:
+        if self._has_old_shapes and isinstance(
+            conversation, http2.Http2 | amqp.Amqp | mongodb.MongoDB
+        ):
+            self._clock = lambda: 0.0  # pauses did not begin an exchange
+            raise Unreadable
+        self._conversation = self._conversation or conversation
+
     def _read_requests(self) -> Reading[None]:
         if not self._conversation:
             detected = yield from _detect(self._client)
-            self._conversation = self._conversation or detected
+            self._adopt(detected)
+        assert self._conversation is not None
         yield from self._conversation.requests(self._client)
 
     def _read_replies(self) -> Reading[None]:
         if not self._conversation and (yield from _begins_with_settings(self._server)):
-            self._conversation = self._conversation or http2.Http2()
+            self._adopt(http2.Http2())
         if not self._conversation:
             start = yield from self._server.peek(1 if self._client_started else 5)
             if self._client_started or not mysql.is_greeting(start):
