@@ -68,6 +68,8 @@ class BypassFinder:
         self._monitored = {service for service, count in nodes.items() if count > 1}
         """The servers to which splitbrain itself may connect at any time, as for a failover."""
         self._excused: set[str] = set()
+        self._kept: Collection[int] = ()
+        """The sockets that this process had before the test's fixtures were set up."""
         self._problem = ""
         self._connections: Connections | None = None
         try:
@@ -86,6 +88,7 @@ class BypassFinder:
     def begin_attempt(self) -> None:
         """Forget the previous attempt. The programs must be down."""
         self._destinations.forget_programs()
+        self._kept = set(_sockets_of(os.getpid()))
         self._is_startup, self._seen, self._followed = True, set(self._open), {}
 
     async def find(self) -> set[Bypass]:
@@ -150,8 +153,8 @@ class BypassFinder:
             self._is_startup
         ):  # splitbrain itself has connected, to restore data and to run setups
             found = {bypass for bypass in found if bypass.caller != CLIENT}
-            kept = (bypass for _, bypass in self._followed.values() if bypass.caller == CLIENT)
-            self._monitored |= {bypass.callee for bypass in kept} - self._programs
+            kept = (self._callee_of(each) for each in open_now if each.inode in self._kept)
+            self._monitored |= {callee.service for callee in kept if callee} - self._programs
         elif _by_port(anonymous) - expected:
             found |= await self._unexplained(anonymous)
         if missing or self._is_startup:
