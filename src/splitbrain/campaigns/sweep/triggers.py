@@ -11,8 +11,6 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, Step
 from splitbrain.campaigns.sweep.idle import IdleCalls
@@ -22,9 +20,6 @@ from splitbrain.nemesis.call_points import PROXY_SIDES, Point
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 _RACE_ID: Final = 0
-_RESET_DELAY_S: Final = 0.03
-"""Lets a caller begin to wait for its reply. If gRPC is still sending when the connection is reset,
-an immediate retry fails on the same connection, which would hide a duplicate."""
 
 
 class Triggers:
@@ -66,10 +61,7 @@ class Triggers:
 
     def action(self, step: Step) -> Action:
         """Return the action of a fault that affects no process."""
-        action = action_of(step.fault, self._stall_s, self.links(*step.point.name[:2]))
-        if action.ending == "reset" and not action.hold_s:
-            return replace(action, hold_s=_RESET_DELAY_S)
-        return action
+        return action_of(step.fault, self._stall_s, self.links(*step.point.name[:2]))
 
     def _trigger(self, trigger_id: int, step: Step, *, may_act: bool) -> Trigger:
         point = step.point

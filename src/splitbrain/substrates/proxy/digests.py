@@ -10,7 +10,8 @@ _TOKEN: Final = re.compile(rb"[A-Za-z0-9_+.-]+")
 _DIGIT: Final = re.compile(rb"\d")
 _SHORT_BYTES_MAX: Final = 4
 _WORD_BYTES_MIN: Final = 3
-_EXAMINED_BYTES_MAX: Final = 4096
+_EXAMINED_BYTES: Final = 4096
+"""How much of the start and of the end the inexact digests cover."""
 
 
 def digests_of(content: bytes | None) -> tuple[str, ...]:
@@ -27,9 +28,11 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     """
     if content is None:
         return ()
-    start = content[:_EXAMINED_BYTES_MAX]
-    without_ids = _TOKEN.sub(_mask_id, start)
-    words = b" ".join(filter(_is_word, _TOKEN.findall(start)))
+    examined = content
+    if len(content) > 2 * _EXAMINED_BYTES:
+        examined = content[:_EXAMINED_BYTES] + b" " + content[-_EXAMINED_BYTES:]
+    without_ids = _TOKEN.sub(_mask_id, examined)
+    words = b" ".join(token for token in _TOKEN.findall(examined) if _is_word(token))
     return _digest(b"all", content), _digest(b"short", without_ids), _digest(b"words", words)
 
 

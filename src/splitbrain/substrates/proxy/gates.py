@@ -28,6 +28,7 @@ from splitbrain.substrates.proxy.watch import Watch
 
 _PENDING_MAX: Final = 100_000
 """How many calls without a reply a connection remembers."""
+_NOTICE_S: Final = 0.1
 
 
 class ParsedConnection:
@@ -79,6 +80,17 @@ class ParsedConnection:
         self._deliver(deliveries)
         self.cancel(call)
         return True
+
+    def drop(self) -> None:
+        """Reset the connection at a held call, after any notice that its protocol provides."""
+        responder = self._parser.responder
+        notice = responder.closing_notice() if responder else []
+        if not notice:
+            self.reset()
+            return
+        self._deliver(notice)
+        self.replies.flush()
+        asyncio.get_running_loop().call_later(_NOTICE_S, self.reset)
 
     def _deliver(self, deliveries: Sequence[Delivery]) -> None:
         for side, data in deliveries:

@@ -119,7 +119,7 @@ class Watch:
             return
         del self._holds[number, side]
         if action.ending == "reset":
-            hold.gate.connection.reset()
+            hold.gate.connection.drop()
         elif action.ending == "error":
             hold.gate.answer_with_error()
         else:

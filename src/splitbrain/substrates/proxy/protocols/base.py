@@ -79,6 +79,9 @@ class Responder(Protocol):
     def fail(self, call: Call, side: Side) -> list[Delivery] | None:
         """Replace the request or reply at a mark with an error. Return None if it is too late."""
 
+    def closing_notice(self) -> list[Delivery]:
+        """Return what keeps the client from sending more calls before the connection is reset."""
+
     def discards(self, call: Call, side: Side) -> bool:
         """Return whether an earlier error keeps the bytes after this mark from being delivered."""
 

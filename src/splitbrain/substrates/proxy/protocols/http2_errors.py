@@ -17,6 +17,7 @@ _HTTP_ERROR = ((b":status", b"503"), (b"content-length", b"0"))
 _GRPC_HEAD = ((b":status", b"200"), (b"content-type", b"application/grpc"))
 _GRPC_ERROR = ((b"grpc-status", b"14"), (b"grpc-message", b"error injected by splitbrain"))
 _NO_ERROR, _CANCEL = (0).to_bytes(4), (8).to_bytes(4)
+_ANY_STREAM = (2**31 - 1).to_bytes(4)
 
 
 class Http2Responder:
@@ -68,6 +69,15 @@ class Http2Responder:
         # This stops the client from sending more, without invalidating the response.
         reset = encode_frame(frames.RST_STREAM, stream_id, _NO_ERROR)
         return self._insert(response + reset, "reply")
+
+    def closing_notice(self) -> list[Delivery]:
+        """Announce a shutdown, without claiming that any stream was not processed.
+
+        Otherwise gRPC often retries on the connection that has just been reset. That retry fails,
+        which hides the duplicate that it would cause at other times.
+        """
+        goaway = encode_frame(frames.GOAWAY, 0, _ANY_STREAM + _NO_ERROR)
+        return [] if "reply" in self._before_preface else [("reply", goaway)]
 
     def discards(self, call: Call, side: Side) -> bool:
         return call.stream_id in self._failed

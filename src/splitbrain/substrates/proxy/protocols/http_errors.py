@@ -39,6 +39,9 @@ class HttpResponder:
             return None
         return self._respond_if_due()
 
+    def closing_notice(self) -> list[Delivery]:
+        return []
+
     def discards(self, call: Call, side: Side) -> bool:
         return self._is_closed(side)
 
