@@ -213,11 +213,11 @@ def test_brief_traffic_that_avoids_the_proxy_is_reported_once(client, tmp_path):
     check = {"test": ["CMD", "python3", "-c", CLIENT, "call('/shared/bank')"]}
     services = {
         "bank": serving(
-            "/shared/bank", 80, expose=[80], volumes=["s:/shared"], healthcheck=check
+            "/shared/bank", 80, expose=[80], volumes=["sockets:/shared"], healthcheck=check
         ),
-        "shop": serving("/own", 80, expose=[80], volumes=["s:/run/bank"]),
+        "shop": serving("/own", 80, expose=[80], volumes=["sockets:/run/bank"]),
     }
-    with started(tmp_path, services, volumes={"s": {}}) as copy:
+    with started(tmp_path, services, volumes={"sockets": {}}) as copy:
         address = copy.evaluate("bank", "socket.gethostbyname(socket.gethostname())")
         assert copy.evaluate("shop", "call(('bank', 80)), call('/own')") == "(b'', b'')"
         assert copy.evaluate("bank", f"call(({address!r}, 80))") == "b''"
@@ -307,5 +307,7 @@ def test_a_volume_that_binds_a_fifo_is_rejected(tmp_path):
     options = {"type": "none", "o": "bind", "device": str(tmp_path / "fifo")}
     with pytest.raises(RequestError, match=r"FIFO .*fifo, which leads outside the copy"):
         application(
-            tmp_path, {"a": {"volumes": ["v:/v"]}}, volumes={"v": {"driver_opts": options}}
+            tmp_path,
+            {"a": {"volumes": ["pipe:/v"]}},
+            volumes={"pipe": {"driver_opts": options}},
         )

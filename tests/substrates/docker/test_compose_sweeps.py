@@ -178,8 +178,8 @@ def test_the_whole_sweep_passes_only_with_an_idempotency_key(shop, idempotent, c
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize(("port", "setups"), [("5432", 1), ("6379", 3)])
-def test_each_attempt_starts_from_the_state_after_setup(counters, port, setups):
+@pytest.mark.parametrize(("port", "is_repeated"), [("5432", False), ("6379", True)])
+def test_each_attempt_starts_from_the_state_after_setup(counters, port, is_repeated):
     """A server at the port of Redis may lose its data in a restart, so the setup is repeated."""
     file = counters.directory / "compose.json"
     file.write_text(file.read_text().replace("5432", port))
@@ -195,7 +195,8 @@ def test_each_attempt_starts_from_the_state_after_setup(counters, port, setups):
     )
     assert result.returncode == 0, result.stdout
     (log,) = counters.store.glob("sweep/2*/logs/seed-1.log")
-    assert log.read_text().count("seeded") == setups
+    attempts = len(list(counters.store.glob("sweep/2*/runs/[0-9]*")))
+    assert log.read_text().count("seeded") == (1 + attempts if is_repeated else 1)
     assert (counters.directory / "file").read_text() == "u"
     assert (counters.directory / "bound" / "count").read_text() == "b"
 

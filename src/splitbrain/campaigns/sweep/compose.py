@@ -159,7 +159,6 @@ class ComposeApplication:
             {name: pair[1] for name, pair in pairs.items() if name not in self.links}
         )
         self.programs = self._nodes_of(roles.programs)
-        await self._bypasses.end_setup()
 
     async def _open_entrance(self, node: str, field: str, port: int) -> None:
         name, host = f"{CLIENT}->{node}:{field}", self._replica.router.address(node)
@@ -251,6 +250,11 @@ class ComposeApplication:
         tasks |= {name: asyncio.create_task(bring_up(name)) for name in services}
         try:
             await asyncio.gather(*tasks.values())
+        except NodeFailed:
+            await self._bypasses.reset()
+            for _, text in self._bypasses.remarks():  # the cause, perhaps
+                self._note(f"the copy blocked {text}")
+            raise
         finally:
             await end_tasks(list(tasks.values()))
 

@@ -48,7 +48,7 @@ class Bypasses:
         """What each node that is running its health check has caused so far."""
         self._doubtful: defaultdict[str, set[Bypass]] = defaultdict(set)
         self._lookups: set[tuple[str, str]] = set()
-        self._blocked_in_setup: set[Bypass] = set()
+        self._blocked: set[Bypass] = set()
         self._lock = asyncio.Lock()
         views = replica.volumes.views
         self._shared = [
@@ -66,14 +66,10 @@ class Bypasses:
         found, self._found = self._found, set()
         return found
 
-    async def end_setup(self) -> None:
-        services = set(self._services.values())
-        self._blocked_in_setup = {
-            each for each in await self.take() if each.callee not in services
-        }
-
     async def reset(self) -> None:
-        await self.take()
+        """Discard the bypasses that were not taken, but keep the blocked ones for the remarks."""
+        services = set(self._services.values())
+        self._blocked |= {each for each in await self.take() if each.callee not in services}
         self._doubtful.clear()
 
     async def check_health(self, node: str) -> bool:
@@ -102,8 +98,8 @@ class Bypasses:
             "lookups of names outside the project": [
                 f"{name} by {service}" for service, name in sorted(self._lookups)
             ],
-            "connections during the setup": [
-                f"{each.caller} -> {each.callee}" for each in sorted(self._blocked_in_setup)
+            "connections outside the test": [
+                f"{each.caller} -> {each.callee}" for each in sorted(self._blocked)
             ],
             "sockets and FIFOs of this machine in bind mounts": endpoints,
         }

@@ -37,18 +37,18 @@ async def probe(container: Container, image: str, expected: Kind, limit_s: float
     active_s, ports = time.monotonic(), set[int]()
     while container.state().status == "running":
         previous, ports = ports, sockets.listening_ports(container.pid)
-        kind = identify(image, _running(container.pid, _children()))
+        process = _running(container.pid, _children())
+        kind = identify(image, process)
         if kind and kind.port in ports:
             return Probe(kind, ports)
         now_s = time.monotonic()
         if ports != previous or await are_busy(with_descendants([container.pid])):
             active_s = now_s
-        if ports:
-            is_settled = now_s > active_s + _SETTLED_S
-        else:
-            is_settled = kind is None and now_s > active_s + _SILENT_S
-        is_likely = kind or expected.has_image(image)
-        if is_settled or now_s > container.started_s + (limit_s if is_likely else READY_S):
+        may_be_initializing = kind is not None or process.includes(expected)
+        silent_s = READY_S if may_be_initializing else _SILENT_S
+        is_settled = now_s > active_s + (_SETTLED_S if ports else silent_s)
+        is_late = now_s > container.started_s + (limit_s if may_be_initializing else READY_S)
+        if is_settled or is_late:
             return Probe(kind if ports else None, ports)
         await asyncio.sleep(_POLL_S)
     return Probe(None, set())

@@ -42,18 +42,19 @@ class Firewall:
             self.hosts[name] = address if _is_local(address) else str(_UNUSED[number])
 
     def prepare(
-        self, names: Iterable[tuple[str, str]], host: Mapping[str, Any]
+        self, names: Iterable[tuple[str, str]], host: Mapping[str, Any], *, uses_proxy: bool
     ) -> dict[str, Any]:
         """Write the rules, and return the container's ``HostConfig``.
 
         Args:
             names: the host names of the other nodes, each with its address.
             host: the service's ``HostConfig``, from which the network's settings are taken.
+            uses_proxy: if false, the traffic to other nodes is expected, and is not logged.
         """
         config = self.namespace.prepare(
             # Without a route, a connection would fail before the firewall could log it.
             [f"route replace default via {self._router.own_address}"],
-            self._rules(),
+            self._rules(uses_proxy=uses_proxy),
             ipv6_rules=_table(
                 "filter",
                 "-o lo -m addrtype --dst-type LOCAL -j ACCEPT",
@@ -77,7 +78,7 @@ class Firewall:
             "Sysctls": {**sysctls, "net.ipv4.tcp_max_tw_buckets": "0"},
         }
 
-    def _rules(self) -> str:
+    def _rules(self, *, uses_proxy: bool) -> str:
         router = self._router
         first, last = router.nodes[0], router.nodes[-1]
         nodes = f"--dst-range {router.address(first)}-{router.address(last)}"
@@ -97,7 +98,7 @@ class Firewall:
             "-p tcp --tcp-flags SYN,PSH NONE -j ACCEPT",
             "-p igmp -j DROP",
             f"-p udp --dport 53 -d {router.own_address} -j REJECT",
-            _LOG,
+            _LOG if uses_proxy else f"-m iprange ! {nodes} {_LOG}",
             f"-m iprange {nodes} -j ACCEPT",
             *_REJECT,
         )

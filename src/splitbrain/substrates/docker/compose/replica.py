@@ -143,7 +143,9 @@ class Replica:
         directory = Path(self._directory) / str(self.router.nodes.index(node))
         extra_hosts = template["HostConfig"].get("ExtraHosts") or ()
         self.firewalls[node] = firewall = Firewall(self.router, directory, extra_hosts)
-        host = firewall.prepare(self._hosts(node, proxied), template["HostConfig"])
+        uses_proxy = any(caller == node for caller, _ in proxied)
+        names = self._hosts(node, proxied)
+        host = firewall.prepare(names, template["HostConfig"], uses_proxy=uses_proxy)
         config, hostname = (
             self._own_config(namespace.COMMAND, host),
             template["Config"]["Hostname"],
