@@ -1,8 +1,11 @@
 """A user's test suite with sweeps. ``test_sweeps.py`` runs it, and checks each verdict."""
 
 import contextlib
+import ctypes
 import itertools
 import json
+import socket
+import threading
 import time
 import urllib.request
 from pathlib import Path
@@ -24,7 +27,7 @@ SETUP = [
     f"import psycopg; psycopg.connect('{{db}}', autocommit=True).execute('{TABLE}')",
 ]
 POSTGRES = sb.Stack({"db": sb.Service("postgres", setup=SETUP)})
-VANISHING, FLAKY, ERRATIC = (itertools.count(1) for _ in range(3))
+VANISHING, FLAKY, ERRATIC, LEAKING, RARE = (itertools.count(1) for _ in range(5))
 
 
 def shop(bug, *names):
@@ -140,6 +143,48 @@ def test_one_error(sweep, cache):
     sweep.act(lambda: cache.incr("a"))
     if next(ERRATIC) == 4:
         raise TimeoutError
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_leaked_state(sweep, cache):
+    keys = ["a", "b"] if next(LEAKING) == 1 else ["a"]
+    sweep.act(lambda: [cache.incr(key) for key in keys])
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_rare_write(sweep, cache):
+    keys = ["a", "b"] if next(RARE) == 2 else ["a"]
+    sweep.act(lambda: [cache.incr(key) for key in keys])
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"])
+def test_write_after_the_action(sweep, cache):
+    flush = threading.Timer(0.1, cache.incr, ["b"])
+    sweep.act(lambda: (cache.incr("a"), flush.start()))
+    if flush.is_alive():
+        flush.join()
+
+
+@pytest.mark.sweep(REDIS, faults=["lost-reply"], exclude=["INCRBY visits", "client->db"])
+def test_excluded(sweep, cache):
+    sweep.act(lambda: cache.set("a", 1))
+    increment(sweep, 3)
+
+
+@pytest.mark.sweep(
+    REDIS, faults=["lost-reply", "late-request", "partition", "silent-partition"]
+)
+def test_client_keeps_the_gil(sweep):
+    receive = ctypes.PyDLL(None).recv
+    address = sweep.url("cache.host"), int(sweep.url("cache.port"))
+
+    @sweep.act
+    def store():
+        with socket.create_connection(address) as connection:
+            for command in (f"AUTH {sweep.url('cache.password')}", "SET k 1", "SET k 2"):
+                connection.sendall(f"{command}\r\n".encode())
+                if receive(connection.fileno(), ctypes.create_string_buffer(99), 99, 0) <= 0:
+                    raise ConnectionError
 
 
 @pytest.mark.skip

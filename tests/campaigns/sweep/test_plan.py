@@ -1,20 +1,13 @@
 """The attempts that a sweep plans, and the verdict of one attempt, against simple oracles."""
 
 import itertools
+from dataclasses import replace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.campaigns.sweep.calls import (
-    FAULT_SIDES,
-    Choice,
-    Name,
-    Observed,
-    Point,
-    Schedule,
-    Step,
-)
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Choice, Observed, Schedule, Step
 from splitbrain.campaigns.sweep.plan import Plan
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.attempts import AttemptChecker
@@ -22,6 +15,8 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.nemesis.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.call_points import Name, Point
 
 
 def call(shape, occurrence=1, *, caller="web", callee="db", **fields):
@@ -48,31 +43,34 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
         call("COMMIT", caller="bank"),
     ]
     plan = Plan(SweepSettings(), protected=["bank"], unkillable=[])
-    plan.add_recordings([stable, [*stable, call("ONCE")]], queues=True)
+    recordings = [stable, [*stable, call("ONCE")]]
+    plan.add_recordings(recordings)
+    for calls in recordings:
+        plan.account(Schedule(), calls)
     steps = [schedule.steps[0] for schedule in plan.remaining]
 
-    assert [(it.fault, it.point.name.shape) for it in steps[:2]] == [
+    assert [(step.fault, step.point.name.shape) for step in steps[:2]] == [
         ("lost-reply", "COMMIT"),
         ("kill", "COMMIT"),
     ]
     assert steps[-1].point.name.shape == "POLL"
-    for row, each in enumerate(plan.calls):
-        faults = {step.fault for step in steps if row in plan.describe(step).calls}
-        assert faults == (set() if each.skipped else set(FAULT_SIDES))
-    skipped = [(it.caller, it.shape, it.occurrence) for it in plan.calls if it.skipped]
-    assert skipped == [
-        ("web", "SELECT", 6),
-        ("web", "SELECT", 7),
-        ("bank", "COMMIT", 1),
-        ("web", "ONCE", 1),
-    ]
+    rows = [entry.row for entry in plan.ledger.entries]
+    for position, row in enumerate(rows):
+        faults = {step.fault for step in steps if position in plan.describe(step).calls}
+        assert faults == (set() if row.skipped else FAULT_SIDES.keys() - ERROR_FAULTS)
+    skipped = [(row.caller, row.shape, row.count) for row in rows if row.skipped]
+    assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
+
+
+def struck(observed):
+    return replace(observed, fault="any")
 
 
 def test_only_calls_that_a_fault_causes_get_a_second_fault():
     plan = Plan(SweepSettings(faults=("lost-reply",)), (), ())
-    plan.add_recordings([[call("SELECT"), call("COMMIT")]] * 2, queues=True)
+    plan.add_recordings([[call("SELECT"), call("COMMIT")]] * 2)
     first, _ = plan.pop(), plan.pop()
-    retried = [call("SELECT"), call("COMMIT"), call("SELECT", 2), call("COMMIT", 2)]
+    retried = [call("SELECT"), struck(call("COMMIT")), call("SELECT", 2), call("COMMIT", 2)]
     plan.add_recovery(first, retried)
     plan.add_recovery(first, retried)
 
@@ -89,9 +87,14 @@ def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect()
     )
     requeue = call("COMMIT[requeue]")
     plan = Plan(SweepSettings(faults=("kill",)), (), ())
-    plan.add_recordings([[claim, note, charge]] * 2, queues=False)
+    plan.add_recordings([[claim, note, charge]] * 2)
+    while len(plan):
+        plan.pop()
     for calls in ([claim, note, charge], [claim], [claim, note]):
-        plan.add_recovery(Schedule((Step("kill", calls[-1].after),)), [*calls, requeue])
+        plan.add_recovery(
+            Schedule((Step("kill", calls[-1].after),)),
+            [*calls[:-1], struck(calls[-1]), requeue],
+        )
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
     assert points == [[charge.after, requeue.after], [claim.after, requeue.after]]
@@ -101,8 +104,8 @@ def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():
     steps = [call("COMMIT", occurrence, is_startup=True) for occurrence in (1, 2)]
     repair = call("COMMIT[repair]", is_startup=True)
     plan = Plan(SweepSettings(faults=("kill",)), (), ())
-    plan.add_startups([steps] * 3, queues=True)
-    plan.add_recovery(plan.pop(), [steps[0], repair, steps[1]])
+    plan.add_startups([steps] * 3)
+    plan.add_recovery(plan.pop(), [struck(steps[0]), repair, steps[1]])
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
     assert points == [[steps[0].after, repair.after], [steps[1].after]]
@@ -113,9 +116,9 @@ def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():
 def test_a_call_that_is_retried_is_delayed_first():
     calls = [call("COMMIT[a]"), call("COMMIT[b]")]
     plan = Plan(SweepSettings(faults=("lost-reply", "late-request"), max_faults=1), (), ())
-    plan.add_recordings([calls] * 2, queues=True)
-    plan.add_recovery(plan.pop(), calls[:1])
-    plan.add_recovery(plan.pop(), [*calls, call("COMMIT[b]", 2)])
+    plan.add_recordings([calls] * 2)
+    plan.add_recovery(plan.pop(), [struck(calls[0])])
+    plan.add_recovery(plan.pop(), [calls[0], struck(calls[1]), call("COMMIT[b]", 2)])
 
     assert [it.steps[0].point for it in plan.remaining] == [calls[1].before, calls[0].before]
 
@@ -168,7 +171,8 @@ def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_fi
 def test_the_text_of_a_schedule_gives_the_same_schedule(shape, fault):
     observed = call(shape)
     point = observed.after if FAULT_SIDES[fault] == "after" else observed.before
-    steps = Step(fault, point._replace(is_startup=True)), Step(fault, point)
+    points = point._replace(is_startup=True), point._replace(skips_idle=True), point
+    steps = tuple(Step(fault, each) for each in points)
     for schedule in (Schedule(steps), Schedule(order="ABA"), Schedule()):
         assert Schedule.parse(schedule.texts) == schedule
 
@@ -181,11 +185,12 @@ def test_the_text_of_a_schedule_gives_the_same_schedule(shape, fault):
         {"minutes": "5"},
         {"quiet_s": 0},
         {"max_faults": 1.5},
+        {"exclude": ["web->db GET k => data"]},
     ],
     ids=str,
 )
 def test_invalid_settings_are_rejected(settings):
-    with pytest.raises(RequestError, match=r"fault|minutes|quiet_s"):
+    with pytest.raises(RequestError, match=r"fault|minutes|quiet_s|exclude"):
         SweepSettings.of(settings)
 
 

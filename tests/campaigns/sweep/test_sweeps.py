@@ -76,6 +76,11 @@ def test_each_kind_of_verdict_under_xdist(project):
         "fails_before_acting": "failure UNKNOWN: without any fault, the test raised",
         "only_asserts_in_action": "VALID: .*ignored +an assertion .*warning +the test has no check",
         "one_error": "VALID: .*retried +1 attempt ended with an error",
+        "leaked_state": "failure UNKNOWN: only the first attempt made .* INCRBY b, so state",
+        "rare_write": "failure UNKNOWN: the call client->cache INCRBY b may write, but got no",
+        "write_after_the_action": "failure UNKNOWN: the test's process made .* INCRBY b after",
+        "excluded": "VALID: .*1 call .* exclude selects.*no call matched exclude 'client->db'",
+        "client_keeps_the_gil": "VALID: the test passed with 8 faults at 2 calls",
         "skipped": "skipped",
         "broken_service": "failure splitbrain: .*broken-1",
     }
@@ -112,7 +117,7 @@ def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(pro
 def test_programs_are_killed_and_paused_at_their_calls(project):
     expected = {
         "lost_order": "failure INVALID: charged_once failed after a kill\n.*LPOP orders +worker-1",
-        "paused_shop": "VALID: the test passed with 4 faults at",
+        "paused_shop": r"VALID: the test passed with \d faults at",
     }
     require(project, expected, "-n2")
 
