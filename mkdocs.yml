@@ -95,6 +95,7 @@ nav:
       - reference/workloads.md
       - reference/faults.md
       - reference/sequences.md
+      - reference/sweeps.md
       - reference/anomalies.md
       - reference/models.md
       - reference/workload-models.md

@@ -19,8 +19,10 @@ programs.py     waits for the application's processes to start, and restarts the
 startup.py      starts them in order before the test, with or without a fault
 race.py         runs concurrent requests one call at a time
 application.py  what a sweep needs from the application; see ``stack.py`` and ``compose.py``
-roles.py        finds the programs, jobs and servers (``servers.py``) of a Compose project
+roles.py        finds the programs, jobs and servers of a Compose project (``servers``, ``probing``)
+bypasses.py     finds traffic outside the proxy (``destinations``, ``compose_bypasses``)
 commands.py     a test that consists of commands
+replay.py       repeats a stored attempt
 
 The test runs in the caller's thread. Everything else runs on an event loop in another thread
 (``loop.py``).
