@@ -29,10 +29,12 @@ class IdleCalls:
 
     Attributes:
         writing: the names of those that may write. A call that only blocks is not among them.
+        blocking: the names of those that have waited for their reply, such as long polls.
     """
 
     def __init__(self) -> None:
         self.writing: set[Name] = set()
+        self.blocking: set[Name] = set()
         self._attempt = 0
         self._requests = defaultdict[Name, list[_Sample]](list)
         self._replies = defaultdict[tuple[Name, str], list[_Sample]](list)
@@ -46,7 +48,9 @@ class IdleCalls:
         """Add an idle call. One that is still waiting for its reply has no outcome."""
         self._requests[call.name].append(_Sample(self._attempt, call.request_digests))
         self._replies[call.kind].append(_Sample(self._attempt, call.reply_digests))
-        if call.may_write and (call.outcome or not call.has_reply):
+        if call.has_reply and not call.outcome:
+            self.blocking.add(call.name)
+        elif call.may_write:
             self.writing.add(call.name)
         self._likenesses.clear()
 
@@ -68,7 +72,7 @@ class IdleCalls:
             return None
         requests = _accepted(self._requests[name])
         # A blocking pop that times out is as idle as one that is still waiting.
-        has_timed_out = outcome == "empty" and (name, "") in self._replies
+        has_timed_out = outcome == "empty" and name in self.blocking
         if not outcome or has_timed_out:
             return Likeness(requests=requests)
         if (name, outcome) not in self._replies:

@@ -236,13 +236,19 @@ class Traffic:
         self.is_inspected = False
         self.active_s = self.novel_s = time.monotonic()
 
-    def is_waiting(self, unparsed_since_ns: int) -> bool:
-        """Whether a call that is not idle has no reply yet. Older unparsed bytes may need none."""
+    def is_waiting(self, since_ns: int) -> bool:
+        """Whether a call that is not idle has no reply yet.
+
+        One that may never get a reply counts only if it was sent since a time.
+        """
         return any(
-            call.protocol not in UNPARSED or call.sent_ns > unparsed_since_ns
+            call.sent_ns > since_ns or not self._may_block(call)
             for call in self.pending.values()
             if call.before and not call.is_idle
         )
+
+    def _may_block(self, call: Observed) -> bool:
+        return call.protocol in UNPARSED or call.name in self._habits.idle.blocking
 
     def has_unfinished_work(self) -> bool:
         """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
