@@ -1,0 +1,68 @@
+"""A sweep finds each generated application that wrongly retries a write, and passes its twin.
+
+To repeat one, run ``SABOTAGE_DESIGNS=DESIGN pytest sabotage/orders.py`` in a copy of ``sabotage``.
+"""
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from xml.etree import ElementTree
+
+import pytest
+
+from tests.campaigns.sweep.sabotage.designs import Design, covering
+
+pytestmark = pytest.mark.processes
+EXPECTED = {"buggy": "INVALID: charged_once failed after ", "idempotent": "VALID: "}
+WORKERS = 6
+"""A sweep spends most of its time waiting."""
+
+
+def sweep_all(designs, directory):
+    shutil.copytree(Path(__file__).with_name("sabotage"), directory / "sabotage")
+    options = f"-n{WORKERS}", "--maxschedchunk=1", "--junitxml=junit.xml"
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "sabotage/orders.py", *options],
+        cwd=directory,
+        env={**os.environ, "SABOTAGE_DESIGNS": " ".join(map(str, designs))},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    cases = list(ElementTree.parse(directory / "junit.xml").iter("testcase"))
+    assert len(cases) == len(EXPECTED) * len(designs), done.stdout
+    return {case.get("name").partition("[")[2].rstrip("]"): case for case in cases}
+
+
+def verdict_of(case):
+    problems = [child.text or "" for child in case if child.tag != "properties"]
+    verdicts = [each.get("value") for each in case.iterfind(".//*[@name='splitbrain_sweep']")]
+    return "\n".join(problems or verdicts)
+
+
+def require_right_verdicts(designs, directory):
+    wrong, missing = [], set()
+    for name, case in sweep_all(designs, directory).items():
+        if (skipped := case.find("skipped")) is not None:
+            missing.add(skipped.get("message"))
+        elif not verdict_of(case).startswith(EXPECTED[name.rpartition(",")[2]]):
+            wrong.append(f"{name}\n{verdict_of(case)}")
+    assert not wrong, "\n\n".join(wrong)
+    if missing:
+        pytest.skip("; ".join(sorted(missing)))
+
+
+def test_only_the_idempotent_twin_is_valid(tmp_path):
+    designs = [
+        Design("rpc", "", "status", "constant", "indirect", "1"),
+        Design("stream", "", "background", "counter", "indirect", "2"),
+        Design("redis", "script", "test", "late", "direct", "3"),
+    ]
+    require_right_verdicts(designs, tmp_path)
+
+
+@pytest.mark.deep
+def test_only_the_idempotent_twin_is_valid_for_each_pair_of_choices(tmp_path):
+    require_right_verdicts(covering(seed=1), tmp_path)
