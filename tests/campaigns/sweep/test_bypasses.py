@@ -136,6 +136,9 @@ def test_a_port_that_a_service_opens_by_itself(stack, bound, called):
     assert not stack.found()
     puppet.call(address)
     assert found_soon(stack) == {("client", "bank", "at another port")}
+    with puppet.connect(address) as connection:
+        puppet.ask(connection)
+        assert stack.found() == {("client", "bank", "at another port")}
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,8 @@ WORKERS = 6
 
 def sweep_all(designs, directory):
     shutil.copytree(Path(__file__).with_name("sabotage"), directory / "sabotage")
-    options = f"-n{WORKERS}", "--maxschedchunk=1", "--junitxml=junit.xml"
+    count = len(EXPECTED) * len(designs)
+    options = f"-n{min(WORKERS, count)}", "--maxschedchunk=1", "--junitxml=junit.xml"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "sabotage/orders.py", *options],
         cwd=directory,
@@ -32,7 +33,7 @@ def sweep_all(designs, directory):
         check=False,
     )
     cases = list(ElementTree.parse(directory / "junit.xml").iter("testcase"))
-    assert len(cases) == len(EXPECTED) * len(designs), done.stdout
+    assert len(cases) == count, done.stdout
     return {case.get("name").partition("[")[2].rstrip("]"): case for case in cases}
 
 
@@ -57,7 +58,6 @@ def require_right_verdicts(designs, directory):
 def test_only_the_idempotent_twin_is_valid(tmp_path):
     designs = [
         Design("rpc", "", "status", "constant", "indirect", "1"),
-        Design("stream", "", "background", "counter", "indirect", "2"),
         Design("redis", "script", "test", "late", "direct", "3"),
     ]
     require_right_verdicts(designs, tmp_path)

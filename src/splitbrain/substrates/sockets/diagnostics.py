@@ -18,7 +18,8 @@ from typing import Final, NamedTuple
 from splitbrain.substrates.sockets.listeners import host_of
 
 _NETLINK_SOCK_DIAG: Final = 4
-_SOCK_DIAG_BY_FAMILY: Final = 20
+_TCPDIAG_GETSOCK: Final = 18
+"""Unlike its successor, this request covers IPv4 and IPv6 in one pass over the kernel's table."""
 _DUMP_REQUEST: Final = 0x301
 _ERROR, _DONE = 2, 3
 _DESTROYED_TCP_GROUPS: Final = 0b0101
@@ -171,19 +172,12 @@ def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
     for operation, port in conditions:
         test = struct.pack("BBHxxH", operation, 8, 12, port)
         code = test + struct.pack("BBH", _JUMP, 4, 4 + len(code)) + code
-    attribute = struct.pack("HH", 4 + len(code), _BYTECODE) + code
-    datagrams: list[bytes] = []
+    body = struct.pack("BxxB48xI4x", socket.AF_INET, 1 << (_INFO - 1), states)
+    body += struct.pack("HH", 4 + len(code), _BYTECODE) + code
+    header = _HEADER.pack(_HEADER.size + len(body), _TCPDIAG_GETSOCK, _DUMP_REQUEST, 0, 0)
     with _netlink() as kernel:
-        for family in (socket.AF_INET, socket.AF_INET6):
-            extensions = 1 << (_INFO - 1)
-            body = (
-                struct.pack("BBBxI48x", family, socket.IPPROTO_TCP, extensions, states)
-                + attribute
-            )
-            length = _HEADER.size + len(body)
-            kernel.send(_HEADER.pack(length, _SOCK_DIAG_BY_FAMILY, _DUMP_REQUEST, 0, 0) + body)
-            datagrams += _responses(kernel)
-    return datagrams
+        kernel.send(header + body)
+        return list(_responses(kernel))
 
 
 def _responses(kernel: socket.socket) -> Iterator[bytes]:
