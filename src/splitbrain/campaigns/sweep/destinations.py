@@ -129,13 +129,16 @@ class Destinations:
 
     def other_ports(self) -> dict[int, tuple[str, str]]:
         """Return the host and service of each further port at which a program listens now."""
-        if not self._listening:
-            return {}
-        return {
-            port: (host, self._owners[inode])
-            for host, port, inode in listeners.listeners("tcp")
-            if inode in self._listening and port not in self.own_ports
-        }
+        ports = {}
+        if (
+            self._listening
+        ):  # the table is expensive, so each inode is kept only while it matters
+            for host, port, inode in listeners.listeners("tcp"):
+                if inode in self._listening and port in self.own_ports:
+                    self._listening.remove(inode)
+                elif inode in self._listening:
+                    ports[port] = host, self._owners[inode]
+        return ports
 
     def _learn(self, member: Member, record: _Record) -> None:
         if record.socket:
