@@ -5,6 +5,8 @@ the code that numbers calls and plans faults, and then looks for their points in
 """
 
 import itertools
+from base64 import b64encode
+from hashlib import sha1
 from types import SimpleNamespace
 
 from hypothesis import given
@@ -27,6 +29,9 @@ HEARTBEATS = {
     "timestamp": lambda attempt, tick: b"ping 0 at %d" % (10**9 + 100 * attempt + tick),
     "counter": lambda attempt, tick: b"ping %d" % tick,
     "random": lambda attempt, tick: b"pi%c%c" % (97 + attempt, 97 + tick % 26),
+    "base64": lambda attempt, tick: (
+        b"ping 0 " + b64encode(sha1(b"%d %d" % (attempt, tick)).digest())
+    ),
     "unknown": lambda attempt, tick: None,
 }
 WRITES = {
@@ -119,7 +124,7 @@ def test_each_write_gets_a_fault_and_every_other_call_is_counted(
 
 def test_writes_keep_their_numbers_however_many_heartbeats_precede_them():
     for heartbeat, write in [
-        *itertools.product(["constant", "process ID", "timestamp"], WRITES),
+        *itertools.product(["constant", "process ID", "timestamp", "base64"], WRITES),
         ("counter", "another method"),
     ]:
         simulation = Simulation("http", HEARTBEATS[heartbeat], WRITES[write])

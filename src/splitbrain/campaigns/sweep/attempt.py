@@ -16,7 +16,7 @@ from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.race import Race
-from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.settings import ENDLESS, PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.startup import Startup
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.campaigns.sweep.triggers import Triggers
@@ -344,7 +344,8 @@ class Attempt:
         calm_s, recovery_s = self._calm_since(wait), self.settings.recovery_s
         if self._is_waiting():
             return time.monotonic() > calm_s + PATIENCE * recovery_s
-        latest_s = min(max(calm_s, self.traffic.novel_s), calm_s + (PATIENCE - 1) * recovery_s)
+        limit_s = calm_s + ((ENDLESS if self._study else PATIENCE) - 1) * recovery_s
+        latest_s = max(min(self.traffic.novel_s, limit_s), calm_s + 2 * self._habits.work_s)
         return time.monotonic() > latest_s + self._repetition_s
 
     @property
@@ -383,6 +384,7 @@ class Attempt:
             else:
                 self.is_settled = False
         elif self._study:
+            self._habits.work_s = max(self._habits.work_s, self.traffic.active_s - wait.began_s)
             self.traffic.review_polls(self._ago_ns(self._quiet_s))
         self.traffic.stage += 1
         self._is_checked = True

@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.call_actions import CALL_FAULTS
 from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.substrates.proxy.digests import WORDS
 
 CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
@@ -148,7 +149,7 @@ class Observed:
     @property
     def signature(self) -> tuple[Name, str]:
         """The name, and the words of the request. It distinguishes the methods of one endpoint."""
-        return self.name, self.request_digests[-1] if self.request_digests else ""
+        return self.name, self.request_digests[WORDS] if self.request_digests else ""
 
     @property
     def has_effect(self) -> bool:

@@ -11,6 +11,7 @@ from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.ledger import AFTER_FAULT, IDLE, OTHER_ORDER, UNSTABLE, Ledger
+from splitbrain.nemesis.call_points import Name
 from splitbrain.results.text import and_list
 
 BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"
@@ -88,6 +89,13 @@ def background_gap(calls: Sequence[Observed]) -> Gap:
     return UNSWEPT, (
         f"the test's process made {_calls(calls)} after its action had returned, when its calls get "
         "no faults; wait for that work inside the action, or use exclude"
+    )
+
+
+def endless_text(names: Sequence[Name], waited_s: float) -> str:
+    return (
+        f"{_some([str(name) for name in names])} is a heartbeat, because it began with the test "
+        f"and still recurred after {waited_s:g} s; if it is part of a long job, raise recovery_s"
     )
 
 

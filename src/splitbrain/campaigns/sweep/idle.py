@@ -8,17 +8,16 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.nemesis.call_points import Name
 from splitbrain.substrates.proxy import Likeness
-
-_RANDOM_SAMPLES_MIN: Final = 3
+from splitbrain.substrates.proxy.digests import WORDS
 
 
 class _Sample(NamedTuple):
-    """The digests of one request or reply, from the most exact to the one of its words."""
+    """The digests of one request or reply, the most exact one first."""
 
     attempt: int
     digests: tuple[str, ...]
@@ -86,20 +85,19 @@ def _accepted(samples: Sequence[_Sample]) -> frozenset[str] | None:
     """Return the digests by which these values are recognized, or None if they are too varied."""
     if not all(sample.digests for sample in samples):
         return None
-    groups = defaultdict[str, list[_Sample]](list)
-    for sample in samples:
-        groups[sample.digests[-1]].append(sample)
-    if _are_random(samples, list(groups.values())):
-        return None
-    return frozenset(digest for group in groups.values() for digest in _most_exact(group))
+    for level in range(WORDS, len(samples[0].digests)):
+        by_digest = defaultdict[str, list[_Sample]](list)
+        for sample in samples:
+            by_digest[sample.digests[level]].append(sample)
+        groups = list(by_digest.values())
+        if not _are_random(samples, groups):
+            return frozenset(digest for group in groups for digest in _most_exact(group, level))
+    return None
 
 
 def _are_random(samples: Sequence[_Sample], groups: Sequence[Sequence[_Sample]]) -> bool:
-    """Whether even the words differ from call to call, or from attempt to attempt."""
-    unique = sum(len(group) == 1 for group in groups)
-    if unique == len(samples) > 1 or (
-        unique >= _RANDOM_SAMPLES_MIN and 3 * unique > len(samples)
-    ):
+    """Whether the groups are due to values that differ between calls, or between attempts."""
+    if sum(len(group) == 1 for group in groups) > 1:
         return True
     return _attempts(samples) > 1 and all(_attempts(group) == 1 for group in groups)
 
@@ -108,10 +106,9 @@ def _attempts(samples: Sequence[_Sample]) -> int:
     return len({sample.attempt for sample in samples})
 
 
-def _most_exact(group: Sequence[_Sample]) -> set[str]:
+def _most_exact(group: Sequence[_Sample], common_level: int) -> set[str]:
     """Return the most exact digests that recur both within an attempt and in another one."""
-    *levels, words = range(len(group[0].digests))
-    for level in levels:
+    for level in range(common_level):
         by_attempt = defaultdict[int, Counter[str]](Counter)
         for sample in group:
             by_attempt[sample.attempt][sample.digests[level]] += 1
@@ -119,7 +116,7 @@ def _most_exact(group: Sequence[_Sample]) -> set[str]:
         is_same = bool(others) and all(other.keys() == first.keys() for other in others)
         if is_same and all(map(_recur, by_attempt.values())):
             return set(first)
-    return {group[0].digests[words]}
+    return {group[0].digests[common_level]}
 
 
 def _recur(digests: Counter[str]) -> bool:

@@ -10,6 +10,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections import Counter
 from collections.abc import Generator, Sequence
@@ -23,7 +24,7 @@ from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.leaks import FirstCalls
 from splitbrain.campaigns.sweep.ledger import AFTER_TEST, FIRST_ATTEMPT, IDLE
 from splitbrain.campaigns.sweep.plan import Plan
-from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.settings import ENDLESS, SweepSettings
 from splitbrain.campaigns.sweep.traffic import Habits
 from splitbrain.campaigns.sweep.verdict import Findings, Finished
 from splitbrain.checkers.attempts import ACT, NO_EFFECT, TEST_ERROR
@@ -31,6 +32,8 @@ from splitbrain.results.sweeps import AttemptResult, Purpose
 from splitbrain.results.text import plural
 
 _TRIES: Final = 3
+_TRIES_AMONG_IDLE_CALLS: Final = 10
+"""Such a fault strikes the same call again only by chance."""
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
 _MARGIN_S: Final = 0.5
@@ -179,14 +182,16 @@ class Search:
         ]
 
     def _control(self, pauses_s: Sequence[float] = ()) -> Study:
-        return Study(self._longest_s + _MARGIN_S, pauses_s)
+        """If polls began with the test, the first attempt has mostly waited for their end."""
+        limit_s = self._settings.recovery_s if self.habits.late_polls else math.inf
+        idle_s = min(self._longest_s, _IDLE_S + limit_s) + _MARGIN_S
+        return Study(idle_s, [min(pause_s, limit_s) + _MARGIN_S for pause_s in pauses_s])
 
     def _make_control(self, first: Attempt) -> Attempts[bool]:
         """Show which calls do not depend on the test's actions, or on its checks."""
         observed = self._observed_writes(first)
         if observed:
-            pauses_s = [gap_s + _MARGIN_S for gap_s in first.gaps_s]
-            tried = yield from self._make(_NO_FAULTS, "recording", self._control(pauses_s))
+            tried = yield from self._make(_NO_FAULTS, "recording", self._control(first.gaps_s))
             self._learn_unprompted(first, tried.attempt, observed)
             if tried.result == "passed":
                 return True
@@ -326,7 +331,11 @@ class Search:
             findings.unsettled += 1
 
     def _confirm(self, failure: Finished, study: Study | None) -> Attempts[None]:
-        for repetition in range(1, _TRIES + 1):
+        targets = self.plan.ledger.targets_of(failure.schedule)
+        is_among_idle_calls = any(entry.call.is_idle for entry in targets)
+        for repetition in range(
+            1, 1 + (_TRIES_AMONG_IDLE_CALLS if is_among_idle_calls else _TRIES)
+        ):
             tried = yield NextAttempt(failure.schedule, "confirmation", study)
             if tried.result == "failed":
                 self.findings.failure, self.findings.repetitions = failure, repetition
@@ -365,6 +374,9 @@ class Search:
                 findings.doubts.append((NO_EFFECT, miss))
         findings.gaps += map(gaps.bypass_gap, self._bypasses.unexplained())
         findings.remarks += [("skipped", text) for text in self._bypasses.omissions()]
+        if endless := sorted(self.habits.late_polls & idle.writing):
+            waited_s = ENDLESS * self._settings.recovery_s
+            findings.remarks.append(("assumed", gaps.endless_text(endless, waited_s)))
         for pattern in self.habits.exclusions.unused:
             findings.remarks.append(("warning", f"no call matched exclude '{pattern}'"))
         if not is_complete:

@@ -28,6 +28,10 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entr
             is_last = seen[point] == len(recordings) and following not in seen
             is_early = point.occurrence <= occurrences
             entry = Entry(call, is_optional=call.is_idle or seen[point] < len(recordings))
+            if (
+                call.protocol in UNPARSED and not call.before
+            ):  # a push may be a slow reply's end
+                entry.is_optional = True
             is_stable = seen[point] >= min(2, len(recordings))
             if call.is_idle:
                 _limit_idle(entry, is_copy=is_copy, is_early=is_early, is_stable=is_stable)
@@ -86,11 +90,15 @@ def _limit_idle(entry: Entry, *, is_copy: bool, is_early: bool, is_stable: bool)
 
 
 def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
-    """Yield each call, and whether an earlier one is known to have made the very same request."""
+    """Yield each call, and whether an earlier one is known to have been the very same.
+
+    An idle call must also have got the same reply, because a poll may have removed a job.
+    """
     requests = set()
     for call in calls:
         is_known = bool(call.request_digests) and call.protocol not in UNPARSED
-        request = call.kind, call.is_idle, call.request_digests
+        reply = call.reply_digests if call.is_idle else None
+        request = call.kind, call.request_digests, reply
         yield call, is_known and request in requests
         requests.add(request)
 

@@ -15,6 +15,8 @@ from splitbrain.nemesis.call_patterns import split_call
 
 PATIENCE: Final = 4
 """A check that has not passed after ``recovery_s`` gets this many times as long."""
+ENDLESS: Final = 12
+"""Writes that recur for this many times ``recovery_s`` are assumed to be heartbeats."""
 READY_S: Final = 60.0
 """How long a program may take to start."""
 

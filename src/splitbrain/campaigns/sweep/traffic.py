@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Hashable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -25,6 +25,7 @@ class Habits:
 
     Attributes:
         old_shapes: the callers and callees whose calls a repeat command names ``bytes``.
+        work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
         unprompted: the signatures of calls that can coincide with a check, which does not cause them.
         startup: the calls that each program makes before it is ready.
@@ -36,6 +37,7 @@ class Habits:
     exclusions: Exclusions
     old_shapes: frozenset[tuple[str, str]] = frozenset()
     idle: IdleCalls = field(default_factory=IdleCalls)
+    work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)
     startup: dict[str, set[Name]] = field(default_factory=dict)
@@ -66,7 +68,8 @@ class Traffic:
         has_fault: whether a fault has struck.
         stage: the number of ``eventually`` checks that have passed.
         active_s: the monotonic time of the latest call that was not idle.
-        novel_s: the time of the latest such call that was the first of its kind.
+        novel_s: the time of the latest such call that was the first of its kind. While idle calls
+            are being learned, any possible write counts, because it may be part of a long job.
     """
 
     def __init__(
@@ -89,7 +92,6 @@ class Traffic:
         self.armed_s = self.active_s = self.novel_s = 0.0
         self._counts = Counter[Point]()
         """The number of calls so far, by the point of the first of them."""
-        self._seen: set[Hashable] = set()
         self._observed_until: dict[str, float] = {}
 
     @property
@@ -206,14 +208,14 @@ class Traffic:
         if call.is_idle:
             return points
         self.active_s = time_s
-        novelty = (first, call.request_digests) if self._is_learning else first
-        if novelty not in self._seen:
-            self._seen.add(novelty)
-            self.novel_s = time_s
         if not call.is_startup:
             points.append(self._next(first._replace(skips_idle=True)))
             if self._habits.idle.likeness(*call.kind) is not None:
                 points.reverse()
+        has_ended = side == AFTER or not call.has_reply
+        is_first = any(point.occurrence == 1 for point in points)
+        if is_first or (self._is_learning and has_ended and call.is_possible_write):
+            self.novel_s = time_s
         return points
 
     def _next(self, first: Point) -> Point:

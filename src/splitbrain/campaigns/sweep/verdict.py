@@ -187,7 +187,7 @@ def _limits(
             )
     if reduced := [entry for entry in covered if entry.is_reduced]:
         calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
-        yield "sampled", f"{calls}, resembling earlier or idle ones, got at most two faults"
+        yield "sampled", f"{calls}, resembling earlier or idle ones, got two faults at most"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
     if findings.has_programs:

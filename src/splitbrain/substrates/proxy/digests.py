@@ -9,6 +9,14 @@ from typing import Final
 
 _TOKEN: Final = re.compile(rb"[A-Za-z0-9_+.-]+")
 _DIGIT: Final = re.compile(rb"\d")
+_CAPITAL: Final = re.compile(rb"[A-Z]")
+_BASE64: Final = re.compile(rb"[A-Za-z0-9+/_-]{11,}")
+_JSON_START: Final = re.compile(rb'\{\s*"|\[\s*[]{"]')
+_JSON_TOKEN: Final = re.compile(
+    rb'"(?:[^"\\]|\\.)*+(?:":?)?|\d[\d.eE+-]*|true|false|null|[][{},]'
+)
+WORDS: Final = 2
+"""The position of the digest of the words."""
 _GZIP_MAGIC: Final = b"\x1f\x8b\x08"
 _INFLATED_BYTES_MAX: Final = 1 << 18
 _SHORT_BYTES_MAX: Final = 4
@@ -18,16 +26,17 @@ _EXAMINED_BYTES: Final = 4096
 
 
 def digests_of(content: bytes | None) -> tuple[str, ...]:
-    """Return three digests, each of which ignores more than the previous one.
+    """Return four digests, each of which ignores more than the previous one.
 
     The first covers every byte. The second ignores long numbers and IDs, such as timestamps. The
-    third covers only the words. Unknown content has no digests.
+    third covers only the words, and the last only the structure of JSON.
+    Unknown content has no digests.
 
     >>> one, other = digests_of(b"pay 5 at 1700000001"), digests_of(b"pay 5 at 1700000002")
     >>> [a == b for a, b in zip(one, other)]
-    [False, True, True]
+    [False, True, True, True]
     >>> [a == b for a, b in zip(one, digests_of(b"pay 7 at 1700000001"))]
-    [False, False, True]
+    [False, False, True, True]
     >>> import gzip
     >>> digests_of(gzip.compress(b"pay 5 at 1700000001")) == one
     True
@@ -37,9 +46,32 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     examined = content = _inflated(content)
     if len(content) > 2 * _EXAMINED_BYTES:
         examined = content[:_EXAMINED_BYTES] + b" " + content[-_EXAMINED_BYTES:]
-    without_ids = _TOKEN.sub(_mask_id, examined)
-    words = b" ".join(token for token in _TOKEN.findall(examined) if _is_word(token))
-    return _digest(b"all", content), _digest(b"short", without_ids), _digest(b"words", words)
+    unencoded = _BASE64.sub(_mask_base64, examined)
+    words = (token for token in _TOKEN.findall(unencoded) if _is_word(token))
+    return (
+        _digest(b"all", content),
+        _digest(b"short", _TOKEN.sub(_mask_id, unencoded)),
+        _digest(b"words", b" ".join(words)),
+        _digest(b"structure", _structure(examined)),
+    )
+
+
+def _structure(content: bytes) -> bytes:
+    """Return the keys and the types of the values in JSON. Other content has no structure.
+
+    >>> _structure(b'200 {"id": "Yk/a", "job": null, "sizes": [17]}')
+    b'{"id":"","job":null,"sizes":[0]}'
+    """
+    start = _JSON_START.search(content)
+    if start is None:
+        return b""
+    parts = []
+    for token in _JSON_TOKEN.findall(content, start.start()):
+        if token.endswith(b'"'):
+            parts.append(b'""')
+        else:
+            parts.append(b"0" if token[:1].isdigit() else token)
+    return b"".join(parts)
 
 
 def _inflated(content: bytes) -> bytes:
@@ -53,6 +85,15 @@ def _inflated(content: bytes) -> bytes:
     except zlib.error:
         return content
     return head + body + inflater.unused_data if inflater.eof else content
+
+
+def _mask_base64(run: re.Match[bytes]) -> bytes:
+    """Random text has far more capitals than a name in camel case, or also has digits."""
+    text = run[0]
+    capitals = len(_CAPITAL.findall(text))
+    is_mixed = capitals > 0 and text != text.upper()
+    is_random = 3 * capitals >= len(text) or (capitals > 2 and _DIGIT.search(text))
+    return b"?" if is_mixed and is_random else text
 
 
 def _mask_id(token: re.Match[bytes]) -> bytes:

@@ -82,10 +82,13 @@ class ParsedConnection:
         return True
 
     def drop(self) -> None:
-        """Reset the connection at a held call, after any notice that its protocol provides."""
+        """Reset the connection at a held call, after any notice that its protocol provides.
+
+        The first bytes of an unparsed reply may precede the execution, so the server gets more time.
+        """
         responder = self._parser.responder
         notice = responder.closing_notice() if responder else []
-        if not notice:
+        if not (notice or self.replies.holds_unparsed_call):
             self.reset()
             return
         self._deliver(notice)
@@ -162,6 +165,11 @@ class Gate:
         self._held: Call | None = None
         self._held_since = 0.0
         self._is_holding = self._has_ended = self._has_passed_ending = self._is_closed = False
+
+    @property
+    def holds_unparsed_call(self) -> bool:
+        held = self._held if self._is_holding else None
+        return held is not None and held.protocol in ("tls", "bytes")
 
     def begin_with(self, call: Call) -> None:
         self._queue.append(call)

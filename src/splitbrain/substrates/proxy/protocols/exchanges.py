@@ -3,16 +3,25 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Part
+from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Part, Timeout
 from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
 
 PAUSE_S = 0.1
 """A longer pause separates two messages. It exceeds the 40 ms of a delayed TCP acknowledgement."""
 MESSAGE_S_MAX = 1.0
 """Bytes that keep arriving for longer than this are divided, because they may be many messages."""
+_TLS_FINISHED = re.compile(
+    rb"(?:\x14\x03\x03\0\x01\x01)?\x17\x03\x03\0(?:\x35.{53}|\x45.{69})", re.DOTALL
+)
+"""An optional ChangeCipherSpec, and an encrypted record with the size of a Finished message."""
+_TICKETS_S = 0.1
+"""How long the first request waits after a TLS 1.3 handshake. The server's session tickets would
+otherwise be taken for its reply, or would divide it, depending on when they arrive."""
+_EARLY_BYTES_MAX = 1 << 20
 
 
 @dataclass(slots=True)
@@ -48,11 +57,30 @@ class Exchanges:
         self._exchange: Call | None = None
         self._sent, self._sent_bytes = Excerpt(), 0
         self._request, self._reply = _Burst(), _Burst()
+        self._flights = 0
+        self._early_bytes: bytearray | None = None
+        """What the client has sent while the server may still be sending session tickets."""
         if self._earlier:
             now = clock()
             self._request = _Burst(now, now)
 
     def from_client(self, data: bytes) -> list[Part]:
+        if self._early_bytes is not None:
+            self._early_bytes += data
+            is_due = not data or len(self._early_bytes) > _EARLY_BYTES_MAX
+            return self._end_handshake() if is_due else []
+        is_second_flight = self._protocol == "tls" and self._flights == 1 and not self._exchange
+        if is_second_flight and (finished := _TLS_FINISHED.match(data)):
+            self._flights += 1
+            self._early_bytes = bytearray(data[finished.end() :])
+            return [finished[0], Timeout(_TICKETS_S, self._end_handshake)]
+        return self._mark_request(data)
+
+    def _end_handshake(self) -> list[Part]:
+        early, self._early_bytes = self._early_bytes, None
+        return self._mark_request(bytes(early or b""))
+
+    def _mark_request(self, data: bytes) -> list[Part]:
         if not data:
             return []
         now, marks = self._clock(), list[Part]()
@@ -60,6 +88,7 @@ class Exchanges:
             if self._exchange:
                 marks.append(Cancellation(self._exchange))
             self._exchange = Call(self._protocol, self._shape)
+            self._flights += 1
             marks.append(self._exchange)
             self._sent, self._sent_bytes = Excerpt(), 0
             self._request.start = now
@@ -73,6 +102,8 @@ class Exchanges:
     def from_server(self, data: bytes) -> list[Part]:
         if not data:
             return []
+        if self._early_bytes is not None:
+            return [data]
         now, calls = self._clock(), self._earlier
         if self._exchange:
             calls.append(self._exchange)
