@@ -13,6 +13,7 @@ attempt.py      one execution of the test, which ``storage.py`` writes as a run 
 calls.py        the calls of an attempt, and the faults at them (pure)
 traffic.py      numbers the calls of an attempt, apart from the ``exclusions.py``
 idle.py         recognizes polls and heartbeats (pure)
+quiet.py        decides when a check counts
 triggers.py     selects the calls that the proxy holds
 faults.py       injects the faults
 programs.py     waits for the application's processes to start, and restarts them

@@ -7,7 +7,6 @@ import itertools
 import re
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, NamedTuple
 
@@ -15,8 +14,9 @@ from splitbrain.campaigns.sweep.application import Application, Bypass
 from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
+from splitbrain.campaigns.sweep.quiet import Quiet
 from splitbrain.campaigns.sweep.race import Race
-from splitbrain.campaigns.sweep.settings import ENDLESS, PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.startup import Startup
 from splitbrain.campaigns.sweep.traffic import Habits, Traffic
 from splitbrain.campaigns.sweep.triggers import Triggers
@@ -26,23 +26,9 @@ from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.nemesis.call_points import Point
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
-_RECHECK_S: Final = 0.25
 _HUNG_S: Final = 30.0
 _PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
 _TEXT_MAX: Final = 2000
-
-
-@dataclass
-class Wait:
-    """One ``eventually`` check in progress.
-
-    Attributes:
-        began_s: the monotonic time at which it began.
-        tried_s: when the latest try began.
-    """
-
-    began_s: float
-    tried_s: float = 0.0
 
 
 class Study(NamedTuple):
@@ -60,18 +46,11 @@ class Study(NamedTuple):
 class Attempt:
     """The state of one attempt.
 
-    The application is *quiet* when no fault is active or due, no program is starting or computing,
-    no call other than an idle one is waiting for its reply, and none has occurred for ``_quiet_s``.
-    A check passes only if the application was quiet both before and after its try, or is *late*: it
-    has only repeated itself for so long that it will probably never be quiet.
-
     Args:
-        recorded: the call that was at each point in earlier attempts.
-        is_patient: whether a failing check gets ``PATIENCE`` times ``recovery_s``.
+        recorded: is passed to ``Quiet``, like ``is_patient``.
 
     Attributes:
         ops: the history so far.
-        is_settled: false if a check passed although the application was still making calls.
         trailing_calls: in a study, the calls that the application made after the test had ended.
         paused_calls: the calls during the pauses of a study.
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
@@ -92,12 +71,12 @@ class Attempt:
         study: Study | None,
     ) -> None:
         self.application, self.settings, self.schedule = application, settings, schedule
-        self._recorded, self._is_patient, self._habits = recorded, is_patient, habits
-        self._study = study
-        self._began_ns = time.monotonic_ns()
+        self._habits, self._study = habits, study
         self.ops: list[Op] = []
         self.choices: list[Choice] = []
-        self.traffic = Traffic(application, habits, self._began_ns, is_learning=bool(study))
+        self.traffic = Traffic(
+            application, habits, time.monotonic_ns(), is_learning=bool(study)
+        )
         self.programs = Programs(application, habits, self.traffic, self._on_exit)
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
@@ -110,8 +89,17 @@ class Attempt:
             stall_s=settings.stall_s,
             record=partial(self.record, NEMESIS, "info"),
         )
+        self.quiet = Quiet(
+            application,
+            settings,
+            self.traffic,
+            self.programs,
+            self.faults,
+            recorded=recorded,
+            is_patient=is_patient,
+        )
         self.processes = itertools.count(1)
-        self.is_settled, self.has_raced = True, False
+        self.has_raced = False
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
         self.gaps_s: list[float] = []
@@ -120,19 +108,10 @@ class Attempt:
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
         self._action_ended_s = 0.0
-        self._is_over = self._is_checked = self._was_blocked = False
-
-    @property
-    def _quiet_s(self) -> float:
-        """How long no call may occur before the application is assumed to have finished."""
-        settings = self.settings
-        if not self.application.programs:  # nothing can happen in the background
-            return 0.0
-        may_retry = self.faults.struck and self.traffic.has_unfinished_work()
-        return max(settings.quiet_s, settings.recovery_s if may_retry else 0)
+        self._is_over = self._was_blocked = False
 
     def time_ns(self) -> int:
-        return time.monotonic_ns() - self._began_ns
+        return self.traffic.time_ns()
 
     def record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
         """Append an event to the history."""
@@ -232,7 +211,7 @@ class Attempt:
         await proxies.catch_up()
         if not traffic.is_armed:
             self._check_preparations()
-        self._is_checked = False
+        self.quiet.is_checked = False
         traffic.begin_action()
         self._update_triggers(may_act=True)
         await proxies.catch_up()
@@ -262,13 +241,9 @@ class Attempt:
             known = len(traffic.all_calls)
             await asyncio.sleep(self._study.pauses_s[len(self.gaps_s)])
             self.paused_calls += traffic.all_calls[known:]
-        while self._is_disturbed():  # noqa: ASYNC110 - exits can only be polled
+        while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
             await asyncio.sleep(POLL_S)
         self._action_ended_s = time.monotonic()
-
-    def _is_disturbed(self) -> bool:
-        self.programs.supervise()
-        return self.faults.is_active or self.programs.is_recovering
 
     async def _supervise(self) -> None:
         """Restart the programs that exit, until canceled."""
@@ -308,91 +283,6 @@ class Attempt:
         finally:
             self._race = None
 
-    def _calm_since(self, wait: Wait) -> float:
-        """Return the time from which the deadlines of a check count."""
-        due_s = self._due_s() or 0.0
-        return max(wait.began_s, self.faults.healed_s, self.programs.recovered_s, due_s)
-
-    def _due_s(self) -> float | None:
-        """Return when the calls of the faults that should precede this check are expected, if any."""
-        times_s = []
-        for step in self.faults.waiting:
-            call = self._recorded.get(step.point)
-            if call is None:
-                times_s.append(0.0)
-            elif call.stage <= self.traffic.stage:
-                times_s.append(self.traffic.armed_s + call.delay_s)
-        return max(times_s, default=None)
-
-    def _is_waiting(self) -> bool:
-        has_call = self.traffic.is_waiting(self._ago_ns(self.settings.recovery_s))
-        return has_call or bool(self.programs.starting)
-
-    def _quiet_in(self, wait: Wait) -> float:
-        """Return how long it takes at least until the application counts as quiet."""
-        traffic, now_s = self.traffic, time.monotonic()
-        if self._is_waiting():
-            return POLL_S
-        is_fault_due = self._due_s() is not None
-        if is_fault_due and now_s < self._calm_since(wait) + self.settings.recovery_s:
-            return POLL_S
-        last_s = max(traffic.active_s, self.faults.healed_s, self.programs.recovered_s)
-        return last_s + self._quiet_s - now_s
-
-    def _is_late(self, wait: Wait) -> bool:
-        """Whether the application has only repeated itself for too long to wait for quiet."""
-        calm_s, recovery_s = self._calm_since(wait), self.settings.recovery_s
-        if self._is_waiting():
-            return time.monotonic() > calm_s + PATIENCE * recovery_s
-        limit_s = calm_s + ((ENDLESS if self._study else PATIENCE) - 1) * recovery_s
-        latest_s = max(min(self.traffic.novel_s, limit_s), calm_s + 2 * self._habits.work_s)
-        return time.monotonic() > latest_s + self._repetition_s
-
-    @property
-    def _repetition_s(self) -> float:
-        return max(self.settings.recovery_s, 2 * self._quiet_s)
-
-    def _ago_ns(self, seconds: float) -> int:
-        return self.time_ns() - round(seconds * 1e9)
-
-    async def await_quiet(self, wait: Wait) -> None:
-        """Wait until a check should be tried."""
-        await asyncio.sleep(wait.tried_s + _RECHECK_S - time.monotonic())
-        while self._is_disturbed() or not self._is_late(wait):
-            delay_s = POLL_S if self._is_disturbed() else self._quiet_in(wait)
-            if delay_s > 0:
-                await asyncio.sleep(min(delay_s, _RECHECK_S))
-            elif await self.application.is_busy(self.application.programs):
-                await asyncio.sleep(POLL_S)
-            else:
-                break
-        wait.tried_s = time.monotonic()
-
-    async def is_decided(self, wait: Wait, *, has_passed: bool) -> bool:
-        """Return whether the latest try of a check is final."""
-        await self.application.proxies.catch_up()
-        if self._is_disturbed():
-            return False
-        if not has_passed:
-            deadline_s = self.settings.recovery_s * (PATIENCE if self._is_patient else 1)
-            return wait.tried_s > self._calm_since(wait) + deadline_s
-        if self.traffic.active_s > wait.tried_s or self._quiet_in(wait) > 0:
-            if not self._is_late(wait):
-                return False
-            if self._study:
-                self.traffic.learn_polls(self._ago_ns(self._repetition_s))
-            else:
-                self.is_settled = False
-        elif self._study:
-            self._habits.work_s = max(self._habits.work_s, self.traffic.active_s - wait.began_s)
-            self.traffic.review_polls(self._ago_ns(self._quiet_s))
-        self.traffic.stage += 1
-        self._is_checked = True
-        return True
-
-    def waited_s(self, wait: Wait) -> float:
-        return round(max(0.0, wait.tried_s - self._calm_since(wait)), 1)
-
     async def finish(self, failure: tuple[OpType, str] | None) -> None:
         """End the attempt, given how the test's own statements have failed, if they have."""
         try:
@@ -404,7 +294,7 @@ class Attempt:
                 kind = failure[0] if self.traffic.is_armed else "info"
                 self.record(0, "invoke", CHECK, {"name": ""})
                 self.record(0, kind, CHECK, {"name": ""}, failure[1])
-            elif self._study and self.traffic.is_armed and not self._is_checked:
+            elif self._study and self.traffic.is_armed and not self.quiet.is_checked:
                 await self._look_for_trailing_calls()
             await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
             self.programs.supervise()
@@ -430,10 +320,8 @@ class Attempt:
             yield f"the race did not follow the order {order}, because its calls vary"
 
     async def _look_for_trailing_calls(self) -> None:
-        calls, wait = self.traffic.calls, Wait(time.monotonic())
-        await self.await_quiet(wait)
-        if self._quiet_in(wait) > 0:
-            self.traffic.learn_polls(self._ago_ns(self._repetition_s))
+        calls = self.traffic.calls
+        await self.quiet.await_end_of_work()
         self.trailing_calls = [
             call for call in calls if (call.replied_ns or call.sent_ns) > self.ended_ns
         ]

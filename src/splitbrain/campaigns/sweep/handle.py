@@ -18,8 +18,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
-from splitbrain.campaigns.sweep.attempt import Attempt, Wait
+from splitbrain.campaigns.sweep.attempt import Attempt
 from splitbrain.campaigns.sweep.loop import BackgroundLoop
+from splitbrain.campaigns.sweep.quiet import Wait
 from splitbrain.checkers.attempts import ACT, CHECK
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.history.op import OpType
@@ -166,11 +167,11 @@ class Sweep:
         )
         self._record(0, "invoke", CHECK, {"name": name})
         while True:
-            self._loop.run(attempt.await_quiet(wait))
+            self._loop.run(attempt.quiet.await_quiet(wait))
             outcome = _call(partial(self._try, check))
-            if self._loop.run(attempt.is_decided(wait, has_passed=outcome.ok)):
+            if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
                 break
-        value = {"name": name, "waited_s": attempt.waited_s(wait)}
+        value = {"name": name, "waited_s": attempt.quiet.waited_s(wait)}
         if outcome.error is None:
             self._record(0, "ok", CHECK, value)
             return outcome.value  # type: ignore[no-any-return]

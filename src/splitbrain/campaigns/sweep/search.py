@@ -327,7 +327,7 @@ class Search:
             findings.swallowed += 1
         if had_error:
             findings.retried += 1
-        if not attempt.is_settled:
+        if not attempt.quiet.is_settled:
             findings.unsettled += 1
 
     def _confirm(self, failure: Finished, study: Study | None) -> Attempts[None]:

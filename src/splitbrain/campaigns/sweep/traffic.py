@@ -1,4 +1,4 @@
-"""Records and numbers the calls of an attempt, and recognizes when only idle ones remain."""
+"""Records and numbers the calls of an attempt, and attributes each to the test or to a check."""
 
 from __future__ import annotations
 
@@ -75,8 +75,8 @@ class Traffic:
     def __init__(
         self, application: Application, habits: Habits, began_ns: int, *, is_learning: bool
     ) -> None:
-        self._links, self._habits = application.links, habits
-        self._began_ns, self._is_learning = began_ns, is_learning
+        self._links, self.habits = application.links, habits
+        self._began_ns, self.is_learning = began_ns, is_learning
         self.service_of: Mapping[str, str] = {CLIENT: CLIENT} | {
             node: name for name, nodes in application.services.items() for node in nodes
         }
@@ -94,6 +94,10 @@ class Traffic:
         """The number of calls so far, by the point of the first of them."""
         self._observed_until: dict[str, float] = {}
 
+    def time_ns(self) -> int:
+        """Return the time since the attempt began."""
+        return time.monotonic_ns() - self._began_ns
+
     @property
     def is_armed(self) -> bool:
         return bool(self.armed_s)
@@ -109,7 +113,7 @@ class Traffic:
             points = self._observe_ending(held, call)
         has_ended = held.number not in self.pending
         if has_ended and self.is_watching and not (call.is_observer or call.is_startup):
-            self._habits.idle.learn(call)
+            self.habits.idle.learn(call)
             call.is_idle = True
         return call, points
 
@@ -127,9 +131,9 @@ class Traffic:
             accepts_error=held.accepts_error,
             request_digests=held.request_digests,
             sent_ns=held.time_ns - self._began_ns,
-            is_excluded=self._habits.exclusions.includes(name),
+            is_excluded=self.habits.exclusions.includes(name),
         )
-        call.is_idle = call.is_poll = self._habits.idle.includes(call)
+        call.is_idle = call.is_poll = self.habits.idle.includes(call)
         call.is_observer = self._is_observer(call)
         call.is_startup = self._is_startup(call)
         self.is_inspected |= call.is_observer
@@ -159,7 +163,7 @@ class Traffic:
         call.outcome, call.status = held.outcome, held.status
         call.writes, call.may_write = held.writes, held.may_write
         call.reply_digests, call.replied_ns = held.reply_digests, held.time_ns - self._began_ns
-        call.is_idle = self._habits.idle.includes(call)
+        call.is_idle = self.habits.idle.includes(call)
         if not self._is_swept(call):
             return []
         points = self._count(AFTER, call, held)
@@ -176,7 +180,7 @@ class Traffic:
             return not self.actions
         if call.is_idle or self.actions or call.node in self.starting:
             return False
-        if call.signature in self._habits.unprompted:
+        if call.signature in self.habits.unprompted:
             return False
         if (self._began_ns + call.sent_ns) / 1e9 < self._observed_until.get(call.node, 0):
             return True
@@ -210,11 +214,11 @@ class Traffic:
         self.active_s = time_s
         if not call.is_startup:
             points.append(self._next(first._replace(skips_idle=True)))
-            if self._habits.idle.likeness(*call.kind) is not None:
+            if self.habits.idle.likeness(*call.kind) is not None:
                 points.reverse()
         has_ended = side == AFTER or not call.has_reply
         is_first = any(point.occurrence == 1 for point in points)
-        if is_first or (self._is_learning and has_ended and call.is_possible_write):
+        if is_first or (self.is_learning and has_ended and call.is_possible_write):
             self.novel_s = time_s
         return points
 
@@ -250,7 +254,7 @@ class Traffic:
         )
 
     def _may_block(self, call: Observed) -> bool:
-        return call.protocol in UNPARSED or call.name in self._habits.idle.blocking
+        return call.protocol in UNPARSED or call.name in self.habits.idle.blocking
 
     def has_unfinished_work(self) -> bool:
         """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
@@ -261,9 +265,7 @@ class Traffic:
             if not call.is_idle and FAULT_SIDES.get(call.fault) != AFTER
             if call.outcome != "error"
         )
-        expected = Counter(
-            call.name for call in self._habits.writes if call.stage <= self.stage
-        )
+        expected = Counter(call.name for call in self.habits.writes if call.stage <= self.stage)
         return not expected <= confirmed
 
     def learn_blocking_calls(self, since_ns: int) -> None:
@@ -271,7 +273,7 @@ class Traffic:
         for call in self.pending.values():
             may_be_one_way = call.protocol in UNPARSED and self.is_armed
             if call.sent_ns <= since_ns and call.node != CLIENT and not may_be_one_way:
-                self._habits.idle.learn(call)
+                self.habits.idle.learn(call)
                 call.is_idle = True
 
     def learn_polls(self, since_ns: int) -> None:
@@ -280,15 +282,15 @@ class Traffic:
         counts = Counter(call.kind for call in recent if not call.is_idle)
         for call in recent:
             if counts[call.kind] > 1:
-                self._habits.idle.learn(call)
-                self._habits.late_polls.add(call.name)
+                self.habits.idle.learn(call)
+                self.habits.late_polls.add(call.name)
         self.learn_blocking_calls(since_ns)
 
     def review_polls(self, since_ns: int) -> None:
         """Learn from the polls that an earlier attempt has found, so that it can be compared."""
         for call in self._ended_since(since_ns):
-            if call.is_idle and call.name in self._habits.late_polls:
-                self._habits.idle.learn(call)
+            if call.is_idle and call.name in self.habits.late_polls:
+                self.habits.idle.learn(call)
 
     def _ended_since(self, since_ns: int) -> list[Observed]:
         waiting = set(self.pending.values())
