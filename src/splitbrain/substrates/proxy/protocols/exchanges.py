@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
@@ -14,10 +13,13 @@ PAUSE_S = 0.1
 """A longer pause separates two messages. It exceeds the 40 ms of a delayed TCP acknowledgement."""
 MESSAGE_S_MAX = 1.0
 """Bytes that keep arriving for longer than this are divided, because they may be many messages."""
-_TLS_FINISHED = re.compile(
-    rb"(?:\x14\x03\x03\0\x01\x01)?\x17\x03\x03\0(?:\x35.{53}|\x45.{69})", re.DOTALL
-)
-"""An optional ChangeCipherSpec, and an encrypted record with the size of a Finished message."""
+_CHANGE_CIPHER_SPEC = b"\x14\x03\x03\0\x01\x01"
+_FINISHED_HEADS = [
+    start + b"\x17\x03\x03\0" + bytes([size])
+    for start in (b"", _CHANGE_CIPHER_SPEC)
+    for size in (53, 69)
+]
+"""How a client ends a TLS 1.3 handshake: with an encrypted record of the size of Finished."""
 _TICKETS_S = 0.1
 """How long the first request waits after a TLS 1.3 handshake. The server's session tickets would
 otherwise be taken for its reply, or would divide it, depending on when they arrive."""
@@ -57,7 +59,7 @@ class Exchanges:
         self._exchange: Call | None = None
         self._sent, self._sent_bytes = Excerpt(), 0
         self._request, self._reply = _Burst(), _Burst()
-        self._flights = 0
+        self._flights, self._incomplete = 0, b""
         self._early_bytes: bytearray | None = None
         """What the client has sent while the server may still be sending session tickets."""
         if self._earlier:
@@ -69,12 +71,23 @@ class Exchanges:
             self._early_bytes += data
             is_due = not data or len(self._early_bytes) > _EARLY_BYTES_MAX
             return self._end_handshake() if is_due else []
-        is_second_flight = self._protocol == "tls" and self._flights == 1 and not self._exchange
-        if is_second_flight and (finished := _TLS_FINISHED.match(data)):
-            self._flights += 1
-            self._early_bytes = bytearray(data[finished.end() :])
-            return [finished[0], Timeout(_TICKETS_S, self._end_handshake)]
+        if self._protocol == "tls" and self._flights == 1 and not self._exchange:
+            return self._read_second_flight(data)
         return self._mark_request(data)
+
+    def _read_second_flight(self, data: bytes) -> list[Part]:
+        flight, self._incomplete = self._incomplete + data, b""
+        for head in _FINISHED_HEADS:
+            if not (data and head.startswith(flight[: len(head)])):
+                continue
+            end = len(head) + head[-1]
+            if len(flight) < end:
+                self._incomplete = flight
+                return []
+            self._flights += 1
+            self._early_bytes = bytearray(flight[end:])
+            return [flight[:end], Timeout(_TICKETS_S, self._end_handshake)]
+        return self._mark_request(flight)
 
     def _end_handshake(self) -> list[Part]:
         early, self._early_bytes = self._early_bytes, None
