@@ -50,6 +50,8 @@ _WIDTH: Final = 200
 
 def call_result(call: Event) -> str:
     """Describe how a call ended, as in ``200`` or ``the reply was lost``."""
+    if call["fault"] == "kill" and not call["outcome"]:
+        return f"{call['node']} was killed before the request arrived"
     if call["fault"]:
         return _FAULT_TEXTS[call["fault"]].format_map(call)
     return str(call["status"] or call["outcome"] or "no reply")
@@ -115,15 +117,19 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     if not struck:
         raced = [call for call in calls if call["actor"]]
         return raced or [call for call in calls if call["writes"]]
-    calls.sort(
-        key=lambda call: call["replied_ns"] or call["time_ns"]
-    )  # a blocking pop is older
+    calls.sort(key=_effective_ns)
     first = next(n for n, call in enumerate(calls) if call["fault"])
     later = [call for call in calls[first:] if call["fault"] or not call["idle"]]
     shapes = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
     related = [call for call in later if call["fault"] or call["shape"] in shapes]
     writes = [call for call in later if call in related or call["writes"]]
     return related if len(related) > len(struck) and len(writes) > _LINES_MAX else writes
+
+
+def _effective_ns(call: Event) -> int:
+    """A blocking pop belongs at its reply, and a delayed request before its retries."""
+    is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
+    return int(call["time_ns"] if is_delayed else call["replied_ns"] or call["time_ns"])
 
 
 def _call_lines(calls: Sequence[Event]) -> list[str]:

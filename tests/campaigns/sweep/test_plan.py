@@ -62,6 +62,16 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
     assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
 
 
+def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():
+    acknowledgment = replace(call("ack", has_reply=False), after=None, outcome="")
+    write, other = call("COMMIT"), call("COMMIT", caller="other")
+    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan.add_recordings([[acknowledgment, write, other]] * 2)
+
+    points = {Schedule.parse(schedule.texts).steps[0].point for schedule in plan.remaining}
+    assert points == {acknowledgment.before, write.before, write.after, other.after}
+
+
 def struck(observed):
     return replace(observed, fault="any")
 

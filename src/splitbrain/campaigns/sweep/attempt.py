@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.application import Application, Bypass
-from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule
+from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule, Step
 from splitbrain.campaigns.sweep.faults import Faults
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.quiet import Quiet
@@ -107,6 +107,7 @@ class Attempt:
         self.plumbing = self.ready_ns = self.ended_ns = 0
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
+        self._misplaced: list[Step] = []
         self._action_ended_s = 0.0
         self._is_over = self._was_blocked = False
 
@@ -190,6 +191,8 @@ class Attempt:
         if held.side == "request" and call.actor:
             call.sent_ns = self.time_ns()
         step = self.faults.step_at(points)
+        if step is None and (step := self._triggers.struck_step(held, self.faults.waiting)):
+            self._misplaced.append(step)  # a check's call in another thread can shift the count
         if step is not None and held.state != "forwarded":
             self.traffic.has_fault = True
             self.faults.strike(step, held, call)
@@ -313,7 +316,7 @@ class Attempt:
                 "a call could not be held for a kill, a pause or a race, because the test kept "
                 "Python's global interpreter lock; perform the action in a subprocess"
             )
-        for step in self.faults.waiting:
+        for step in (*self.faults.waiting, *self._misplaced):
             yield f"the fault {step.fault} found no call at {step.point}"
         order = self.schedule.order
         if not "".join(choice.chosen for choice in self.choices).startswith(order):

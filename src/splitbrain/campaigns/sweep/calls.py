@@ -27,7 +27,10 @@ FAULT_SIDES: Final = {
     "partition": BEFORE,
     "silent-partition": BEFORE,
 }
-"""Whether each fault strikes before the callee receives the request, or after it has replied."""
+"""Whether each fault strikes before the callee receives the request, or after it has replied.
+
+A kill can also strike before a request, if the caller sends messages that have no reply.
+"""
 PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
 UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
@@ -48,7 +51,7 @@ class Step(NamedTuple):
             point = Point.parse(at)
         except RequestError:
             point = None
-        if point is None or FAULT_SIDES.get(fault) != point.side:
+        if point is None or not (fault == "kill" or FAULT_SIDES.get(fault) == point.side):
             raise RequestError(
                 f"invalid attempt {text!r}: expected a value from the command that a failing sweep "
                 "prints, such as 'kill at after-request(web->db COMMIT[INSERT t] => data)#1' or "

@@ -100,13 +100,19 @@ def endless_text(names: Sequence[Name], waited_s: float) -> str:
 
 
 def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
-    """Return the calls that every fault has missed, although the test may write with them."""
-    return [
-        entry.call
-        for entry in ledger.open_entries
-        if entry.call.needs_fault and not (entry.is_recovery or entry.order)
-        if not (entry.call.is_idle or idle.includes(entry.call))
-    ]
+    """Return the calls that every fault has missed, although the test may write with them.
+
+    The number of heartbeats varies, so it is enough if faults have struck others with the same words.
+    """
+    struck = {entry.call.signature for entry in ledger.entries if entry.has_fault}
+    calls = []
+    for entry in ledger.open_entries:
+        call = entry.call
+        is_heartbeat = call.signature in struck and idle.likeness(*call.kind) is not None
+        is_idle = is_heartbeat or call.is_idle or idle.includes(call)
+        if call.needs_fault and not (is_idle or entry.is_recovery or entry.order):
+            calls.append(call)
+    return calls
 
 
 def close_entries(ledger: Ledger, idle: IdleCalls) -> None:

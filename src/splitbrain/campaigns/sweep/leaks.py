@@ -21,12 +21,14 @@ class FirstCalls:
         self._calls, self._idle = calls, idle
         self._names: set[Name] = set()
         self._requests: set[tuple[Name, str, tuple[str, ...]]] = set()
+        self._signatures: set[tuple[Name, str]] = set()
         self._most = Counter[tuple[Name, str]]()
 
     def compare(self, calls: Sequence[Observed]) -> None:
         """Add all calls of a later attempt."""
         self._names.update(call.name for call in calls)
         self._requests.update(map(_request, calls))
+        self._signatures.update(call.signature for call in calls)
         self._most |= Counter(
             call.kind for call in calls if self._is_work(call) and not call.follows_fault
         )
@@ -49,12 +51,16 @@ class FirstCalls:
             if call.is_startup and call.name not in self._names
             if not self._idle.includes(call)
         ]
-        tested = [
-            call
-            for call in self.surplus()
-            if _request(call) not in self._requests or not call.request_digests
-        ]
+        tested = [call for call in self.surplus() if not self._has_recurred(call)]
         return [call for call in (*started, *tested) if call.needs_fault]
+
+    def _has_recurred(self, call: Observed) -> bool:
+        """The numbers in telemetry differ in every attempt, so only its words are compared."""
+        if not call.request_digests:
+            return False
+        if self._idle.likeness(*call.kind) is not None:
+            return call.signature in self._signatures
+        return _request(call) in self._requests
 
     def _is_work(self, call: Observed) -> bool:
         is_swept = bool(call.before or call.after) and not call.is_startup

@@ -32,7 +32,7 @@ from splitbrain.campaigns.sweep.ledger import Entry, Ledger
 from splitbrain.campaigns.sweep.selection import Recording, select_calls, select_startup_calls
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.call_points import AFTER, Name, Point
+from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.results.sweeps import PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
@@ -114,6 +114,7 @@ class Plan:
         """The signatures of each name that has the same ones in all recordings."""
         self._recoveries: dict[Point, set[frozenset[str]]] = {}
         """For each call that only a fault causes, the sets of services written to before it."""
+        self._one_way_callers: set[str] = set()
         self._partitioned: set[tuple[str, str]] = set()
         self._queue: dict[Schedule, tuple[int, int]] = {}
         self._queued: set[Schedule] = set()
@@ -135,9 +136,10 @@ class Plan:
 
     def add_recordings(self, recordings: Sequence[Recording]) -> None:
         """Plan the faults at the calls of the test."""
+        calls = [call for recording in recordings for call in recording]
+        self._one_way_callers = {call.name.caller for call in calls if _is_one_way(call)}
         for entry in select_calls(recordings, self._settings.occurrences):
             self._add_entry(entry)
-        calls = [call for recording in recordings for call in recording]
         self._recorded_names |= {call.name for call in calls}
         self._recorded_kinds |= {call.kind for call in calls}
         self._recorded |= {point for call in calls for point in (call.before, call.after)}
@@ -169,7 +171,7 @@ class Plan:
             return reasons.PROTECTED
         if call.before is None and call.after is None:
             return reasons.IDLE if call.is_idle else reasons.PRELUDE
-        if call.is_startup and not (self._settings.startup and self._steps(Entry(call))):
+        if call.is_startup and not self._settings.startup:
             return reasons.NO_STARTUP
         return "" if self._steps(Entry(call)) else reasons.NO_FAULT
 
@@ -328,10 +330,21 @@ class Plan:
             for fault in self._faults_for(entry.call)
             if FAULT_SIDES[fault] in points
         ]
+        if self._needs_early_kill(entry.call) and BEFORE in points:
+            steps.append(Step("kill", points[BEFORE]))
         if not entry.is_reduced:
             return steps
         preferred = [step for step in steps if step.fault in _REDUCED_FAULTS]
         return preferred or steps[: len(_REDUCED_FAULTS)]
+
+    def _needs_early_kill(self, call: Observed) -> bool:
+        """Whether to kill the caller just before a call.
+
+        That usually equals a kill after its previous call, which is impossible without a reply.
+        """
+        if call.is_startup or call.is_idle or "kill" not in self._faults_for(call):
+            return False
+        return call.name.caller in self._one_way_callers
 
     def _faults_for(self, call: Observed) -> Iterator[str]:
         writes_in_startup = (call.writes or call.may_write) and not call.is_idle
@@ -345,6 +358,11 @@ class Plan:
             )
             if is_for_startup or not call.is_startup:
                 yield fault
+
+
+def _is_one_way(call: Observed) -> bool:
+    has_no_reply = not call.has_reply or (call.protocol in UNPARSED and not call.outcome)
+    return has_no_reply and not call.is_idle
 
 
 def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:

@@ -59,6 +59,13 @@ class Triggers:
             if self._steps[trigger_id].point._replace(occurrence=0) not in counted:
                 self._uncounted[trigger_id] += 1
 
+    def struck_step(self, held: HeldCall, waiting: Collection[Step]) -> Step | None:
+        """Return the step whose fault the proxy has injected at a call by itself."""
+        if held.state != "struck":
+            return None
+        steps = (self._steps.get(trigger_id) for trigger_id in held.triggers)
+        return next((step for step in steps if step in waiting), None)
+
     def action(self, step: Step) -> Action:
         """Return the action of a fault that affects no process."""
         return action_of(step.fault, self._stall_s, self.links(*step.point.name[:2]))
@@ -72,6 +79,9 @@ class Triggers:
             shape=point.name.shape,
             outcome=point.outcome,
             unlike=self._idle.likeness(point.name, point.outcome) if point.skips_idle else None,
+            earlier_calls=frozenset(
+                number for number, call in self._traffic.pending.items() if call.is_observer
+            ),
             first=point.occurrence + self._uncounted[trigger_id],
             action=self.action(step) if may_act and step.fault not in PROCESS_FAULTS else None,
         )

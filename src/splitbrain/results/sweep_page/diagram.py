@@ -201,7 +201,8 @@ def _arrows(call: _Call, is_related: bool) -> Iterator[Row]:
     style += " related" * (is_related and not call.fault)
     prefix = f"{call.actor}: " if call.actor else ""
     noun = FAULT_NOUNS.get(call.fault, (call.fault,))[0]
-    is_reply_lost = call.fault in _LOST_REPLIES
+    is_early_kill = call.fault == "kill" and call.replied_ns is None
+    is_reply_lost = call.fault in _LOST_REPLIES and not is_early_kill
     suffix = f" ({noun})" if call.fault and not is_reply_lost else ""
     yield Row(
         kind="request",
@@ -211,7 +212,7 @@ def _arrows(call: _Call, is_related: bool) -> Iterator[Row]:
         source=call.caller,
         target=call.callee,
         style=style + " struck" * bool(call.fault),
-        is_cut=call.fault in _LOST_REQUESTS,
+        is_cut=call.fault in _LOST_REQUESTS or is_early_kill,
     )
     if call.replied_ns is not None and call.fault not in _LOST_REQUESTS:
         status = prefix + (call.status or call.outcome or "no reply")

@@ -153,6 +153,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         unlike: the calls that do not match, although they have the shape.
+        earlier_calls: the numbers of further calls that do not match.
         first: the number of the first match that is held. All later ones are also held.
         action: if given, the proxy applies it to that match by itself, and holds no other.
     """
@@ -163,6 +164,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     shape: str = ""
     outcome: str = ""
     unlike: Likeness | None = None
+    earlier_calls: frozenset[int] = frozenset()
     first: int = 1
     action: Action | None = None
 
@@ -171,6 +173,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return False
         return (
             call.link in self.links
+            and call.number not in self.earlier_calls
             and self.side in ("", call.side)
             and self.shape in ("", call.shape)
             and self.outcome in ("", call.outcome)

@@ -9,6 +9,8 @@ from typing import Final
 
 _TOKEN: Final = re.compile(rb"[A-Za-z0-9_+.-]+")
 _DIGIT: Final = re.compile(rb"\d")
+_CONTROL_BYTE: Final = re.compile(rb"[\x01-\x08\x0b\x0e-\x1d]")
+_SMALL_LETTERS: Final = re.compile(rb"[a-z]{4,}")
 _CAPITAL: Final = re.compile(rb"[A-Z]")
 _BASE64: Final = re.compile(rb"[A-Za-z0-9+/_-]{11,}")
 _JSON_START: Final = re.compile(rb'\{\s*"|\[\s*[]{"]')
@@ -47,11 +49,10 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     if len(content) > 2 * _EXAMINED_BYTES:
         examined = content[:_EXAMINED_BYTES] + b" " + content[-_EXAMINED_BYTES:]
     unencoded = _BASE64.sub(_mask_base64, examined)
-    words = (token for token in _TOKEN.findall(unencoded) if _is_word(token))
     return (
         _digest(b"all", content),
         _digest(b"short", _TOKEN.sub(_mask_id, unencoded)),
-        _digest(b"words", b" ".join(words)),
+        _digest(b"words", b" ".join(_words(unencoded))),
         _digest(b"structure", _structure(examined)),
     )
 
@@ -101,9 +102,12 @@ def _mask_id(token: re.Match[bytes]) -> bytes:
     return b"?" if is_id else token[0]
 
 
-def _is_word(token: bytes) -> bool:
-    """Binary numbers often contain one or two letters by chance."""
-    return len(token) >= _WORD_BYTES_MIN and not _DIGIT.search(token)
+def _words(content: bytes) -> list[bytes]:
+    """Binary numbers often contain a few letters by chance, but rarely four small ones in a row."""
+    words = [token for token in _TOKEN.findall(content) if not _DIGIT.search(token)]
+    if _CONTROL_BYTE.search(content):
+        return _SMALL_LETTERS.findall(b" ".join(words))
+    return [word for word in words if len(word) >= _WORD_BYTES_MIN]
 
 
 def _digest(kind: bytes, data: bytes) -> str:
