@@ -64,5 +64,6 @@ def test_only_the_idempotent_twin_is_valid(tmp_path):
 
 
 @pytest.mark.deep
+@pytest.mark.timeout(2400)  # 110 sweeps take about 20 minutes beside other tests
 def test_only_the_idempotent_twin_is_valid_for_each_pair_of_choices(tmp_path):
     require_right_verdicts(covering(seed=1), tmp_path)
