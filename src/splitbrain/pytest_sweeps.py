@@ -23,7 +23,6 @@ from splitbrain.campaigns.sweep.execution import Sweeper
 from splitbrain.campaigns.sweep.handle import Sweep
 from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.stack import StackApplication
 from splitbrain.commands.output import LiveLine
 from splitbrain.env.platforms import require_platform
 from splitbrain.errors import RequestError, SplitbrainError, Unsupported, report_unexpected
@@ -260,6 +259,8 @@ class SweptTest:
             )
         if (substrate := item.config.getoption("--splitbrain-on")) not in (None, "local"):
             raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
+        from splitbrain.campaigns.sweep.stack import StackApplication  # requires Linux
+
         return StackApplication(arguments[0], builtin())
 
     def _show_progress(self, text: str, time_s: float) -> None:

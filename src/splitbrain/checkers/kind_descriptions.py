@@ -658,16 +658,16 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "fix the exception or the exit that the verdict names; a check must fail with `assert`",
     ),
     "bypassed": UnknownReason(
-        "Some traffic of a sweep's application bypassed the proxy, so it got no faults.",
-        "Use the addresses that the sweep provides, or exclude the link that the verdict names.",
+        "some traffic of a sweep's application bypassed the proxy, so it got no faults",
+        "use the addresses that the sweep provides, or exclude the link that the verdict names",
     ),
     "leaked-state": UnknownReason(
-        "Only the first attempt of a sweep made a write, so some state was not reset.",
-        "Keep a program's files in `{data}`, and the test's objects in the test or its fixtures.",
+        "only the first attempt of a sweep made a write, so some state was not reset",
+        "keep a program's files in `{data}`, and the test's objects in the test or its fixtures",
     ),
     "unswept": UnknownReason(
-        "A call that may write got no fault in a sweep.",
-        "Make the call occur in every attempt and inside an action, or exclude it.",
+        "a call that may write got no fault in a sweep",
+        "make the call occur in every attempt and inside an action, or exclude it",
     ),
     "unconfirmed": UnknownReason(
         "an attempt of a sweep failed, but passed when it was repeated",

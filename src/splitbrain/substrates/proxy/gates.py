@@ -208,6 +208,9 @@ class Gate:
         is_late = asyncio.get_running_loop().time() - self._held_since > REPLAY_GAP_S
         self._advance(delays_ending=is_late and self.side == "request")
 
+    def drop(self) -> None:
+        self.connection.drop()
+
     def answer_with_error(self) -> None:
         """Give the caller an error instead of forwarding the held request or reply.
 

@@ -13,14 +13,19 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from msgspec.structs import replace
 
 from splitbrain.substrates.proxy import UNCONFIRMED_HOLD_S, Action, HeldCall, LinkState, Trigger
 
-if TYPE_CHECKING:
-    from splitbrain.substrates.proxy.gates import Gate
+
+class Gate(Protocol):
+    """The ways in which the hold on a call can end. See ``gates``."""
+
+    def release(self) -> None: ...
+    def drop(self) -> None: ...
+    def answer_with_error(self) -> None: ...
 
 
 @dataclass
@@ -119,7 +124,7 @@ class Watch:
             return
         del self._holds[number, side]
         if action.ending == "reset":
-            hold.gate.connection.drop()
+            hold.gate.drop()
         elif action.ending == "error":
             hold.gate.answer_with_error()
         else:
