@@ -51,6 +51,9 @@ func chargeNextOrder() error {
 		return err
 	}
 	response.Body.Close()
+	if response.StatusCode != http.StatusOK {
+		return fmt.Errorf("bank: %s", response.Status)
+	}
 	log.Print("charged order ", order)
 	_, err = redis("LREM", "orders", "1", order)
 	return err

@@ -232,7 +232,9 @@ class TimeLimit:
     @contextmanager
     def applied(self) -> Iterator[None]:
         config = self._item.config
-        if not hasattr(config.hook, "pytest_timeout_set_timer"):
+        if not (
+            hasattr(config.hook, "pytest_timeout_set_timer") and hasattr(signal, "SIGALRM")
+        ):
             yield
             return
         self._wrap_handler()

@@ -662,7 +662,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "use the addresses that the sweep provides, or exclude the link that the verdict names",
     ),
     "leaked-state": UnknownReason(
-        "only the first attempt of a sweep made a write, so some state was not reset",
+        "only the first attempt of a sweep made a write, so state has leaked",
         "keep a program's files in `{data}`, and the test's objects in the test or its fixtures",
     ),
     "unswept": UnknownReason(
