@@ -72,6 +72,19 @@ def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call(
     assert points == {acknowledgment.before, write.before, write.after, other.after}
 
 
+def test_calls_that_the_recordings_lack_get_faults():
+    late, losing = call("COMMIT[late]"), call("INSERT of no rows")
+    plan = Plan(SweepSettings(faults=("dropped-request",)), (), ())
+    plan.add_recordings([[]] * 2)
+    plan.add_first_calls([late])
+    plan.account(Schedule(order="AB"), [losing])
+
+    assert set(plan.remaining) == {
+        Schedule((Step("dropped-request", late.before),)),
+        Schedule((Step("dropped-request", losing.before),), "AB"),
+    }
+
+
 def struck(observed):
     return replace(observed, fault="any")
 

@@ -10,7 +10,14 @@ from splitbrain.campaigns.sweep.application import Bypass
 from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.campaigns.sweep.ledger import AFTER_FAULT, IDLE, OTHER_ORDER, UNSTABLE, Ledger
+from splitbrain.campaigns.sweep.ledger import (
+    AFTER_FAULT,
+    FIRST_ATTEMPT,
+    IDLE,
+    OTHER_ORDER,
+    UNSTABLE,
+    Ledger,
+)
 from splitbrain.nemesis.call_points import Name
 from splitbrain.results.text import and_list
 
@@ -66,8 +73,8 @@ class Bypasses:
 def bypass_gap(bypass: Bypass) -> Gap:
     link = f"{bypass.caller or '*'}->{bypass.callee}"
     return BYPASSED, (
-        f"{_caller(bypass)} reached {bypass.callee} {bypass.route}, which bypassed the proxy, so "
-        f"those calls got no faults; use an address that the sweep provides, or exclude '{link}'"
+        f"{_caller(bypass)} reached {bypass.callee} {bypass.route} and so bypassed the proxy; "
+        f"those calls got no faults, so use an address that the sweep provides, or exclude '{link}'"
     )
 
 
@@ -109,8 +116,7 @@ def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
     for entry in ledger.open_entries:
         call = entry.call
         is_heartbeat = call.signature in struck and idle.likeness(*call.kind) is not None
-        is_idle = is_heartbeat or call.is_idle or idle.includes(call)
-        if call.needs_fault and not (is_idle or entry.is_recovery or entry.order):
+        if entry.is_required and not (is_heartbeat or idle.includes(call)):
             calls.append(call)
     return calls
 
@@ -120,6 +126,8 @@ def close_entries(ledger: Ledger, idle: IdleCalls) -> None:
     for entry in ledger.open_entries:
         if entry.call.is_idle or idle.includes(entry.call):
             entry.skipped = IDLE
+        elif entry.is_first_only:
+            entry.skipped = FIRST_ATTEMPT
         elif entry.is_recovery:
             entry.skipped = AFTER_FAULT
         else:

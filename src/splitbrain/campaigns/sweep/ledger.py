@@ -41,9 +41,9 @@ class Entry:
         is_optional: whether it is absent from some attempts, so that a fault may miss it.
         is_reduced: whether it gets only a few faults, because it resembles calls that get all.
         is_recovery: whether it occurs only after a fault.
+        is_first_only: whether the first attempt has made it, but no recording has.
         order: the order of a race, if it occurs only in that one.
         has_fault: whether the test has passed with a fault at it.
-        misses: how many faults have not found it.
     """
 
     call: Observed
@@ -51,10 +51,10 @@ class Entry:
     is_optional: bool = False
     is_reduced: bool = False
     is_recovery: bool = False
+    is_first_only: bool = False
     order: str = ""
     count: int = 1
     has_fault: bool = False
-    misses: int = 0
 
     @property
     def points(self) -> dict[str, Point]:
@@ -68,6 +68,12 @@ class Entry:
     @property
     def is_open(self) -> bool:
         return not (self.has_fault or self.skipped)
+
+    @property
+    def is_required(self) -> bool:
+        """Whether the verdict is unknown if it stays open. ``leaks`` covers the first attempt."""
+        is_incidental = self.is_recovery or self.is_first_only or bool(self.order)
+        return self.call.needs_fault and not (self.call.is_idle or is_incidental)
 
     @property
     def row(self) -> SweptCall:

@@ -50,8 +50,6 @@ _STARTUP_RANKS: Final = {
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
 _REDUCED_FAULTS: Final = ("lost-reply", "dropped-request")
-_MISSES_MAX: Final = 3
-"""After this many faults have missed an optional call, and none has struck, it gets no more."""
 
 
 def _urgency(fault: str, call: Observed) -> int:
@@ -150,6 +148,12 @@ class Plan:
             if all(other.get(name) == signatures for other in others)
         }
 
+    def add_first_calls(self, calls: Sequence[Observed]) -> None:
+        """Plan faults at the writes that the recordings have missed, perhaps by ending too early."""
+        for call in calls:
+            if call.needs_fault and not self.ledger.rows_at(call.point):
+                self._add_entry(Entry(call, is_optional=True, is_first_only=True))
+
     def add_startups(self, startups: Sequence[Recording]) -> None:
         """Plan the faults at the calls and connections with which the programs start."""
         for entry in select_startup_calls(startups, self._settings.occurrences):
@@ -185,21 +189,22 @@ class Plan:
             return reasons.IDLE
         if call.follows_fault:
             return reasons.AFTER_FAULT
-        if schedule.order and (call.kind in self._recorded_kinds or not call.needs_fault):
+        if schedule.order and call.kind in self._recorded_kinds:
             return reasons.OTHER_ORDER
-        if not call.needs_fault or call.is_startup:
+        if call.is_startup or not (call.needs_fault or schedule.order):
             varying = reasons.VARYING_STARTUP if call.is_startup else reasons.UNSTABLE
             return self._skipped.get(call.point, varying)
         self._add_entry(Entry(call, is_optional=True, order=schedule.order))
         return ""
 
     def record_miss(self, schedule: Schedule) -> bool:
-        """Record that a fault has not found its call. Return whether that was to be expected."""
+        """Record that a fault has not found its call. Return whether that was to be expected.
+
+        An optional call that has never been struck gets no more faults.
+        """
         entries = self.ledger.targets_of(schedule)
         for entry in entries:
-            entry.misses += 1
-            misses_max = 1 if entry.call.is_idle else _MISSES_MAX
-            if entry.is_optional and entry.is_open and entry.misses >= misses_max:
+            if entry.is_optional and entry.is_open and not entry.is_recovery:
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
 
@@ -370,7 +375,7 @@ def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:
     if call.has_effect or (is_recovery_code and call.needs_fault):
         faults += ["lost-reply", "kill"]
     if is_recovery_code and call.needs_fault:
-        faults.append("rejected-request")
+        faults += ERROR_FAULTS
     return faults
 
 

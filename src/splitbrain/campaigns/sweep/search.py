@@ -34,6 +34,8 @@ from splitbrain.results.text import plural
 _TRIES: Final = 3
 _TRIES_AMONG_IDLE_CALLS: Final = 10
 """Such a fault strikes the same call again only by chance."""
+_TRIES_AT_RARE_WRITE: Final = 15
+"""Telemetry may sample only some requests. The verdict is unknown if all tries miss."""
 _IDLE_S: Final = 2.2
 """How long the first attempt watches the application before the test."""
 _MARGIN_S: Final = 0.5
@@ -234,6 +236,8 @@ class Search:
         plan.add_orders("", last.choices)
         for recording in recordings:
             plan.account(_NO_FAULTS, recording.traffic.all_calls)
+        if recordings and self._first_calls is not None:
+            plan.add_first_calls(self._first_calls.surplus())
         unswept = [(call, plan.scope_reason(call)) for call in first.traffic.all_calls]
         unswept += [
             (call, IDLE if call.is_idle else AFTER_TEST) for call in first.trailing_calls
@@ -314,6 +318,10 @@ class Search:
         """An idle call, or one that has been seen only after a fault, gets fewer chances to recur."""
         if result == "missed":
             targets = self.plan.ledger.targets_of(schedule)
+            if any(
+                entry.is_optional and entry.is_open and entry.is_required for entry in targets
+            ):
+                return _TRIES_AT_RARE_WRITE - 1
             is_idle = bool(targets) and all(entry.call.is_idle for entry in targets)
             return 1 if is_idle or len(schedule.steps) > 1 else _TRIES - 1
         return 1 if result == "error" and purpose != "recording" else 0

@@ -120,6 +120,7 @@ class GrpcStream(Http2Stream):
         self._first_reply: _Message | None = None
         self._client_ended = False
         self._reply_head: Slot | None = None
+        self._stream_head_wait: Wait | None = None
         self._reply_waits: list[Wait] = []
         self._status = _NO_STATUS
         self._is_unary = False
@@ -202,9 +203,11 @@ class GrpcStream(Http2Stream):
     def _on_reply_head(self, slot: Slot) -> None:
         self._reply_head = slot
         headers = dict(slot.frame.headers)
+        # Once a client has received the headers, its retry policy no longer applies.
         if self.pending:
-            # Once a client has received the headers, its retry policy no longer applies.
             self._reply_waits.append(slot.withhold())
+        elif self._client_ended:
+            self._stream_head_wait = slot.withhold()
         if not is_grpc(headers) and b"grpc-status" not in headers:  # such as a gateway's error
             self._on_status(slot, f"HTTP {int(headers[b':status'])}")
 
@@ -223,7 +226,7 @@ class GrpcStream(Http2Stream):
         if self.pending or (self._is_unary and status == "OK"):
             self._answer(slot)
         else:
-            self._mark_reply(self._new_server_call(" end", b""), None, slot)
+            self._mark_on_stream(self._new_server_call(" end", b""), None, slot)
 
     def on_server_reset(self, slot: Slot) -> None:
         if self._status == _NO_STATUS:
@@ -244,7 +247,16 @@ class GrpcStream(Http2Stream):
 
     def _mark_received(self, message: _Message) -> None:
         call = self._new_server_call(" receive", message.content(b""))
-        self._mark_reply(call, message, message.slot)
+        self._mark_on_stream(call, message, message.slot)
+
+    def _mark_on_stream(self, call: Call, message: _Message | None, slot: Slot) -> None:
+        """The first reply to a stream of requests is marked before its headers, if possible."""
+        wait, self._stream_head_wait = self._stream_head_wait, None
+        if wait and self._reply_head and not self._reply_head.is_forwarded:
+            slot = self._reply_head
+        self._mark_reply(call, message, slot)
+        if wait:
+            wait.finish()
 
     def _new_server_call(self, suffix: str, values: bytes | None) -> Call:
         call = self._new_call(suffix)
