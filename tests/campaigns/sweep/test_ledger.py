@@ -122,6 +122,19 @@ def test_each_write_gets_a_fault_and_every_other_call_is_counted(
         assert sum(call.after not in lost_replies for call in traffic.all_calls) <= counted
 
 
+def test_a_constant_heartbeat_gets_faults_after_a_write_that_it_may_commit():
+    simulation = Simulation("http", HEARTBEATS["constant"], WRITES["another method"])
+    for ticks in (3, 6):
+        simulation.attempt("|", idle_ticks=ticks)
+    traffic, _ = simulation.attempt("|hhhhwhhhh")
+    plan = Plan(SweepSettings(faults=("lost-reply",)), (), ())
+    plan.add_recordings([traffic.calls] * 2)
+
+    points = {schedule.steps[0].point for schedule in plan.remaining}
+    struck = "".join("x" if call.after in points else "." for call in traffic.calls)
+    assert struck == "xx..xxx.."
+
+
 def test_writes_keep_their_numbers_however_many_heartbeats_precede_them():
     for heartbeat, write in [
         *itertools.product(["constant", "process ID", "timestamp", "base64"], WRITES),

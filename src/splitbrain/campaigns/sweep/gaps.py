@@ -116,7 +116,8 @@ def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
     for entry in ledger.open_entries:
         call = entry.call
         is_heartbeat = call.signature in struck and idle.likeness(*call.kind) is not None
-        if entry.is_required and not (is_heartbeat or idle.includes(call)):
+        is_covered = is_heartbeat or (entry.is_recovery and call.signature in struck)
+        if entry.is_required and not (is_covered or idle.includes(call)):
             calls.append(call)
     return calls
 

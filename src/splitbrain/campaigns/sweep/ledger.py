@@ -22,8 +22,8 @@ NO_STARTUP: Final = "during startup, which the settings exclude"
 NO_FAULT: Final = "to which none of the chosen faults applies"
 OBSERVER: Final = "made for the test's checks and fixtures"
 PRELUDE: Final = "made between the startup and the first action"
-IDLE: Final = "that resemble those of the idle application"
-REPEATED: Final = "that repeat an earlier one, and seem to be reads"
+IDLE: Final = "resembling those of the idle application"
+REPEATED: Final = "repeating an earlier one, and assumed only to read"
 UNSTABLE: Final = "that occurred in only some attempts"
 VARYING_STARTUP: Final = "absent from some startups"
 FIRST_ATTEMPT: Final = "that occurred more often in the first attempt"
@@ -41,6 +41,7 @@ class Entry:
         is_optional: whether it is absent from some attempts, so that a fault may miss it.
         is_reduced: whether it gets only a few faults, because it resembles calls that get all.
         is_recovery: whether it occurs only after a fault.
+        is_new: for such a call, whether no attempt without faults has had one like it.
         is_first_only: whether the first attempt has made it, but no recording has.
         order: the order of a race, if it occurs only in that one.
         has_fault: whether the test has passed with a fault at it.
@@ -51,6 +52,7 @@ class Entry:
     is_optional: bool = False
     is_reduced: bool = False
     is_recovery: bool = False
+    is_new: bool = False
     is_first_only: bool = False
     order: str = ""
     count: int = 1
@@ -72,7 +74,8 @@ class Entry:
     @property
     def is_required(self) -> bool:
         """Whether the verdict is unknown if it stays open. ``leaks`` covers the first attempt."""
-        is_incidental = self.is_recovery or self.is_first_only or bool(self.order)
+        is_retry = self.is_recovery and not self.is_new
+        is_incidental = is_retry or self.is_first_only or bool(self.order)
         return self.call.needs_fault and not (self.call.is_idle or is_incidental)
 
     @property

@@ -183,7 +183,8 @@ class Plan:
         """Return why a call gets no faults, or "" if it gets some."""
         if reason := self.scope_reason(call):
             return reason
-        if call.fault or self.ledger.rows_at(call.point):
+        entries = self.ledger.entries_at(call.point)
+        if call.fault or any(call.follows_fault or not entry.is_recovery for entry in entries):
             return ""
         if call.is_idle:
             return reasons.IDLE
@@ -204,7 +205,11 @@ class Plan:
         """
         entries = self.ledger.targets_of(schedule)
         for entry in entries:
-            if entry.is_optional and entry.is_open and not entry.is_recovery:
+            if (
+                entry.is_optional
+                and entry.is_open
+                and (entry.is_required or not entry.is_recovery)
+            ):
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
 
@@ -272,7 +277,8 @@ class Plan:
             return
         if self.scope_reason(call) or (call.is_startup and (is_routine or not call.after)):
             return
-        entry = Entry(call, is_optional=True, is_recovery=True)
+        is_new = is_recovery_code and (is_new_request or call.name not in self._recorded_names)
+        entry = Entry(call, is_optional=True, is_recovery=True, is_new=is_new)
         stages = self._recoveries.setdefault(call.point, set())
         if not stages:
             self.ledger.enter(entry)

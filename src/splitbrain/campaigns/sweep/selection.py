@@ -6,15 +6,18 @@ Resembling other calls can only reduce the number of its faults.
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Hashable, Iterator, Sequence
 from dataclasses import replace
+from typing import Final
 
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
 from splitbrain.campaigns.sweep.ledger import IDLE, REPEATED, UNSTABLE, VARYING_STARTUP, Entry
 from splitbrain.nemesis.call_points import BEFORE, Point
 
 Recording = Sequence[Observed]
+_FLUSHES_MAX: Final = 2
+"""Which idle call follows a write varies between attempts, so more than one gets faults."""
 
 
 def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entry]:
@@ -92,15 +95,24 @@ def _limit_idle(entry: Entry, *, is_copy: bool, is_early: bool, is_stable: bool)
 def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
     """Yield each call, and whether an earlier one is known to have been the very same.
 
-    An idle call must also have got the same reply, because a poll may have removed a job.
+    An idle call must also have got the same reply, because a poll may have removed a job. The first
+    ones after a write to the same callee are no copies, because they may flush or commit that write.
     """
-    requests = set()
+    requests = set[Hashable]()
+    since_write = defaultdict[str, Counter[Hashable]](Counter)
     for call in calls:
         is_known = bool(call.request_digests) and call.protocol not in UNPARSED
-        reply = call.reply_digests if call.is_idle else None
-        request = call.kind, call.request_digests, reply
-        yield call, is_known and request in requests
-        requests.add(request)
+        request, callee = (call.kind, call.request_digests), call.name.callee
+        if call.is_idle:
+            exchange = request, call.reply_digests
+            is_copy = since_write[callee][exchange] >= _FLUSHES_MAX
+            since_write[callee][exchange] += 1
+        else:
+            is_copy = request in requests
+            requests.add(request)
+            if call.is_possible_write:
+                since_write[callee].clear()
+        yield call, is_known and is_copy
 
 
 def _thrift(entry: Entry) -> tuple[bool, bool, bool]:
