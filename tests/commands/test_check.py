@@ -78,6 +78,8 @@ def test_checking_a_small_file_imports_few_modules(
     ("args", "resource"), [("--budget-seconds 0.01", "time"), ("--budget-mb 1", "memory")]
 )
 @pytest.mark.parametrize("form", ["jsonl", "edn"])
+# The budget's timer can interrupt the reader between opening the file and entering its with block.
+@pytest.mark.filterwarnings("ignore::ResourceWarning")
 def test_reading_counts_against_both_budgets(
     form: str, args: str, resource: str, invoke: Invoke, tmp_path: Path
 ) -> None:
