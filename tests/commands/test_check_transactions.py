@@ -212,7 +212,7 @@ def test_incompatible_options_are_rejected(
     assert message in one_line(result)
 
 
-@pytest.mark.parametrize("budget", ["--budget-seconds 0.2", "--budget-mb 30"])
+@pytest.mark.parametrize("budget", ["--budget-seconds 0.02", "--budget-mb 30"])
 def test_exceeding_a_budget_gives_unknown(budget: str, tool: Any, tmp_path: Path) -> None:
     """This uses a subprocess, because a memory budget applies to the whole process."""
     path = tmp_path / "long.jsonl"
