@@ -19,8 +19,9 @@ import os
 import threading
 import time
 from http.client import HTTPConnection, HTTPException
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from http.server import BaseHTTPRequestHandler
 from pathlib import Path
+from socketserver import ThreadingTCPServer
 
 
 class Primary:
@@ -126,6 +127,8 @@ if __name__ == "__main__":
     peers = dict(peer.split("=") for peer in args.peers.split(",") if peer)
     node = Primary(args.data) if args.name == args.primary else Secondary(peers[args.primary])
     Handler.node = StaleCache(node) if args.stale else node
-    ThreadingHTTPServer.request_queue_size = 128
+    # HTTPServer looks up its own address in DNS before it listens, which can take 5 s.
+    ThreadingTCPServer.allow_reuse_address = ThreadingTCPServer.daemon_threads = True
+    ThreadingTCPServer.request_queue_size = 128
     host, port = args.listen.split(":")
-    ThreadingHTTPServer((host, int(port)), Handler).serve_forever()
+    ThreadingTCPServer((host, int(port)), Handler).serve_forever()
