@@ -7,8 +7,8 @@
 5. Kill or partition each program at the calls of its startup.
 6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
 
-Guesses about a call only determine this order. ``selection`` decides which calls get faults, and
-the ``ledger`` accounts for the others.
+Guesses about a call determine this order and the choice of further faults. ``selection`` decides
+which calls get a first fault, and the ``ledger`` accounts for the others.
 """
 
 from __future__ import annotations
