@@ -3,7 +3,9 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed-dev
-PYTEST := $(BIN)/pytest -n 3 --dist worksteal
+# Three workers keep two cores busy. More save no time, and slow the tests' servers until they time out.
+WORKERS := 3
+PYTEST = $(BIN)/pytest -n $(WORKERS) --dist worksteal
 PYTEST_OPTIONS :=
 SHARDS := properties bugs simulation processes containers databases support published shipped shipped-nightly
 

@@ -1,33 +1,47 @@
-name: splitbrain drill
+name: splitbrain
 description: >-
-  Runs a splitbrain drill, which is a set of fault-injection scenarios with expected verdicts.
-  Uploads a summary, and the reports of the runs that did not have their expected verdict.
+  Runs a splitbrain drill, hunt or sweep, or tests that use splitbrain's pytest plugin, and uploads
+  the reports.
 
 inputs:
+  command:
+    description: What to run, which is drill, hunt, sweep or pytest
+    default: drill
   drill:
-    description: The path of the drill file, such as drills/nightly.toml
-    required: true
+    description: >-
+      The path of the drill file, such as drills/nightly.toml. The command drill requires it.
+    default: ""
   python-version:
     description: The Python version to use
     default: "3.12"
   args:
     description: >-
-      Additional options for splitbrain drill, such as --shard 1/4 --deadline 30m. Quotes and
+      Additional arguments for the command, such as --shard 1/4 --deadline 30m. Quotes and
       backslashes work as in a shell. Variables, commands and wildcards are not expanded.
     default: ""
   extras:
     description: Comma-separated list of splitbrain extras to install, such as postgres,power
     default: ""
+  packages:
+    description: >-
+      Additional arguments for pip install, such as -r requirements.txt. They install what the
+      tests and the application need, and are split like args.
+    default: ""
   artifact:
-    description: The name of the uploaded artifact. It must be unique within the workflow.
-    default: splitbrain-drill
+    description: >-
+      The name of the uploaded artifact. It must be unique within the workflow. The default is
+      splitbrain- followed by the command, such as splitbrain-drill.
+    default: ""
 
 outputs:
   exit-code:
     description: >-
-      The drill's exit code: 0 if all scenarios passed, 1 if a scenario failed, 2 if the input was
-      invalid, 3 if a verdict was unknown, or 4 if a scenario could not be run.
-    value: ${{ steps.drill.outputs.exit-code }}
+      The command's exit code: 0 if everything passed, 1 if a test failed, 2 if the input was
+      invalid, 3 if a verdict was unknown, or 4 if a test could not be run. pytest has its own codes.
+    value: ${{ steps.command.outputs.exit-code }}
+  junit:
+    description: The path of the JUnit XML file, if the command is sweep or pytest
+    value: ${{ steps.command.outputs.junit }}
 
 runs:
   using: composite
@@ -42,67 +56,52 @@ runs:
       shell: bash
       env:
         ACTION_PATH: ${{ github.action_path }}
+        COMMAND: ${{ inputs.command }}
         EXTRAS: ${{ inputs.extras }}
+        PACKAGES: ${{ inputs.packages }}
         PYTHON: ${{ steps.python.outputs.python-path }}
       run: |
         # On a self-hosted runner, this Python may not find its shared library by itself.
         [ -z "$PYTHON" ] || export LD_LIBRARY_PATH="${PYTHON%/bin/*}/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
-        # pip only warns about an unknown extra, so the names are checked first.
-        requirement=$("${PYTHON:-python3}" -I -c '
-        import os, sys, tomllib
-        path = os.environ["ACTION_PATH"]
-        with open(f"{path}/pyproject.toml", "rb") as file:
-            known = tomllib.load(file)["project"]["optional-dependencies"]
-        extras = os.environ.get("EXTRAS", "").lower().replace(",", " ").split()
-        for extra in extras:
-            if extra not in known:
-                print(f"extras: unknown extra {extra!r}; choose from:", *known, file=sys.stderr)
-                sys.exit(2)
-        print(path + ("[" + ",".join(extras) + "]" if extras else ""))
-        ')
-        "${PYTHON:-python3}" -I -m venv "$RUNNER_TEMP/splitbrain"
-        "$RUNNER_TEMP/splitbrain/bin/python" -I -m pip install "$requirement"
+        exec "${PYTHON:-python3}" -I "$ACTION_PATH/scripts/action.py" install
 
-    - name: Drill
-      id: drill
+    - name: Run the command
+      id: command
       shell: bash
       env:
+        ACTION_PATH: ${{ github.action_path }}
+        COMMAND: ${{ inputs.command }}
         DRILL: ${{ inputs.drill }}
         ARGS: ${{ inputs.args }}
         PYTHON: ${{ steps.python.outputs.python-path }}
       run: |
         [ -z "$PYTHON" ] || export LD_LIBRARY_PATH="${PYTHON%/bin/*}/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
-        # Python splits args into words and appends them to the command, so no shell interprets them.
-        # It also forwards signals, because a canceled job signals only this process.
-        exec "${PYTHON:-python3}" -I -c '
-        import os, shlex, signal, subprocess, sys
-        try:
-            words = shlex.split(os.environ["ARGS"].replace("\\\n", ""))
-        except ValueError as error:
-            print(f"args: {error}; check its quotes and backslashes", file=sys.stderr)
-            code = 2
-        else:
-            drill = subprocess.Popen(sys.argv[1:] + words)
-            for kind in (signal.SIGINT, signal.SIGTERM):
-                signal.signal(kind, lambda number, _: drill.send_signal(number))
-            code = drill.wait()
-            code = 128 - code if code < 0 else code
-        with open(os.environ["GITHUB_OUTPUT"], "a") as output:
-            print(f"exit-code={code}", file=output)
-        sys.exit(code)
-        ' "$RUNNER_TEMP/splitbrain/bin/splitbrain" drill "$DRILL" \
-          --results-dir "$RUNNER_TEMP/splitbrain-store" \
-          --archive "$RUNNER_TEMP/splitbrain-failed.tar.gz"
+        exec "${PYTHON:-python3}" -I "$ACTION_PATH/scripts/action.py" run
+
+    # A canceled job is killed after a few seconds, which may be too short to remove everything.
+    - name: Clean up
+      if: always() && (steps.command.outcome == 'cancelled' || steps.command.outcome == 'failure')
+      shell: bash
+      env:
+        PYTHON: ${{ steps.python.outputs.python-path }}
+      run: |
+        [ -z "$PYTHON" ] || export LD_LIBRARY_PATH="${PYTHON%/bin/*}/lib${LD_LIBRARY_PATH:+:$LD_LIBRARY_PATH}"
+        exec "$RUNNER_TEMP/splitbrain/bin/splitbrain" heal
 
     - name: Upload the reports
       if: always()
       uses: actions/upload-artifact@v7
       with:
-        name: ${{ inputs.artifact }}
+        name: ${{ inputs.artifact || format('splitbrain-{0}', inputs.command) }}
         path: |
           ${{ runner.temp }}/splitbrain-failed.tar.gz
+          ${{ runner.temp }}/splitbrain-junit.xml
           ${{ runner.temp }}/splitbrain-store/drills/*/2*/index.html
           ${{ runner.temp }}/splitbrain-store/drills/*/2*/junit.xml
           ${{ runner.temp }}/splitbrain-store/drills/*/2*/summary.md
           ${{ runner.temp }}/splitbrain-store/drills/*/2*/drill.json
+          ${{ runner.temp }}/splitbrain-store/hunt
+          ${{ runner.temp }}/splitbrain-store/*/2*/report.html
+          ${{ runner.temp }}/splitbrain-store/sweep/2*/sweep.json
+          ${{ runner.temp }}/splitbrain-store/sweep/2*/runs
         if-no-files-found: warn

@@ -1,4 +1,4 @@
-"""Measure the speed and memory use of writing and reading EDN histories.
+"""Measure the CPU time and memory use of writing and reading EDN histories.
 
     python benchmarks/edn.py [OPERATIONS]        default 1,000,000 events
 
@@ -17,7 +17,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.history.edn import read_edn, write_edn
+from splitbrain.history.edn import gather_edn, read_edn, write_edn
 from splitbrain.history.op import Op
 
 
@@ -51,7 +51,7 @@ def keyworded(events: int) -> Iterator[str]:
 
 
 def timed(label: str, events: int, began: float) -> None:
-    seconds = time.perf_counter() - began
+    seconds = time.process_time() - began
     memory_mb = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss / 1024
     print(
         f"  {label:24} {seconds:6.1f} s  {events / seconds:9,.0f} ops/s  peak {memory_mb:,.0f} MB"
@@ -61,22 +61,25 @@ def timed(label: str, events: int, began: float) -> None:
 def both_ways(name: str, ops: Iterable[Op], path: Path) -> None:
     print(name)
     made = [msgspec.structs.replace(op, index=index) for index, op in enumerate(ops)]
-    began = time.perf_counter()
+    began = time.process_time()
     write_edn(path, made)
     timed(f"write ({path.stat().st_size / 1e6:.0f} MB)", len(made), began)
-    began = time.perf_counter()
+    began = time.process_time()
     history = read_edn(path)
     timed("read", len(history), began)
     assert [*history] == made
+    began = time.process_time()
+    gather_edn(path, keep_text=False)
+    timed("read for a check", len(made), began)
 
 
 def marked(events: int, path: Path) -> None:
     print("keywords in values (every line needs a marker)")
     path.write_text("".join(keyworded(events)))
-    began = time.perf_counter()
+    began = time.process_time()
     history = read_edn(path)
     timed("read", events, began)
-    began = time.perf_counter()
+    began = time.process_time()
     again = path.with_suffix(".again")
     write_edn(again, history)
     timed("write", events, began)

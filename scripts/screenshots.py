@@ -54,12 +54,11 @@ def main() -> None:
 
 
 def _capture_sweep(directory: Path, chromium: str) -> None:
-    """Capture the sequence diagram from the fault onward."""
+    """Capture the verdict, the differences and the sequence diagram."""
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=chromium)
-        page = browser.new_page(viewport={"width": 1200, "height": 1250}, color_scheme="light")
+        page = browser.new_page(viewport={"width": 1200, "height": 1466}, color_scheme="light")
         page.goto(write_sweep_page(directory).resolve().as_uri())
-        page.evaluate("document.querySelector('#fault').scrollIntoView({behavior: 'instant'})")
         page.screenshot(path=IMAGES / "sweep.png")
 
 

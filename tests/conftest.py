@@ -22,6 +22,9 @@ import pytest
 from splitbrain.errors import SplitbrainError
 from tests import suites
 
+# In each of the many processes that import numpy, its threads would only spin.
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
+
 # The duration of an example depends on the machine's load more than on the code.
 _NO_DEADLINE = hypothesis.settings(
     deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
@@ -43,15 +46,25 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     )
     parser.addoption(
         "--suite",
+        action="append",
         choices=("test", "integration", *suites.SHARDS),
         help="run only the tests of this make target, or of this shard of make deep",
     )
 
 
-@pytest.hookimpl(trylast=True)
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+@pytest.hookimpl(wrapper=True)
+def pytest_collection_modifyitems(
+    config: pytest.Config, items: list[pytest.Item]
+) -> Generator[None, Any, Any]:
+    """Add markers before ``-m`` is evaluated, and select the suites afterwards."""
+    is_partial = config.getoption("lf", False) or any(
+        "[" in argument for argument in config.args
+    )
+    suites.mark_deep_cases(items, has_all_cases=not is_partial)
+    result = yield
     if config.option.suite:
         suites.select(config, items, config.option.suite)
+    return result
 
 
 def _is_exploring(config: pytest.Config) -> bool:

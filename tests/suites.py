@@ -1,4 +1,4 @@
-"""Assigns each test to a suite, and selects one with ``--suite NAME``.
+"""Assigns each test to a suite, and selects suites with one or more ``--suite NAME``.
 
 A test belongs to ``test`` (``make test``), to ``integration`` (``make integration``), or to one shard
 of ``make deep``. The shard ``properties`` also repeats the Hypothesis tests, with new examples.
@@ -6,11 +6,12 @@ of ``make deep``. The shard ``properties`` also repeats the Hypothesis tests, wi
 
 from __future__ import annotations
 
+from fnmatch import fnmatchcase
+
 import pytest
 
 INTEGRATION_MARKERS = {"integration", "docker", "ssh", "browser", "interop"}
 QUICK_PROCESSES = (
-    "commands/test_demo.py",
     "commands/test_missing_fsync.py",
     "harness/",
     "substrates/sim/",
@@ -51,6 +52,26 @@ PROPERTIES = (
 )
 
 
+def mark_deep_cases(items: list[pytest.Item], *, has_all_cases: bool) -> None:
+    """Add the marker ``deep`` to each case whose ID matches no pattern of its ``deep_except``.
+
+    Raises:
+        pytest.UsageError: a pattern matches no case, so that CI would silently omit that case.
+    """
+    patterns, matched = set(), set()
+    for item in items:
+        if marker := item.get_closest_marker("deep_except"):
+            test, case = item.nodeid.partition("[")[0], item.callspec.id
+            matches = {(test, pattern) for pattern in marker.args if fnmatchcase(case, pattern)}
+            patterns |= {(test, pattern) for pattern in marker.args}
+            matched |= matches
+            if not matches:
+                item.add_marker(pytest.mark.deep)
+    if has_all_cases and patterns != matched:
+        test, pattern = min(patterns - matched)
+        raise pytest.UsageError(f"{test} has no case that matches deep_except({pattern!r})")
+
+
 def suite_of(item: pytest.Item) -> str:
     markers = {marker.name for marker in item.iter_markers()}
     path = item.nodeid.removeprefix("tests/")
@@ -72,10 +93,10 @@ def suite_of(item: pytest.Item) -> str:
     return "bugs" if path.startswith("finds/") else "simulation"
 
 
-def select(config: pytest.Config, items: list[pytest.Item], suite: str) -> None:
+def select(config: pytest.Config, items: list[pytest.Item], suites: list[str]) -> None:
     def is_selected(item: pytest.Item) -> bool:
-        is_repeated = suite == "properties" and item.get_closest_marker("hypothesis")
-        return bool(is_repeated) or suite_of(item) == suite
+        is_repeated = "properties" in suites and item.get_closest_marker("hypothesis")
+        return bool(is_repeated) or suite_of(item) in suites
 
     config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
     items[:] = filter(is_selected, items)

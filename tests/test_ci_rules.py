@@ -5,9 +5,12 @@ import re
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
 
 from tests.import_cycles import cycles
-from tests.suites import SHARDS
+from tests.suites import SHARDS, mark_deep_cases
 
 ROOT = Path(__file__).parent.parent
 NO_SERVER = "def test_server(): pytest.skip('apt install etcd-server')\n"
@@ -41,6 +44,21 @@ def test_only_skips_for_missing_software_fail(tmp_path):
 
 def test_make_deep_runs_every_shard():
     assert f"SHARDS := {' '.join(SHARDS)}\n" in (ROOT / "Makefile").read_text()
+
+
+def test_deep_except_keeps_only_the_matching_cases_and_rejects_a_stale_pattern():
+    def deep_cases(pattern):
+        cases = [
+            Mock(nodeid=f"test[{name}]", callspec=Mock(id=name)) for name in ("redis", "etcd")
+        ]
+        for case in cases:
+            case.get_closest_marker.return_value = pytest.mark.deep_except(pattern)
+        mark_deep_cases(cases, has_all_cases=True)
+        return [case.callspec.id for case in cases if case.add_marker.called]
+
+    assert deep_cases("red*") == ["etcd"]
+    with pytest.raises(pytest.UsageError, match="no case that matches"):
+        deep_cases("mysql")
 
 
 def test_import_cycle_through_a_function_is_detected(tmp_path, monkeypatch):

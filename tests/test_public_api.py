@@ -30,6 +30,7 @@ PUBLIC = {
         Options CoveragePoint Program ProgramSystem Proof RequestError Result RunResult SequentialObject
         Shape SqlSystem Step Stream System Taken TestSpec Undecodable Undetermined Unsupported
         Versioned Workload __version__ bundled check fault kv_ops maintenance operation option outcome
+        checker_scope
         run stand_in
         SystemUnderTest Deployment Server Driver Timeouts FaultModel Variations OnlyIf Setting
         SqlDatabase SqlDeployment StandardOptions Node Links Testbed RunContext Installation

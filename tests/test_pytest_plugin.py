@@ -358,6 +358,7 @@ def test_results_directory_is_set_by_flag_or_ini(pytester, name):
     assert len(list(pytester.path.glob("from-*/latest/report.html"))) == 2
 
 
+@pytest.mark.deep
 @pytest.mark.integration
 def test_xdist_workers_share_the_base_seed_and_the_results_directory(pytester):
     pytester.makepyfile("""

@@ -34,7 +34,7 @@ TOPICS = {
     "Assertions in simulated programs": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
-    "Checkers": "Checker History Op Result Anomaly Step Observation Budget",
+    "Checkers": "Checker checker_scope History Op Result Anomaly Step Observation Budget",
     "Models": "SequentialObject ANY LinearizableChecker",
     "Faults": "fault FaultInjector RunContext Injection Proof Shape Harm Stream",
     "Fault sequences": "sequence Play",

@@ -95,6 +95,8 @@ def faults_page() -> Iterator[str]:
                 yield "This fault can be used only in a schedule, not with `--nemesis`."
             if fault.required_parameters:
                 yield f"A schedule entry must set {code_list(fault.required_parameters)}."
+            if fault.optional_parameters:
+                yield f"Its optional parameters are {code_list(fault.optional_parameters)}."
 
 
 def _summary(fault: type[FaultInjector]) -> str:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
+    from splitbrain.checkers.scope import checker_scope
     from splitbrain.checkers.transactions.evidence import Footprint
     from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result, Step
     from splitbrain.contracts.clients import DriverOptions, proxied
@@ -171,6 +172,7 @@ __all__ = [
     "always",
     "bundled",
     "check",
+    "checker_scope",
     "decode_value",
     "end_tasks",
     "fault",
@@ -270,6 +272,7 @@ _HOMES = {
     "always": "splitbrain.env.assertions",
     "bundled": "splitbrain.runner.catalog",
     "check": "splitbrain.runner.check",
+    "checker_scope": "splitbrain.checkers.scope",
     "decode_value": "splitbrain.systems.sessions",
     "end_tasks": "splitbrain.env.tasks",
     "fault": "splitbrain.nemesis.custom",

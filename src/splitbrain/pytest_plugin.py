@@ -37,7 +37,7 @@ import pytest
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.handle import Sweep
-    from splitbrain.pytest_sweeps import SweptTest
+    from splitbrain.pytest_items import ItemAttempts
     from splitbrain.runner.result import WatchedResult
 
 
@@ -45,7 +45,8 @@ _SEED_COUNT: Final = 1_000_000
 _BASE_SEED: Final = "splitbrain_base_seed"
 _BASE_SEED_KEY: Final = pytest.StashKey[int]()
 _RESULTS_KEY: Final = pytest.StashKey[list["WatchedResult"]]()
-_SWEEP_KEY: Final = pytest.StashKey["SweptTest"]()
+_SWEEP_KEY: Final = pytest.StashKey["ItemAttempts"]()
+_ENVIRONMENT_KEY: Final = pytest.StashKey[Mapping[str, str]]()
 _REPETITION: Final = "splitbrain_repetition"
 _EXPECT_VALUES: Final = ("valid", "invalid", "unknown", "any")
 _OUTCOMES: Final = ("fail", "skip")
@@ -109,10 +110,31 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="make only this attempt of a sweep, as printed by a failure; repeat the option for "
         "each step",
     )
+    group.addoption(
+        "--splitbrain-depth",
+        choices=("writes", "calls", "full"),
+        help="the depth of every sweep, instead of that in its marker",
+    )
+    group.addoption(
+        "--splitbrain-jobs",
+        metavar="N",
+        help="how many attempts of a sweep run at once, or auto; overrides the marker",
+    )
+    group.addoption(
+        "--splitbrain-dry-run",
+        action="store_true",
+        help="skip each sweep after its recordings, and print its projected cost",
+    )
     parser.addini(
         "splitbrain_results_dir", "directory in which runs are stored (default: store)"
     )
     parser.addini("splitbrain_store", "older name of splitbrain_results_dir", default="store")
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Keep the original variables for the parallel copies of sweeps."""
+    early_config.stash[_ENVIRONMENT_KEY] = dict(os.environ)
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -129,7 +151,7 @@ def pytest_configure(config: pytest.Config) -> None:
     )
     config.addinivalue_line(
         "markers",
-        "sweep(stack, *, faults, minutes, ...): repeat the test with a fault at each call between "
+        "sweep(stack, *, depth, jobs, minutes, ...): repeat the test with a fault at each call between "
         "the services of a splitbrain.Stack; the test uses the sweep fixture",
     )
     if config.getoption("--splitbrain-repeat") < 1:
@@ -399,10 +421,17 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     """Run all attempts of a sweep."""
     if not _is_swept(item) or item.config.getoption("setupplan", False):
         return None
+    from splitbrain.pytest_copies import PLUGIN
+    from splitbrain.pytest_items import ItemAttempts
     from splitbrain.pytest_sweeps import SweptTest
 
-    item.stash[_SWEEP_KEY] = test = SweptTest(item, _results_dir(item.config))
-    test.run(nextitem)
+    config = item.config
+    item.stash[_SWEEP_KEY] = attempts = ItemAttempts(item)
+    if (copy := config.pluginmanager.get_plugin(PLUGIN)) is not None:
+        copy.run(attempts)
+    else:
+        environment = config.stash.get(_ENVIRONMENT_KEY, os.environ)
+        SweptTest(attempts, _results_dir(config), environment).run(nextitem)
     return True
 
 
@@ -415,8 +444,8 @@ def sweep(request: pytest.FixtureRequest) -> Sweep:
             "@pytest.mark.sweep(splitbrain.Stack(...)) to this test",
             pytrace=False,
         )
-    test: SweptTest = request.node.stash[_SWEEP_KEY]
-    return test.begin()
+    attempts: ItemAttempts = request.node.stash[_SWEEP_KEY]
+    return attempts.begin()
 
 
 # --- checking the verdict -----------------------------------------------------------------------
@@ -483,13 +512,14 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     """Print any notes, the number of runs per verdict, and the base seed that repeats them."""
     counts, has_seeds = Counter[str](), False
     tests_by_note: dict[str, set[str]] = {}
+    is_dry_run = config.getoption("--splitbrain-dry-run")
     for reports in terminalreporter.stats.values():
         for report in reports:
             if getattr(report, "when", None) == "call" or getattr(report, "skipped", False):
                 for name, value in getattr(report, "user_properties", ()):
                     if name == "splitbrain_verdict":
                         counts[value] += 1
-                    elif name == "splitbrain_sweep" and report.passed:
+                    elif name == "splitbrain_sweep" and (report.passed or is_dry_run):
                         terminalreporter.write_line(f"splitbrain: {report.nodeid}\n{value}")
                     elif name == "splitbrain_seed":
                         has_seeds = True

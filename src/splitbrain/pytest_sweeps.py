@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass
 from pathlib import Path
@@ -17,33 +17,24 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import Schedule
-from splitbrain.campaigns.sweep.execution import Sweeper
-from splitbrain.campaigns.sweep.handle import Sweep
+from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
+from splitbrain.campaigns.sweep.machine import Neighbors
 from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.commands.output import LiveLine
+from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.env.platforms import require_platform
-from splitbrain.errors import RequestError, SplitbrainError, Unsupported, report_unexpected
+from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
 from splitbrain.pytest_attempts import (
     ItemRun,
     OutOfTime,
-    TimeLimit,
     decisive,
     expected_failure_as_xfail,
     without_xfail,
 )
+from splitbrain.pytest_copies import copy_command
+from splitbrain.pytest_items import ENDS_SESSION, EndedByPytest, ItemAttempts, marker_arguments
 from splitbrain.results.sweeps import SweepRecord, sweep_text
-from splitbrain.runner.catalog import builtin
-from splitbrain.systems.stack.definition import Stack
-
-
-def _arguments(item: pytest.Item) -> tuple[Sequence[Any], dict[str, Any]]:
-    """Merge the markers' arguments. A function overrides its class, and a class its module."""
-    markers = list(item.iter_markers("sweep"))
-    settings = {k: v for marker in reversed(markers) for k, v in marker.kwargs.items()}
-    return next((marker.args for marker in markers if marker.args), ()), settings
 
 
 @dataclass(frozen=True)
@@ -64,30 +55,24 @@ class _Ending:
 
 
 class SweptTest:
-    """The attempts of one test."""
+    """The sweep of one test.
 
-    def __init__(self, item: pytest.Item, store: Path) -> None:
-        self._item, self._store = item, store
-        self._user_properties = list(item.user_properties)
+    Args:
+        environment: the variables with which pytest was started, for parallel copies.
+    """
+
+    def __init__(
+        self, attempts: ItemAttempts, store: Path, environment: Mapping[str, str]
+    ) -> None:
+        self._attempts, self._store, self._environment = attempts, store, environment
+        self._item, self._limit, self._runs = attempts.item, attempts.limit, attempts.runs
         self._sweeper: Sweeper | None = None
-        self._limit = TimeLimit(item)
-        self._runs: list[ItemRun] = []
-        """One for each attempt that has begun, in order."""
-        self._has_begun = self._has_ended = self._has_shown_progress = False
-        self._problem: BaseException | None = None
-        self._line = LiveLine(sys.stderr)
-
-    def begin(self) -> Sweep:
-        """Start the application for the fixture ``sweep``."""
-        assert self._sweeper is not None
-        try:
-            sweep = self._sweeper.begin()
-        except Exception as error:
-            self._problem = error
-            raise
-        self._has_begun = True
-        sweep._around_check = self._runs[-1].raising_soft_failures
-        return sweep
+        self._is_worker = hasattr(self._item.config, "workerinput")
+        self._display = SweepDisplay(
+            f"{self._item.name}: ",
+            opening="" if self._is_worker else "\n",  # pytest has begun a line
+            is_shared=self._is_worker,
+        )
 
     def run(self, next_item: pytest.Item | None) -> None:
         item = self._item
@@ -97,7 +82,7 @@ class SweptTest:
         teardown = pytest.CallInfo.from_call(
             lambda: item.session._setupstate.teardown_exact(next_item),
             "teardown",
-            reraise=_ENDS_SESSION,
+            reraise=ENDS_SESSION,
         )
         if reports[-1].when != "teardown" or (teardown.excinfo and not reports[-1].failed):
             reports = [each for each in reports if each.when != "teardown"]
@@ -110,13 +95,13 @@ class SweptTest:
         """Run the sweep, and return the reports to log."""
         call: pytest.CallInfo[Any]
         try:
-            call = pytest.CallInfo.from_call(self._sweep, "call", reraise=_ENDS_SESSION)
-        except _ENDS_SESSION:
-            self._line.clear()
+            call = pytest.CallInfo.from_call(self._sweep, "call", reraise=ENDS_SESSION)
+        except ENDS_SESSION:
+            self._display.close()
             self._print_partial_verdict()
             raise
         self._limit.defer()
-        self._line.clear()
+        self._display.close()
         self._item.user_properties += self._properties()
         if call.excinfo is not None:
             return [pytest.TestReport.from_item_and_call(self._item, call)]
@@ -129,15 +114,14 @@ class SweptTest:
         try:
             with expected_failure_as_xfail(self._item), self._new_sweeper() as sweeper:
                 try:
-                    while sweeper.advance():
-                        self._attempt(sweeper)
+                    self._attempts.run(sweeper)
                 finally:
                     self._limit.defer()
-        except _ENDS_SESSION:
+        except ENDS_SESSION:
             raise
         except OutOfTime:
             ending: _Ending | ItemRun = _Ending("fail")
-        except _EndedByPytest:
+        except EndedByPytest:
             ending = self._early_ending()
         except SplitbrainError as error:
             is_unsupported = isinstance(error, Unsupported)
@@ -148,58 +132,26 @@ class SweptTest:
         except Exception as error:  # noqa: BLE001 - report it as splitbrain's error
             return _Ending("fail", f"splitbrain: {report_unexpected(error)}")
         else:
-            ending = self._verdict(sweeper.record)
+            ending = self._verdict(sweeper)
         if (expired := self._limit.expired) is not None:
             last = self._runs[-1] if self._runs else None
             return _Ending("fail", f"{expired}\n{self._text()}".strip(), last)
         return ending
 
-    def _attempt(self, sweeper: Sweeper) -> None:
-        self._has_begun = self._has_ended = False
-        self._item.user_properties[:] = self._user_properties
-        run = ItemRun(self._item, self._end_attempt)
-        self._runs.append(run)
-        run.run()
-        if problem := self._limit.expired or self._problem:
-            raise problem
-        if not self._has_ended:
-            if self._item.config.getoption("setuponly", False):
-                raise _EndedByPytest("pytest was started with --setup-only")
-            raise _EndedByPytest("the test skipped itself, or one of its fixtures failed")
-        if (error := decisive(run.teardown_failures)) is not None:
-            sweeper.amend(error)
-
-    def _end_attempt(self, run: ItemRun) -> None:
-        """End the attempt if the test's body has run, and has either passed or failed."""
-        assert self._sweeper is not None
-        failures, last = run.failures, run.reported[-1].report
-        for error in failures:
-            if isinstance(error, (SplitbrainError, *_ENDS_SESSION)):
-                self._problem = self._problem or error
-        if self._problem or self._limit.expired or not self._has_begun:
-            return
-        if last.when == "call" and (failures or last.passed):
-            try:
-                self._sweeper.end(decisive(failures))
-            except Exception as problem:  # noqa: BLE001 - not a failure of the teardown
-                self._problem = problem
-            self._has_ended = True
-
-    def _verdict(self, record: SweepRecord) -> _Ending:
-        shown = self._runs[record.failure - 1] if record.failure else self._runs[-1]
+    def _verdict(self, sweeper: Sweeper) -> _Ending:
+        record, runs = sweeper.record, dict(zip(sweeper.own_attempts, self._runs, strict=False))
+        shown = self._runs[-1]
+        if record.failure in runs:
+            shown = runs[record.failure]
         if record.verdict == "valid" and not self._runs[0].failures:
             return _Ending("pass", run=shown)
         action = "fail"
-        if record.verdict == "unknown" and not self._has_failed_without_faults(record):
+        if record.verdict == "unknown" and not _has_failed_without_faults(record, runs):
             action = self._item.config.getoption("--splitbrain-unknown")
+            if record.reason == DRY_RUN:
+                action = "skip"
         cause = decisive(shown.failures) if record.failure else None
         return _Ending(action, self._text(), shown, cause)
-
-    def _has_failed_without_faults(self, record: SweepRecord) -> bool:
-        return any(
-            run.failures and not attempt.faults and not attempt.order
-            for run, attempt in zip(self._runs, record.attempts, strict=False)
-        )
 
     def _early_ending(self) -> _Ending | ItemRun:
         """Report an attempt in which the body did not run, skipped itself or had no ``sweep``."""
@@ -222,8 +174,11 @@ class SweptTest:
     def _new_sweeper(self) -> Sweeper:
         require_platform("sweeping an application")
         item = self._item
-        arguments, settings = _arguments(item)
-        application = self._application(arguments, settings)
+        application, settings = marker_arguments(item)
+        SweepSettings.of(settings)  # an option must not hide an error in the marker
+        for name in ("depth", "jobs"):
+            if (value := item.config.getoption(f"--splitbrain-{name}")) is not None:
+                settings[name] = value
         only = item.config.getoption("--splitbrain-attempt")
         self._sweeper = Sweeper(
             item.nodeid,
@@ -232,43 +187,12 @@ class SweptTest:
             store=self._store,
             only=Schedule.parse(only) if only else None,
             repeat=self._repeat_command,
-            working_directory=item.config.invocation_params.dir,
-            progress=self._show_progress,
+            copy_command=copy_command(item, self._environment),
+            display=self._display,
+            is_dry_run=item.config.getoption("--splitbrain-dry-run"),
+            neighbors=_neighbors(item.config),
         )
         return self._sweeper
-
-    def _application(self, arguments: Sequence[Any], settings: dict[str, Any]) -> Application:
-        """Remove the keyword arguments that describe the application from ``settings``."""
-        item = self._item
-        if "compose" in settings and not arguments:
-            from splitbrain.campaigns.sweep.compose import ComposeApplication
-
-            given = (settings.pop(key, ()) for key in ("compose", "protect", "setup"))
-            files, protect, setup = ([it] if isinstance(it, str | Path) else it for it in given)
-            paths = [item.path.parent / file for file in files]
-            if not isinstance(roles := settings.pop("roles", {}), dict):
-                raise RequestError(
-                    f'roles must be a dict such as {{"db": "server"}}: {roles!r}'
-                )
-            return ComposeApplication(
-                paths, protect=[*map(str, protect)], setup=[*map(str, setup)], roles=roles
-            )
-        if len(arguments) != 1 or not isinstance(arguments[0], Stack) or "compose" in settings:
-            raise RequestError(
-                "the marker sweep takes one Stack or compose=FILE, followed by keyword arguments"
-            )
-        if (substrate := item.config.getoption("--splitbrain-on")) not in (None, "local"):
-            raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
-        from splitbrain.campaigns.sweep.stack import StackApplication  # requires Linux
-
-        return StackApplication(arguments[0], builtin())
-
-    def _show_progress(self, text: str, time_s: float) -> None:
-        if time_s > _SILENT_S:
-            if not self._has_shown_progress:  # pytest has begun a line
-                self._has_shown_progress = True
-                sys.stderr.write("\n")
-            self._line.show(f"{self._item.name}: {text}", time_s)
 
     def _repeat_command(self, texts: Sequence[str]) -> str:
         item = self._item
@@ -285,9 +209,8 @@ class SweptTest:
 
     def _print_partial_verdict(self) -> None:
         """Print the verdict of an interrupted test, for which pytest logs no report."""
-        is_worker = hasattr(self._item.config, "workerinput")  # xdist discards its stdout
         if text := self._text():
-            stream = sys.stderr if is_worker else sys.stdout
+            stream = sys.stderr if self._is_worker else sys.stdout  # xdist discards stdout
             stream.write(f"\nsplitbrain: {self._item.nodeid}\n{text}\n")
             stream.flush()
 
@@ -299,6 +222,11 @@ class SweptTest:
             ("splitbrain_verdict", self._sweeper.record.verdict),
             ("splitbrain_report", str(self._sweeper.directory / "report.html")),
         ]
+
+    def _number_of(self, run: ItemRun) -> int:
+        assert self._sweeper is not None
+        numbers = [*self._sweeper.own_attempts, len(self._sweeper.record.attempts) + 1]
+        return numbers[self._runs.index(run)]
 
     def _verdict_reports(
         self, ending: _Ending, sweep: pytest.CallInfo[Any]
@@ -321,12 +249,29 @@ class SweptTest:
         if run is None or not run.phases:
             return [report]
         report.sections = list(run.phases[-1].sections)
-        title = f"attempt {self._runs.index(run) + 1}"
+        title = f"attempt {self._number_of(run)}"
         report.sections[:0] = [(title, each.longreprtext) for each in run.phases if each.failed]
         # A failed subtest would fail the session, even if the test is xfailed or skipped.
         subtests = [each for each in run.subtests if report.failed or not each.failed]
         setup = [each for each in run.phases[:1] if each.passed]
         return [*setup, *subtests, report]
+
+
+def _has_failed_without_faults(record: SweepRecord, runs: Mapping[int, ItemRun]) -> bool:
+    return any(
+        runs[attempt.number].failures
+        for attempt in record.attempts
+        if attempt.number in runs and not (attempt.faults or attempt.order)
+    )
+
+
+def _neighbors(config: pytest.Config) -> Neighbors:
+    """pytest-xdist gives each worker a temporary directory, and all of those have one parent."""
+    workers = getattr(config, "workerinput", {}).get("workercount", 1)
+    own_directory = config.getoption("basetemp", None)
+    if workers == 1 or own_directory is None:
+        return Neighbors(workers)
+    return Neighbors(workers, Path(own_directory).parent)
 
 
 def _conclude(ending: _Ending) -> None:
@@ -338,12 +283,3 @@ def _conclude(ending: _Ending) -> None:
         if ending.cause is not None:
             raise ending.cause  # xfail(raises=...) examines its type
         pytest.fail(ending.text, pytrace=False)
-
-
-class _EndedByPytest(Exception):
-    """An attempt has neither passed nor failed."""
-
-
-_ENDS_SESSION = (KeyboardInterrupt, pytest.exit.Exception)
-_SILENT_S = 10.0
-"""How long a sweep runs before it shows its progress."""

@@ -14,6 +14,7 @@ SCRIPT = Path(__file__).resolve().parents[2] / "benchmarks" / "peers.py"
 PYTHON = shlex.quote(sys.executable)
 
 
+@pytest.mark.deep_except("options1-*", "options3-*", "options5-*")
 @pytest.mark.processes
 @pytest.mark.parametrize(
     ("options", "code", "expected"),

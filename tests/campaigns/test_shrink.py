@@ -35,6 +35,7 @@ def test_minimize_keeps_exactly_the_needed_items(needed, size):
     assert len(tests) < 25 * (1 + len(needed)), "far fewer attempts than there are subsets"
 
 
+@pytest.mark.deep
 @pytest.mark.integration
 def test_anomaly_without_operations_can_be_shrunk(monkeypatch):
     monkeypatch.setattr(Search, "evidence", lambda search: ())
@@ -54,6 +55,7 @@ def test_anomaly_without_operations_can_be_shrunk(monkeypatch):
     assert "slow-appliers" not in small.spec.options
 
 
+@pytest.mark.deep
 def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     """The generated test fails if and only if the system has the bug."""
     catalog = catalogs.builtin()

@@ -3,6 +3,7 @@
 import importlib
 import itertools
 import sys
+import time
 
 import msgspec
 import pytest
@@ -47,6 +48,18 @@ def test_memory_limit_applies_to_growth_or_to_the_whole_process():
     assert not grown.exceeded()  # memory that one key released is available to the next
     machine.now += 60
     assert grown.why() == "time"
+
+
+def test_effort_counts_only_cpu_time():
+    budget = Budget(600)
+    effort = budget.effort(0.02)
+    time.sleep(0.05)
+    assert not effort.exceeded()
+    part = effort.part(300)
+    while not part.exceeded():
+        pass
+    assert effort.used_cpu_s() >= 0.02
+    assert (effort.why(), effort.remaining_cpu_s(), budget.why()) == ("time", 0, None)
 
 
 @pytest.mark.parametrize("hard", [1, 2, 5])

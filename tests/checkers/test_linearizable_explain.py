@@ -104,10 +104,10 @@ def test_violation_in_a_long_history_is_shrunk():
 
 
 def test_jit_violations_shrink_and_give_states_and_reasons():
-    """The zones engine does not apply, because a value is written twice."""
     failed = [f"0 cas! {n}>{n + 1}" for n in range(30)]
     result = check(
-        ", ".join(["5 write? 3", *failed, "0 write 9, 0 write 9, 2 read 9, 1 cas 4>5"])
+        ", ".join(["5 write? 3", *failed, "0 write 9, 0 write 9, 2 read 9, 1 cas 4>5"]),
+        engine="jit",
     )
     anomaly = result.anomalies[0]
     assert (result.kernel, anomaly.kind) == ("jit", "failed-write-visible")
@@ -208,4 +208,4 @@ def test_invalid_requests_are_rejected():
     with pytest.raises(RequestError, match="\\[old, new\\]"):
         check("cas 1")
     with pytest.raises(RequestError, match="--engine auto"):
-        check("cas 1>2", engine="zones")
+        check("write 1, write 1, read 1", engine="zones")

@@ -174,7 +174,7 @@ def test_forty_indeterminate_writes_are_cheap():
 @pytest.mark.parametrize(
     ("count", "seconds", "most", "why", "expected_text"),
     [
-        (14, 0.05, 50_000, "time", "ran out of time"),
+        (14, 0.05, 10**9, "time", "ran out of time"),
         (10, 10, 100, "size", "too many possible orders"),
     ],
 )
@@ -182,6 +182,7 @@ def test_search_stops_at_its_limits_and_reports_which(
     monkeypatch, count, seconds, most, why, expected_text
 ):
     monkeypatch.setattr(module, "CONFIGURATIONS_MAX", most)
+    monkeypatch.setattr(module, "STRINGS_MAX", most)
     appends = [(n, 100 + n, ("append", str(n))) for n in range(count)]
     calls = make_calls(*appends, (90, 95, ("read", "never")))
     possibilities = possible_states(calls, KV, Budget(seconds))

@@ -79,7 +79,7 @@ def test_a_store_provides_the_history_the_model_and_its_parameters(invoke: Invok
                 "jepsen.log": log(":consistency-models [:linearizable]"),
             },
             2,
-            "choose a level with --level",
+            "with --level",
         ),
         (
             {"history.txt": WRITE_SKEW, "jepsen.log": log(":workload :other")},

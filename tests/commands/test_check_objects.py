@@ -69,6 +69,7 @@ def test_model_bug_is_reported_with_the_operation(
     assert problem in message
 
 
+@pytest.mark.deep_except("*pass")
 @pytest.mark.parametrize("loop", ["while True: pass", "while True: value = [value] * 1000"])
 def test_looping_model_is_stopped_by_the_budget(loop, invoke, tmp_path):
     (tmp_path / "mine.py").write_text(MODELS.replace("return ODD", loop))

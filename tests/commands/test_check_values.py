@@ -178,7 +178,7 @@ def test_values_affect_the_verdict(options, script, code, invoke, tmp_path):
         ("sequential-set", "add 5; read -> [5 5]", 4, "an element twice"),
         ("multi-register", "txn [[:r :x nil]] -> true", 2, "must list each of its reads"),
         ("mutex", "acquire -> 7", 2, "--model fenced-lock"),
-        ("lock", "acquire {:ttl 5}", 1, 'field "ttl" of this acquire request is 5'),
+        ("lock", "acquire -> {:ttl 5}", 2, 'field "ttl" of this acquire response is 5'),
         ("lock", 'acquire {:client "a"} -> {:client "b"}', 2, 'names the owner "b"'),
         (
             "fenced-lock",

@@ -191,7 +191,7 @@ def test_verdicts_and_notes(
         ),
         (
             "bank",
-            "0 transfer {:from 0, :to 1, :amount 5, :fee 1} => ok",
+            "0 transfer {:from 0, :to 1, :sum 5} => ok",
             "h.edn:1: invalid value",
         ),
         ("bank", f"{TRANSFER} {{:from 0, :to 1, :amount 4}}", "h.edn:2: invalid value"),
@@ -271,6 +271,7 @@ def test_final_reads_can_be_marked_in_json(invoke: Invoke) -> None:
         assert invoke("check", "h.json", "--model", "g-counter").exit_code == 1
 
 
+@pytest.mark.deep_except("bank --bug*", "queue-*", "txn-set-*", "versioned-*")
 @pytest.mark.parametrize(
     ("workload", "model"),
     [

@@ -66,6 +66,7 @@ def type_into_shell(argv: list[str], lines: list[str], directory: Path) -> str:
     return output.decode()
 
 
+@pytest.mark.deep_except("bash")
 @pytest.mark.processes
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", SHELLS)

@@ -133,6 +133,7 @@ def test_next_run_heals_a_killed_run(tool: Any) -> None:
     assert tool.links() == []
 
 
+@pytest.mark.deep
 def test_heal_does_not_disturb_concurrent_runs(
     tool: Any, invoke: Invoke, wait_for: WaitFor
 ) -> None:

@@ -90,6 +90,7 @@ def test_changes_made_in_the_debugger_are_named_as_the_cause(crashed: tuple[Path
     assert "cause   debugging changed the state" in result.stdout
 
 
+@pytest.mark.deep_except("n1-*", "n7*", "n1@0-*")
 @pytest.mark.parametrize(
     ("value", "exit_code", "message"),
     [

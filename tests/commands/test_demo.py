@@ -64,6 +64,7 @@ def test_exit_code_depends_on_the_expected_verdicts(
     assert outcome == (code, verdicts)
 
 
+@pytest.mark.deep  # CI runs `make demo`
 @pytest.mark.processes
 def test_demo_has_the_expected_verdicts_on_real_processes(invoke: Callable[..., Any]) -> None:
     result = invoke("demo", "--seconds", 10)

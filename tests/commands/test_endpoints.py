@@ -45,6 +45,7 @@ def run_valid_test(
     return row
 
 
+@pytest.mark.deep
 @processes
 @pytest.mark.timeout(300)
 def test_transactions_are_valid_and_unchecked_invariants_are_listed(

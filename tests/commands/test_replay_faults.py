@@ -92,6 +92,7 @@ def test_simulation_replays_the_same_faults_at_the_same_times(
         assert repeated_fault == recorded_fault
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_local_run_replays_the_faults_of_a_simulation(
     recorded: Path, invoke: Invoke, tmp_path: Path

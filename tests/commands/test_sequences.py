@@ -125,7 +125,7 @@ def test_loss_is_attributed_to_the_first_play_with_a_fault_after_the_write():
     )
     result = next(iter(CHECKERS.values()))().check(history, {}, sb.Budget())
     text = verdict_text(result, history, sb.TestSpec(workload="set", sequences=tuple("abcd")))
-    assert text.evidence[-3:] == (
+    assert text.evidence[-4:-1] == (
         ("sequence", "b (play 2 of 4)"),
         ("14.000 s", "step of b"),
         ("note", "1 later play (c) could also have lost the data"),

@@ -93,6 +93,7 @@ def test_second_signal_heals_and_aborts(tool: Any, invoke: Invoke, wait_for: Wai
     assert invoke("check", run).exit_code == 3
 
 
+@pytest.mark.deep_except("0.5")
 @pytest.mark.processes
 @pytest.mark.parametrize("delay_s", [0.0, 0.5])
 def test_signal_before_the_first_operation_leaves_nothing_behind(

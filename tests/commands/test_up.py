@@ -38,6 +38,7 @@ class Cluster:
         line = self.child.stdout.readline()
         assert line, self.child.communicate()[1]
         self.served = json.loads(line)
+        assert "stores" in self.served, line
         [link] = tool.links()
         self.label = link.stem
         self._links: Callable[[], list[Path]] = tool.links

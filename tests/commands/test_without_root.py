@@ -82,6 +82,7 @@ def test_faults_of_the_network_and_the_disk_take_effect(user):
     assert not user.labelled()
 
 
+@pytest.mark.deep
 def test_python_callers_keep_their_network(user):
     source = """
     def test_objects_run_in_a_fork():
@@ -151,6 +152,7 @@ def test_python_callers_keep_their_network(user):
     assert not user.links()
 
 
+@pytest.mark.deep
 def test_a_program_with_threads_is_rejected_with_a_command_that_runs_it(user):
     source = """
     import _thread, threading, time
@@ -182,6 +184,7 @@ def test_the_first_signal_ends_the_run_with_a_verdict(user):
     assert not user.labelled()
 
 
+@pytest.mark.deep
 def test_the_next_run_heals_a_killed_one(user):
     child = start_long_run(user)
     child.kill()
@@ -206,3 +209,12 @@ def test_forbidden_user_namespaces_are_reported_with_the_remedy(user):
     assert completed.stderr.endswith(f"{remedy}\n")
     assert not user.store.exists()
     assert remedy in user.call("doctor", "--details").stdout
+
+
+@pytest.mark.deep
+def test_the_workloads_of_a_hunt_share_a_cluster(user):
+    arguments = ("--time-limit", 0.5, "--jobs", 1, "--minutes", 0.05, "--json")
+    completed = user.call("hunt", "register", "set", *SERVICE, *arguments, timeout_s=200)
+    tried = json.loads(completed.stdout)["tried"]
+    assert tried["workloads"].keys() == {"register", "set"}, completed.stderr
+    assert not user.labelled()

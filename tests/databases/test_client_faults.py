@@ -151,13 +151,14 @@ def test_failure_that_a_plugin_reports_after_a_retry_is_unknown(
     assert types == {"info"}
 
 
+@pytest.mark.deep_except("late-request")
 @pytest.mark.parametrize("fault", ["lost-reply", "late-request"])
 def test_affected_writes_take_effect_on_an_existing_tls_server(
     run: Any, server: Any, fault: str
 ) -> None:
     client, _, url = server
-    arguments = f"register --system redis --endpoints {url} {BUSY_KEY} --option op-timeout=0.4"
-    result = run(arguments, fault, seconds=2, share=1, after_ms=50)
+    arguments = f"register --system redis --endpoints {url} {BUSY_KEY} --option op-timeout=1"
+    result = run(arguments, fault, seconds=4, share=1, after_ms=50)
     assert result["verdict"] == "valid", result["summary"]
     assert result["faults"][fault]["effective"] == 1
     history = events(result)

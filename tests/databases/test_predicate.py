@@ -101,6 +101,7 @@ def run(tool: Any, *flags: object, **environment: str) -> tuple[str, set[str]]:
     return result["verdict"], {anomaly["kind"] for anomaly in result.get("anomalies", ())}
 
 
+@pytest.mark.deep_except("postgres-*", "mysql-serializable")
 @pytest.mark.processes
 @pytest.mark.parametrize("isolation", ["read-committed", "serializable"])
 @pytest.mark.parametrize("system", ["postgres", "mysql"])

@@ -19,9 +19,7 @@ _SLOW = ("mariadb", "oracle-mysql", "mongodb", "rabbitmq", "zookeeper", "valkey"
     [
         "postgres",
         "redis",
-        "etcd",
-        "nats",
-        *(pytest.param(each, marks=pytest.mark.deep) for each in _SLOW),
+        *(pytest.param(each, marks=pytest.mark.deep) for each in ("etcd", "nats", *_SLOW)),
     ],
 )
 def test_values_of_hunts_are_reported_as_applied(name, invoke, caplog, monkeypatch):

@@ -1,6 +1,5 @@
 """Saving and restoring the data of a stack's services, against real servers."""
 
-import asyncio
 import contextlib
 import os
 import socket
@@ -11,62 +10,10 @@ from urllib.parse import urlsplit
 import pytest
 
 import splitbrain as sb
-from splitbrain.env.random import Random
-from splitbrain.errors import NotInstalled, Unsupported
-from splitbrain.runner.catalog import builtin
-from splitbrain.substrates.local.testbed import LocalSubstrate
-from splitbrain.systems.stack.running import RunningStack
-from splitbrain.systems.stack.saved_data import save_data
-from splitbrain.systems.stack.system import StackSystem
-from tests.runs import run_info
+from splitbrain.errors import Unsupported
+from tests.databases.saved_services import with_service_fixture  # noqa: F401
 
 pytestmark = pytest.mark.processes
-
-
-@pytest.fixture
-def with_service(tmp_path):
-    """Start a stack with one service, and pass it to the coroutine function ``body``."""
-
-    def call(system, body, nodes=1, **options):
-        stack = sb.Stack({"db": sb.Service(system, nodes=nodes, options=options)})
-        names = tuple(f"db-{number + 1}" for number in range(nodes))
-        spec = sb.TestSpec(workload="register", system="stack", substrate="local", nodes=names)
-        made = (builtin().systems[system] if isinstance(system, str) else system)()
-        composite = StackSystem(stack, spec, lambda *_: made, dict)
-        try:
-            composite.validate(spec)
-        except NotInstalled as error:
-            pytest.skip(str(error))
-        label = f"test-{os.getpid()}-{tmp_path.name}"
-        info = run_info(spec, tmp_path, label=label, ports=composite.server.ports)
-        substrate = LocalSubstrate()
-
-        async def main():
-            async with contextlib.AsyncExitStack() as cleanup:
-                whole = await substrate.open(info)
-                cleanup.push_async_callback(whole.close)
-                started = RunningStack(
-                    stack, composite, spec, whole, random=Random(1), pacer=None
-                )
-                cleanup.push_async_callback(started.stop)
-                await asyncio.wait_for(started.ready(), 120)
-                running, testbed = started.service("db")
-                addresses = [node.address for node in testbed.nodes.values()]
-                await body(
-                    SimpleNamespace(
-                        running=running,
-                        testbed=testbed,
-                        node=testbed.node("db-1"),
-                        url=getattr(made, "connection_url", str)(addresses),
-                        save=lambda: save_data(running, testbed),
-                    )
-                )
-                assert not whole.crashes()
-
-        substrate.run(main)
-        assert not (tmp_path / "data").exists()
-
-    return call
 
 
 POSTGRES_SETUP = """CREATE SCHEMA shop; CREATE EXTENSION hstore;
@@ -173,6 +120,12 @@ def test_redis_returns_to_its_saved_state(with_service, system):
             assert first.script_exists(script) == [False]
             assert first.config_get("maxmemory-policy") == {"maxmemory-policy": "noeviction"}
             subscriber.close()
+        first.set("migrated", 1)
+        restore_later = await db.save()
+        for each, is_migrated in ((restore, 0), (restore_later, 1)):
+            await each()
+            first.connection_pool.disconnect()
+            assert first.exists("migrated") == is_migrated
         first.close()
         other.close()
         assert db.node.state().incarnation == 1
@@ -262,7 +215,7 @@ def test_mysql_returns_to_its_saved_state(with_service, system):
         ("etcd", 1),
         *(
             pytest.param(*case, marks=pytest.mark.deep)
-            for case in (("mongodb", 1), ("postgres", 3), ("redis", 3), ("mariadb", 3))
+            for case in (("mongodb", 3), ("postgres", 3), ("redis", 3), ("mariadb", 3))
         ),
     ],
 )
@@ -283,8 +236,77 @@ def test_other_services_are_restored_from_their_files(with_service, system, node
             assert await exchange(value) == 1
             await restore()
         assert await exchange(4) == 1
+        restore_later = await db.save()
+        for each, value in ((restore, 1), (restore_later, 4)):
+            await each()
+            assert await exchange(5) == value
 
     with_service(system, body, nodes)
+
+
+@contextlib.contextmanager
+def sql_session(url):
+    if url.startswith("postgres"):
+        connection = pytest.importorskip("psycopg").connect(url, autocommit=True)
+    else:
+        parts = urlsplit(url)
+        login = {"user": parts.username, "password": parts.password, "database": "mysql"}
+        connection = pytest.importorskip("pymysql").connect(
+            host=parts.hostname, port=parts.port, autocommit=True, **login
+        )
+    with connection:
+        yield connection.cursor()
+
+
+MIGRATIONS = {
+    "postgres": (
+        "CREATE SCHEMA shop; CREATE TABLE shop.t (a int)",
+        """CREATE ROLE app; CREATE DATABASE app OWNER app; ALTER TABLE shop.t OWNER TO app;
+        ALTER DATABASE postgres SET work_mem = '7MB'; ALTER TABLE shop.t ADD b int""",
+        "SET allow_in_place_tablespaces = on; CREATE TABLESPACE late LOCATION ''",
+        """TABLE shop.t; SELECT rolname FROM pg_roles; SHOW work_mem; SELECT spcname FROM pg_tablespace;
+        SELECT datname, datdba FROM pg_database WHERE datname NOT LIKE 'splitbrain%'""",
+    ),
+    "mariadb": (
+        "CREATE DATABASE shop; CREATE TABLE shop.t (a int)",
+        "CREATE USER app; CREATE DATABASE app; ALTER TABLE shop.t ADD b int",
+        "CREATE TABLE mysql.late (a int)",
+        "SELECT * FROM shop.t; SELECT user FROM user; SHOW DATABASES LIKE 'app'; SHOW TABLES",
+    ),
+}
+"""Three changes, the last of which requires a copy of the files, and the queries that show them."""
+
+
+@pytest.mark.parametrize("system", MIGRATIONS)
+@pytest.mark.parametrize(
+    "order", [(0, 1), pytest.param((0, 1, 0, 2, 1, 0, 3, 1), marks=pytest.mark.deep)], ids=len
+)
+def test_several_states_are_restored_in_any_order(with_service, system, order):
+    *changes, queries = MIGRATIONS[system]
+
+    async def body(db):
+        def execute(script):
+            results = []
+            with sql_session(db.url) as cursor:
+                for statement in script.split(";"):
+                    cursor.execute(statement)
+                    if cursor.description:
+                        results.append(sorted(cursor.fetchall(), key=str))
+            return results
+
+        states = []
+        for change in (*changes, "SELECT 1")[: max(order) + 1]:
+            execute(f"{change}; INSERT INTO shop.t (a) VALUES ({len(states)})")
+            states.append((execute(queries), await db.save()))
+            if len(states) == 2:
+                assert db.node.state().incarnation == 1
+        for number in order:
+            expected, restore = states[number]
+            await restore()
+            assert execute(queries) == expected
+            execute("INSERT INTO shop.t (a) VALUES (9)")
+
+    with_service(system, body, **({"fsync": "off"} if system == "postgres" else {}))
 
 
 class Files(sb.SystemUnderTest):
@@ -295,6 +317,29 @@ class Files(sb.SystemUnderTest):
         return sb.Program(
             name="files", argv=(sys.executable, "-m", "http.server", "-b", host, str(port))
         )
+
+
+def test_a_plugin_keeps_its_only_state(with_service):
+    calls = []
+
+    class OneState(sb.Deployment):
+        def save_data(self):
+            calls.append("save")
+
+        async def restore_data(self):
+            calls.append("restore")
+
+    class Plugin(Files):
+        Deployment = OneState
+
+    async def body(db):
+        restore = await db.save()
+        with pytest.raises(Unsupported, match="only one state"):
+            await db.save()
+        await restore()
+        assert calls == ["save", "restore"]
+
+    with_service(Plugin, body)
 
 
 def test_files_keep_their_attributes_and_unsafe_copies_are_rejected(with_service, tmp_path):

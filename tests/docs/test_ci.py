@@ -12,6 +12,7 @@ import subprocess
 import sys
 import tarfile
 import xml.etree.ElementTree as ET
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -185,20 +186,111 @@ def test_gitlab_template_runs_the_drill(workspace: Path) -> None:
     assert (workspace / read(GITLAB)["chaos"]["cache"]["paths"][0]).is_dir()
 
 
+RUN = "Run the command"
+
+
+@pytest.fixture
+def runner(workspace: Path) -> Path:
+    """A workspace in which the action has installed splitbrain and pytest."""
+    (workspace / "splitbrain").symlink_to(workspace)
+    tool = workspace / "bin" / "pytest"
+    tool.write_text(f'#!/bin/sh\nexec {shlex.quote(sys.executable)} -m pytest "$@"\n')
+    tool.chmod(0o755)
+    return workspace
+
+
+def artifact(workspace: Path) -> list[str]:
+    """Return the names that the action uploads."""
+    patterns = uploaded(action_steps()[-1], temp=str(workspace))
+    return [Path(path).name for pattern in patterns for path in glob.glob(pattern)]
+
+
 @pytest.mark.processes
-def test_action_runs_the_drill(workspace: Path) -> None:
-    (workspace / "splitbrain").mkdir()
-    (workspace / "splitbrain" / "bin").symlink_to(workspace / "bin")
-    output = workspace / "output"
-    done = run(
-        workspace, script("action: Drill"), DRILL="drills/tiny.toml", RUNNER_TEMP=str(workspace),
-        ARGS="--deadline 5m --seeds 'my seeds.toml'", GITHUB_OUTPUT=str(output),
-    )  # fmt: skip
+def test_action_runs_the_drill(runner: Path) -> None:
+    args = "--deadline 5m --seeds 'my seeds.toml'"
+    done = run_action_step(runner, RUN, drill="drills/tiny.toml", args=args)
     assert done.returncode == 1, done.stderr
-    assert output.read_text() == "exit-code=1\n"
-    assert (workspace / "my seeds.toml").is_file()
-    names = matched(workspace, uploaded(action_steps()[-1], temp=str(workspace)))
-    assert names == ["splitbrain-failed.tar.gz", *UPLOADED[1:]]
+    assert (runner / "output").read_text() == "exit-code=1\n"
+    assert (runner / "my seeds.toml").is_file()
+    assert artifact(runner) == ["splitbrain-failed.tar.gz", *UPLOADED[1:]]
+
+
+@pytest.mark.processes
+def test_action_runs_a_hunt(runner: Path) -> None:
+    args = "register --minutes 0.02 --jobs 1 --seed 1"
+    done = run_action_step(runner, RUN, command="hunt", args=args)
+    assert done.returncode in (0, 3), done.stderr  # a slow machine may complete no run
+    assert artifact(runner) == ["hunt"]
+    assert (runner / "splitbrain-store/hunt/index.html").is_file()
+
+
+SHOP = """
+import urllib.request, pytest, splitbrain as sb
+SYSTEMS = {"shop": sb.Stack({"web": sb.Service(command="{python} -m http.server {port}")})}
+
+@pytest.mark.sweep(SYSTEMS["shop"], faults=["lost-reply"], quiet_s=0.1, recovery_s=0.5)
+def test_shop(sweep):
+    assert sweep.act(lambda: urllib.request.urlopen(sweep.url("web")).read()).ok
+"""
+
+
+def documented_steps() -> list[dict[str, str]]:
+    """Return the inputs of each use of the action in docs/guides/ci.md."""
+    steps = []
+    for block in re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), flags=re.DOTALL):
+        parsed = yaml.safe_load(block.replace("${{ env.DEPTH }}", "full"))
+        steps += parsed if isinstance(parsed, list) else parsed["jobs"]["sweep"]["steps"]
+    return [step["with"] for step in steps if step.get("uses") == "your-org/splitbrain@main"]
+
+
+@pytest.mark.processes
+def test_action_runs_the_documented_sweep_and_uploads_its_failure(runner: Path) -> None:
+    (runner / "test_shop.py").write_text(SHOP)
+    done = run_action_step(runner, RUN, **documented_steps()[0])
+    assert "INVALID: the test failed after a lost reply" in done.stdout, (
+        done.stdout + done.stderr
+    )
+    junit = runner / "splitbrain-junit.xml"
+    assert (runner / "output").read_text() == f"junit={junit}\nexit-code=1\n"
+    assert artifact(runner) == [junit.name, "report.html", "sweep.json", "runs"]
+
+
+@pytest.mark.processes
+@pytest.mark.parametrize("kind", ["INT", "KILL"])
+def test_canceled_sweep_leaves_no_process(runner: Path, kind: str) -> None:
+    """The sweep's action records the server's process, and then signals splitbrain."""
+    (runner / "web.sh").write_text(
+        f'echo $$ > pid; exec "{sys.executable}" -m http.server "$1"'
+    )
+    (runner / "shop.py").write_text(
+        SHOP.replace("{python} -m http.server {port}", "sh web.sh {port}")
+    )
+    tool = runner / "bin" / "splitbrain"
+    tool.write_text(tool.read_text().replace("exec", "echo $$ > sweep-pid; exec"))
+    act = f"sh -c 'kill -{kind} $(cat sweep-pid); sleep 60'"
+    args = shlex.join(["--load", "shop.py", "--act", act, "--check", "true"])
+    done = run_action_step(runner, RUN, command="sweep", args=args)
+    assert done.returncode == {"INT": 3, "KILL": 137}[kind], done.stdout + done.stderr
+    if kind == "INT":
+        assert artifact(runner) == ["splitbrain-junit.xml", "report.html", "sweep.json", "runs"]
+    assert run_action_step(runner, "Clean up").returncode == 0
+    command_line = Path("/proc", (runner / "pid").read_text().strip(), "cmdline")
+    assert not command_line.exists() or not command_line.read_text()
+
+
+@pytest.mark.parametrize(
+    ("inputs", "message"),
+    [
+        ({}, "drill: specify"),
+        ({"command": "hunt", "drill": "smoke.toml"}, "drill: this input does not apply"),
+        ({"command": "$(touch ran)"}, "command: unknown command '$(touch ran)'"),
+    ],
+)
+def test_the_action_rejects_inputs_that_do_not_fit(
+    runner: Path, inputs: dict[str, str], message: str
+) -> None:
+    assert run_action_step(runner, RUN, **inputs).stderr.startswith(message)
+    assert (runner / "output").read_text() == "exit-code=2\n"
 
 
 def run_action_step(
@@ -240,7 +332,7 @@ def test_the_action_splits_args_without_expanding_them(
     tool.parent.mkdir(parents=True)
     tool.write_text("#!/bin/sh\nprintf '%s\\n' \"$@\"\n")
     tool.chmod(0o755)
-    done = run_action_step(workspace, "Drill", drill="$(touch ran) *.toml", args=args)
+    done = run_action_step(workspace, RUN, drill="$(touch ran) *.toml", args=args)
     assert not (workspace / "ran").exists()
     assert (workspace / "output").read_text() == f"exit-code={2 if words is None else 0}\n"
     if words is None:
@@ -262,7 +354,7 @@ def test_the_action_leaves_the_callers_python_unchanged() -> None:
     assert action_steps()[0]["with"]["update-environment"] is False
 
 
-@pytest.mark.parametrize("name", ["action: Drill", "github: Drill"])
+@pytest.mark.parametrize("name", [f"action: {RUN}", "github: Drill"])
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_signal_to_the_steps_shell_reaches_the_drill(
     name: str, number: int, workspace: Path
@@ -274,7 +366,8 @@ def test_signal_to_the_steps_shell_reaches_the_drill(
         f"os.kill(int(os.environ['STEP']), {number:d})\ntime.sleep(10)\n"
     )
     text = f"export STEP=$$\n{script(name)}\ntrue"  # bash -c would exec its last command
-    done = run(workspace, text, RUNNER_TEMP=str(workspace), ARGS="", GITHUB_OUTPUT="out")
+    inputs = {"ACTION_PATH": str(ROOT), "COMMAND": "drill", "DRILL": "tiny.toml", "ARGS": ""}
+    done = run(workspace, text, RUNNER_TEMP=str(workspace), GITHUB_OUTPUT="out", **inputs)
     assert done.returncode == 3, done.stderr
 
 
@@ -287,11 +380,24 @@ def documented_commands() -> list[str]:
     ]
 
 
+@cache
+def known_flags(program: str, command: str = "") -> set[str]:
+    if program == "pytest":
+        argv = [sys.executable, "-m", "pytest", "--help"]
+        text = subprocess.run(argv, text=True, capture_output=True, check=True).stdout
+    else:
+        text = CliRunner().invoke(main, [command, "--help"]).output
+    return set(re.findall(r"--[a-z-]+", text))
+
+
 @pytest.mark.parametrize("command", documented_commands())
 def test_documented_commands_are_accepted(
     command: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     program, *words = shlex.split(command)
+    if program == "pytest" or words[0] == "sweep":
+        assert set(re.findall(r"--[a-z-]+", command)) <= known_flags(program, *words[:1])
+        return
     assert program == "splitbrain"
     monkeypatch.chdir(tmp_path)
     (tmp_path / "drills").symlink_to(ROOT / "drills")
@@ -303,12 +409,12 @@ def test_documented_drills_and_flags_exist() -> None:
     text = PAGE.read_text() + GITHUB.read_text() + GITLAB.read_text()
     for name in set(re.findall(r"drills/[\w-]+\.toml", text)):
         assert (ROOT / name).is_file(), name
-    helped = CliRunner().invoke(main, ["drill", "--help"]).output
-    for option in set(re.findall(r"`(--[a-z-]+)", PAGE.read_text())):
-        assert option in helped, option
-    step = yaml.safe_load(re.search(r"```yaml\n(.*?)```", text, flags=re.DOTALL)[1])[1]  # type: ignore[index]
-    assert step["with"].keys() <= read(ACTION)["inputs"].keys()
-    words = ["drill", str(ROOT / step["with"]["drill"]), *shlex.split(step["with"]["args"])]
+    known = known_flags("splitbrain", "drill") | known_flags("splitbrain", "hunt")
+    assert set(re.findall(r"`(--[a-z-]+)", PAGE.read_text())) <= known | known_flags("pytest")
+    sweep, hunt, drill = documented_steps()
+    assert {*sweep, *hunt, *drill} <= read(ACTION)["inputs"].keys()
+    assert set(re.findall(r"--[a-z-]+", hunt["args"])) <= known_flags("splitbrain", "hunt")
+    words = ["drill", str(ROOT / drill["drill"]), *shlex.split(drill["args"])]
     assert CliRunner().invoke(main, [*words, "--dry-run"]).exit_code == 0
 
 
@@ -319,6 +425,8 @@ def checkout(tmp_path: Path) -> Path:
     copy.mkdir()
     for name in ("pyproject.toml", "setup.py", "README.md"):
         shutil.copy(ROOT / name, copy)
+    (copy / "scripts").mkdir()
+    shutil.copy(ROOT / "scripts" / "action.py", copy / "scripts")
     leave = shutil.ignore_patterns("__pycache__", "*.egg-info", "*_pb2*")
     shutil.copytree(ROOT / "src", copy / "src", ignore=leave)
     return copy
@@ -335,7 +443,7 @@ def test_templates_work_from_a_fresh_installation(
     variables = {
         "DRILL": "drills/tiny.toml", "DEADLINE": "5m", "SHARD": "1/1", "SPLITBRAIN": str(checkout),
         "RUNNER_TEMP": str(workspace), "ACTION_PATH": str(checkout), "ARGS": "",
-        "GITHUB_OUTPUT": str(workspace / "out"),
+        "GITHUB_OUTPUT": str(workspace / "out"), "COMMAND": "drill", "EXTRAS": "", "PACKAGES": "",
         "CI_NODE_INDEX": "1", "CI_NODE_TOTAL": "1",
     }  # fmt: skip
     if name == "github":
@@ -348,7 +456,7 @@ def test_templates_work_from_a_fresh_installation(
     elif name == "gitlab":
         text = gitlab_script("before_script", "script")
     else:
-        text = "\n".join([script("action: Install splitbrain"), script("action: Drill")])
+        text = f"({script('action: Install splitbrain')})\n{script(f'action: {RUN}')}"
     done = run(workspace, text, **variables)
     assert done.returncode == 1, done.stdout + done.stderr
     assert "a bug that is not there" in done.stdout
@@ -357,15 +465,21 @@ def test_templates_work_from_a_fresh_installation(
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.skipif(not shutil.which("pg_ctlcluster"), reason="needs PostgreSQL's server")
-def test_the_action_runs_the_postgres_drill_with_its_extra(
-    workspace: Path, checkout: Path
-) -> None:
+def test_the_action_installs_extras_and_packages(workspace: Path, checkout: Path) -> None:
+    (workspace / "my requirements.txt").write_text("uvicorn\n")
     installed = run_action_step(
-        workspace, "Install splitbrain", extras="postgres, redis", action_path=str(checkout)
-    )
+        workspace, "Install splitbrain", command="pytest", extras="postgres, redis",
+        packages="-r 'my requirements.txt'", action_path=str(checkout),
+    )  # fmt: skip
     assert installed.returncode == 0, installed.stderr
     done = run_action_step(
-        workspace, "Drill", drill=str(ROOT / "drills" / "postgres.toml"),
+        workspace, RUN, drill=str(ROOT / "drills" / "postgres.toml"),
         args="--missing fail --seeds 'my seeds.toml'",
     )  # fmt: skip
+    assert done.returncode == 0, done.stdout + done.stderr
+    (workspace / "test_path.py").write_text(
+        "import shutil, sys\ndef test_path():\n"
+        "    assert shutil.which('uvicorn').startswith(sys.prefix)\n"
+    )
+    done = run_action_step(workspace, RUN, command="pytest", args="test_path.py")
     assert done.returncode == 0, done.stdout + done.stderr

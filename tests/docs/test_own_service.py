@@ -28,6 +28,7 @@ PAGE = (ROOT / "docs" / "getting-started" / "own-service.md").read_text()
 VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
 STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
+SATURATION_NOTE = re.compile(r"  note +the client process was saturated.*\n {11}.*\n")
 FAULT_LINES = re.compile(r"^ *(faults|overlap|\d+ indeterminate) .*\n", re.MULTILINE)
 
 
@@ -61,7 +62,7 @@ def proofs(recorded: StoredRun, f: str) -> list[dict[str, object]]:
 
 def normalized(text: str) -> str:
     """Remove the parts of the output that vary between runs."""
-    return FIGURES.sub("N", FAULT_LINES.sub("", text))
+    return FIGURES.sub("N", FAULT_LINES.sub("", SATURATION_NOTE.sub("", text)))
 
 
 @pytest.mark.processes

@@ -36,6 +36,7 @@ def run(code: str, command: str = FAULT_COMMAND) -> tuple[int, str, StoredRun]:
     return result.exit_code, result.stdout, read_run(Path("store", "latest").resolve())
 
 
+@pytest.mark.deep_except("system", "model", "workload")
 @pytest.mark.parametrize(
     ("code", "command", "verdict"),
     [

@@ -63,3 +63,8 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     bug, fix = (line[1:] for line in blocks("diff")[0].splitlines())
     (example / "shop.py").write_text((EXAMPLE / "shop.py").read_text().replace(bug, fix))
     assert "splitbrain: 1 valid" in execute(repetition)
+
+    command, summary = blocks("console")[1].splitlines()
+    output = execute(command.removeprefix("$ "))
+    assert summary in output
+    assert "at the depth writes" in output

@@ -23,6 +23,7 @@ main()
 """
 
 
+@pytest.mark.deep_except("psycopg-*", "docker-*")
 @pytest.mark.parametrize(
     ("module", "package", "command"),
     [

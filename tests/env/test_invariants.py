@@ -71,6 +71,7 @@ def test_an_invariant_violation_does_not_hide_anomalies_in_stored_records():
     )
 
 
+@pytest.mark.deep_except("quorum-*", "tso-two-leaders-*", "notfound-*")
 @pytest.mark.parametrize(
     ("bug", "workload", "kind"),
     [

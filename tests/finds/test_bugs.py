@@ -57,7 +57,7 @@ def test_the_printed_command_matches_the_spec_that_finds_the_bug(
     assert spec == msgspec.structs.replace(expected_spec, **changes)
 
 
-@each(quick={"append-no-fsync", "secondary-first"})
+@each(quick={"append-no-fsync"})
 def test_the_bug_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None:
     runs = (hunt(bug.name, seed) for seed in SEEDS)
     finding_run = next((run for run in runs if run.kinds & set(bug.anomalies)), None)

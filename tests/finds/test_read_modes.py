@@ -26,6 +26,7 @@ def spec_of(workload: str, seed: int, options: dict[str, Any], **fields: Any) ->
     return TestSpec(workload=workload, substrate="sim", seed=seed, options=options, **fields)
 
 
+@pytest.mark.deep_except("*-invalid", "*follower*")
 @pytest.mark.parametrize(("options", "verdict"), MODES, ids=str)
 def test_raw_reads_have_the_guarantee_of_their_mode(
     trial: Trial, options: dict[str, Any], verdict: str
@@ -40,6 +41,7 @@ def test_raw_reads_have_the_guarantee_of_their_mode(
         assert convergence["compared"] == convergence["keys"] > 5
 
 
+@pytest.mark.deep
 def test_stale_reads_are_valid_under_partitions(trial: Trial) -> None:
     options = {"read-from": "stale"}
     spec = spec_of("versioned", 2, options, nemesis=("partition",), time_limit_s=15.0)
@@ -50,6 +52,7 @@ def test_stale_reads_are_valid_under_partitions(trial: Trial) -> None:
     assert set(stats["nodes"]) == set(spec.nodes)
 
 
+@pytest.mark.deep
 def test_infrequent_safe_timestamp_updates_exceed_the_staleness_bound(trial: Trial) -> None:
     options = {"read-from": "stale", "safe-ts-s": 15, "staleness-bound": 2}
     run = trial(spec_of("snapshot-reads", 1, options, time_limit_s=10.0), "")

@@ -61,6 +61,7 @@ SLOW_BUGS = [
 ]
 
 
+@pytest.mark.deep_except("kv-*")
 @pytest.mark.parametrize(
     ("workload", "bug", "seed", "changes", "kind"),
     [*QUICK_BUGS, *(pytest.param(*one, marks=pytest.mark.deep) for one in SLOW_BUGS)],
@@ -86,6 +87,7 @@ WEAKER = {"promise": "bounded-staleness"}
 """With this guarantee, every client reads every key at the end of the run."""
 
 
+@pytest.mark.deep
 def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> None:
     run = trial(spec_of("register", 3, options=WEAKER, time_limit_s=40.0), "")
     for promise in ("bounded-staleness", "eventual"):
@@ -97,6 +99,7 @@ def test_a_linearizable_cluster_satisfies_weaker_guarantees(trial: Trial) -> Non
         assert rechecked.result.stats["lost"] == 0
 
 
+@pytest.mark.deep_except("local-leader-read-*")
 @pytest.mark.parametrize(
     ("bug", "seed", "stale_s"),
     [("local-leader-read", 2, (0.05, 2.0)), ("ack-on-append", 1, (0.5, 60))],

@@ -1,6 +1,7 @@
 """A slow start does not take away the work that precedes a scheduled fault."""
 
 import re
+import textwrap
 
 import pytest
 
@@ -49,11 +50,49 @@ def test_a_kill_that_is_due_during_startup_still_follows_writes(run):
     assert result.invalid, str(result)
 
 
+SLOW_WITNESS = """
+    if not PUTS:
+        time.sleep(2)
+"""
+REJECTED_WRITES = """
+    if len(PUTS) < 40:
+        PUTS.append(key)
+        raise sb.Definite("not-ready")
+"""
+
+
+def run_with_random_faults(directory, before_put, **settings):
+    """Run a test whose client executes the given lines before each write."""
+    put = f"def put(self, key, value):{textwrap.indent(before_put, '    ')}        PUTS.append(key)"
+    source = PLUGIN.replace("def put(self, key, value):", put)
+    plugin = directory / "slow.py"
+    plugin.write_text(f"import time\nSERVER, STYLE, PUTS = {SERVER!r}, 'rename', []\n{source}")
+    settings |= {"system": "one-file", "nodes": 1, "seed": 1, "on": "local", "store": directory}
+    return sb.run("register", load=str(plugin), **settings)
+
+
+@pytest.mark.processes
+def test_witness_keys_do_not_use_up_the_time_before_the_first_random_fault(tmp_path):
+    result = run_with_random_faults(
+        tmp_path, SLOW_WITNESS, nemesis="pause", nemesis_interval=2, time_limit=2.5
+    )
+    assert lead_s(result) > 0.1
+
+
+@pytest.mark.processes
+def test_the_first_random_kill_waits_for_a_write(tmp_path):
+    settings = {"nemesis": "kill", "nemesis_interval": 0.5, "time_limit": 4, "rate": 60}
+    no_witness = {"check-durability": False}
+    result = run_with_random_faults(tmp_path, REJECTED_WRITES, options=no_witness, **settings)
+    assert has_written(result.history, result.faults[0].time_ns) or lead_s(result) >= 2
+
+
 def test_a_restart_may_take_as_long_as_the_first_start(run):
     result = run(8, [(1, 2, "kill", "n1")], forgets=False)
     assert result.valid, str(result)
 
 
+@pytest.mark.deep
 def test_a_saved_schedule_keeps_its_lead_with_any_startup_time(run):
     first = run(5, [(1, 3, "kill", "n1")])
     saved = first.directory / "faults.jsonl"
@@ -69,7 +108,7 @@ def test_a_saved_schedule_keeps_its_lead_with_any_startup_time(run):
 
 @pytest.mark.parametrize("fault", ["kill", "power"])
 def test_a_crash_before_the_first_write_is_unknown(run, fault):
-    result = run(0, [(0, 0.1, fault, "n1")])
+    result = run(0, [(0, 0.1, fault, "n1")], forgets=False, options={"check-durability": False})
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
     assert "no write was acknowledged before" in result.result.summary
 

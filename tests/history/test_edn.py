@@ -17,7 +17,7 @@ from splitbrain.errors import MalformedFile
 from splitbrain.history import formats
 from splitbrain.history.edn import line_of_op, read_edn, write_edn
 from splitbrain.history.edn_data import EdnError, Reader, plain
-from splitbrain.history.edn_ops import LINE, op_of_value, quick_op, split_key
+from splitbrain.history.edn_ops import op_of_value, split_key
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op, read_history, write_history
 from splitbrain.history.op import NEMESIS, Op
@@ -301,69 +301,6 @@ def test_every_map_round_trips_through_ops_and_json_lines(line, split, tmp_path_
     assert encode_op(read_history(path)[0][0]) == encode_op(op)
     assert Oracle(line_of_op(op)).all() == Oracle(line).all()
     assert "\n" not in line_of_op(op)
-
-
-ODD_VECTORS = st.lists(
-    st.sampled_from(["0", "-0", "7", "01", "nil", "true", ":r", ":a:b",
-                     '"x"', '"a b"', '"vanil"', '":r"', "[]",
-                     "[:r 4 nil]", "[[1] 2]", '["r" 1 2]', "]", "1" * 19]),
-    max_size=3,
-)  # fmt: skip
-PLAIN_VECTORS = st.lists(
-    st.sampled_from(["7", "nil", ":r", ":w", '"x"', "[:r 4 nil]", "[1 2]"]), max_size=3
-)
-COMMON_FIELDS = st.fixed_dictionaries(
-    {
-        ":index": st.sampled_from(["0"] * 8 + ["1", ":a"]),
-        ":process": st.sampled_from(["0"] * 6 + [":nemesis", "-1", "x"]),
-        ":type": st.sampled_from([":invoke"] * 4 + [":info", ":odd"]),
-        ":f": st.sampled_from([":txn", ":read"] * 3 + ['"read"']),
-        ":value": (PLAIN_VECTORS | PLAIN_VECTORS | ODD_VECTORS).map(
-            lambda words: f"[{' '.join(words)}]"
-        )
-        | st.sampled_from(["nil", ":a", '"b, :f 3"', "-1"]),
-    }
-)
-OTHER_TEXTS = {
-    ":time": ["5", "5", "-1", "nil"],
-    ":independent": ["true", "true", "true", "1"],
-    ":error": [":no", '"no"', "nil", "[1]"],
-    ":node": ['"n1"', ":n1", "nil"],
-    ":term": ["3", ":a", '"s"', "nil", "[1 :a]"],
-    ":edn": ["1"],
-    ":ext": ["nil"],
-}
-OTHER_FIELDS = st.lists(
-    st.sampled_from([(name, text) for name, texts in OTHER_TEXTS.items() for text in texts]),
-    max_size=2,
-).map(dict)
-
-
-INVOKED = {":index": "0", ":process": "0", ":type": ":invoke", ":f": ":read"}
-
-
-@settings(deadline=None)
-@given(fields=COMMON_FIELDS, more=OTHER_FIELDS)
-@example(fields=INVOKED | {":value": "[nil 3]"}, more={":independent": "true"})
-@example(fields=INVOKED | {":value": "[:r 3]"}, more={":independent": "true"})
-@example(fields=INVOKED | {":value": "[:r -0]"}, more={})
-def test_the_fast_path_produces_the_same_op(fields, more):
-    text = "{" + ", ".join(f"{name} {value}" for name, value in (fields | more).items()) + "}"
-    quick = quick_op(text, 0)
-    if quick is not None:
-        assert encode_op(quick) == encode_op(op_of(text))
-
-
-def test_common_lines_take_the_fast_path():
-    for text in (
-        '{:index 0, :time 5, :type :ok, :process 0, :f :read, :value ["x" 3], :independent true}',
-        "{:index 0, :time 5, :type :ok, :process 0, :f :txn, :value [[:append 3 1] [:r 4 [1 2]]]}",
-        "{:index 0, :time 5, :type :ok, :process 0, :f :txn, :value [[:append :x 1] [:r :y nil]]}",
-        "{:type :info, :f :start, :value :majority, :process :nemesis, :time 5, :index 0}",
-        '{:index 0, :type :fail, :process 0, :f :cas, :value [1 2], :error :no, :node "n", :ts 5}',
-    ):
-        assert LINE.fullmatch(text)
-        assert quick_op(text, 0) is not None, text
 
 
 # --- whole files ---------------------------------------------------------------------------------

@@ -123,3 +123,16 @@ def test_a_full_disk_is_a_host_error(tmp_path):
     with pytest.raises(HostError, match="No space left"):
         writer.flush()
     writer.close()
+
+
+def test_equal_extra_fields_are_stored_once(tmp_path):
+    values = ["1", "1", "true", "1.0"]
+    lines = [
+        f'{{"process":{n},"type":"invoke","f":"read","table":{value}}}\n'
+        for n, value in enumerate(values)
+    ]
+    path = tmp_path / "history.jsonl"
+    path.write_text("".join(lines))
+    ops = read_history(path)[0]
+    assert ops[0].ext is ops[1].ext
+    assert [type(op.ext["table"]) for op in ops] == [int, int, bool, float]

@@ -22,6 +22,7 @@ for item in json.load(sys.stdin):
 """
 
 
+@pytest.mark.deep
 @pytest.mark.interop
 def test_objects_match_the_kubernetes_schemas(request: pytest.FixtureRequest) -> None:
     """Validation is strict, so a misspelled field fails."""

@@ -105,6 +105,7 @@ def test_pd_keeps_serving_after_its_leader_is_killed(driver: Cluster) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.deep
 def test_tikvs_client_gets_timestamps_from_the_next_leader(
     driver: Cluster, foreign: Any
 ) -> None:

@@ -114,6 +114,7 @@ def test_a_worker_is_killed_just_after_its_acknowledgment(run, system, kinds):
     assert kinds or event in str(result)
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_faults_that_wait_together_each_affect_one_call(run):
     """The front end retries, so only the write whose reply was lost is stored twice."""
@@ -122,7 +123,7 @@ def test_faults_that_wait_together_each_affect_one_call(run):
         system,
         *waiting("lost-reply", f"after-request({WRITE} => data)#4"),
         *waiting("dropped-request", f"before-request({WRITE})#12"),
-        options={"keep-data": True},
+        options={"keep-data": True, "check-durability": False},  # no witness keys in the log
     )
     assert result.valid, result
     faults = struck(result)

@@ -208,6 +208,7 @@ async def _burst_ms(stand: Stand, source: str, target: str) -> float:
     )
 
 
+@pytest.mark.deep_except("loss-leader-*", "duplication-*", "corruption-*")
 @pytest.mark.parametrize(
     ("fault", "target", "size"),
     [

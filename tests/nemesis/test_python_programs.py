@@ -104,6 +104,7 @@ def test_power_loss_strikes_exactly_at_the_event(at, verdict):
     assert effects(result) == {"power": [True]}
 
 
+@pytest.mark.deep_except("system0-*")
 @pytest.mark.parametrize(
     ("system", "nemesis", "options"),
     [

@@ -46,7 +46,7 @@ def script(tmp_path):
 
 
 def test_every_sequence_completes_on_correct_minitikv():
-    result = play(list(builtin().sequences))
+    result = play([name for name, each in builtin().sequences.items() if not each.leaderless])
     assert result.valid, result.result.summary
 
 
@@ -136,7 +136,8 @@ def test_mistakes_are_rejected(script):
     with pytest.raises(HarnessError, match=r"calls play\.writes without await"):
         script("await play.crash('n1')", "play.writes(3)")
     with pytest.raises(
-        HarnessError, match="passes shap to partition, whose parameter is shape"
+        HarnessError,
+        match="cannot inject partition: unknown parameter 'shap'; did you mean shape",
     ):
         script("await play.inject('partition', shap='halves')")
     with pytest.raises(Unsupported, match="not in --nemesis"):

@@ -38,7 +38,7 @@ EVERYWHERE = {
     "completion": "bash",
 }
 ALSO_ON_MACOS = {
-    "run": "register --on sim --nemesis kill --time-limit 10 --nemesis-interval 2 --seed 1",
+    "run": "register --on sim --nemesis kill --nodes 3 --time-limit 4 --nemesis-interval 1 --seed 1",
     "demo": "--on sim",
     "drill": "{files}/drill.toml",
     "hunt": "register --bug ack-on-append --first --no-shrink --seed 1",
@@ -61,6 +61,8 @@ ONLY_ON_LINUX = {
 }
 ARGUMENTS = EVERYWHERE | ALSO_ON_MACOS | ONLY_ON_LINUX
 SUPPORTED = {MACOS: EVERYWHERE | ALSO_ON_MACOS, WINDOWS: EVERYWHERE}
+SLOW = ("demo", "selftest")
+"""Commands that combine `run` and `hunt`, and take much longer."""
 SERVERS = ("serve", "edge")
 URL = re.compile(r"http://127\.0\.0\.1:\d+")
 
@@ -185,7 +187,9 @@ def test_macos_rejects_tests_that_need_linux(line, tmp_path):
     [
         *((WINDOWS, name) for name in SUPPORTED[WINDOWS]),
         *(
-            pytest.param(MACOS, name, marks=pytest.mark.integration)
+            pytest.param(
+                MACOS, name, marks=pytest.mark.deep if name in SLOW else pytest.mark.integration
+            )
             for name in SUPPORTED[MACOS]
         ),
     ],
@@ -227,9 +231,10 @@ def test_simulation_on_macos_has_the_same_history(files, tmp_path):
 
 
 CHECK_IN_ALL_WAYS = """
-import splitbrain.history.streaming, splitbrain.runner.check, splitbrain.__main__
+import splitbrain.runner.check, splitbrain.__main__
 splitbrain.runner.check._ALONE_S = -1.0  # use worker processes at once
-splitbrain.history.streaming.LONG_BYTES = 1000  # check in parts
+splitbrain.runner.ways.SMALL_BYTES = 1000
+splitbrain.runner.ways.estimated_bytes = lambda *_: 1 << 60  # check in parts
 splitbrain.__main__.main()
 """
 
@@ -277,6 +282,7 @@ def test_budgets_stop_a_checker_and_ignore_freed_memory(platform, tmp_path):
     assert python(platform, tmp_path, "-c", EXCEED_BUDGETS) == (0, "memory\ntime\ntime\n")
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_existing_server_is_hunted_from_macos(tmp_path):
     assert splitbrain(LINUX, tmp_path, "new system mydb --sql --endpoints")[0] == 0

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.results.report import ReportData, write_report
 from splitbrain.results.report.frame import frame_of
@@ -102,7 +103,7 @@ def test_clicking_an_operation_opens_its_details(visit: Open, recorded: Recorded
     page.keyboard.press("Escape")
     assert detail.is_hidden()
     assert page.evaluate("location.hash") == ""
-    page.locator("#anomaly-1 .picture a.culprit rect").click()
+    page.locator("#anomaly-1 .picture a.culprit rect").first.click()
     assert f"Operation #{index}" in detail.inner_text()
     page.keyboard.press("Escape")
     page.locator("#anomaly-1 button[data-show]").click()
@@ -273,8 +274,11 @@ def test_report_is_readable_without_javascript(visit: Open, recorded: Recorded) 
     assert page.locator("h1 .word").inner_text() == "INVALID"
     anomaly = recorded("stale-read").result.evidence[0]
     assert anomaly.explanation[1:60] in page.locator("#anomaly-1").text_content()
-    assert page.locator("#anomaly-1 .evidence").is_visible()
-    assert page.locator("#anomaly-1 .picture").is_visible()
+    assert page.locator(".banner .evidence").is_visible()
+    assert page.locator("#anomaly-1 .evidence").count() == 0
+    involved, everyone = page.locator("#anomaly-1 .picture").all()
+    assert (involved.is_visible(), everyone.is_visible()) == (True, False)
+    assert involved.locator(".row").count() < everyone.locator(".row").count()
     assert page.locator("#strip-timeline .segments.ok").get_attribute("d").startswith("M")
     assert "term " in page.locator("#strip-leaders .over").inner_text()
     assert page.locator("#faults table").first.is_visible()
@@ -342,7 +346,9 @@ def test_hostile_values_are_displayed_and_never_executed(
 def test_repeats_are_collapsed_until_a_link_leads_to_them(
     visit: Open, hostile: ReportData, pages: Path
 ) -> None:
-    write_report(pages / "many.html", hostile)
+    one_kind = tuple(replace(each, kind="stale-read") for each in hostile.result.anomalies)
+    result = replace(hostile.result, anomalies=one_kind, checkers={})
+    write_report(pages / "many.html", replace(hostile, result=result))
     page = visit("many")
     repeat = page.locator(".repeats .card").first
     assert not repeat.is_visible()

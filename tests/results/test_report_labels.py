@@ -91,6 +91,7 @@ def overlaps(a: dict[str, float], b: dict[str, float]) -> bool:
     return width > 0 and min(a["bottom"], b["bottom"]) > max(a["top"], b["top"])
 
 
+@pytest.mark.deep_except("*right edge-True", "full width-True")
 @pytest.mark.parametrize("crowded", [pytest.param(False, marks=pytest.mark.deep), True])
 @pytest.mark.parametrize("span", SPANS)
 def test_label_is_complete_and_inside_the_visible_diagram(
@@ -127,7 +128,7 @@ def test_first_screen_shows_the_verdict_and_the_offending_operation(
     page = Visit(
         chromium.new_page(viewport={"width": 1200, "height": 800}), path.as_uri()
     ).ready()
-    for selector in (".banner .totals", "#anomaly-1 .offender .label"):
+    for selector in (".banner .totals", "#anomaly-1 figure > .scroll .offender .label"):
         box = page.locator(selector).bounding_box()
         assert box["y"] + box["height"] < 800, selector
     page.close()

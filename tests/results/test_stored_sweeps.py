@@ -16,7 +16,7 @@ from splitbrain.results.prune import Retention, prune
 from splitbrain.results.stored_sweeps import read_sweep
 from splitbrain.results.sweep_junit import write_junit
 
-from .sweeps import REPEAT, write_failed_sweep
+from .sweeps import REPEAT, attempt, write_failed_sweep
 from .test_schema import strict_validator
 
 
@@ -87,3 +87,29 @@ def test_json_matches_the_schema_and_junit_has_one_failure(sweep: Path) -> None:
     root = ET.parse(sweep / "ci/junit.xml").getroot()
     assert [root.get(name) for name in ("tests", "failures", "skipped")] == ["4", "1", "2"]
     assert REPEAT in root.findtext(".//testcase[@name='verdict']/failure", "")
+
+
+def test_junit_counts_the_attempts_beyond_the_depth_in_one_case(tmp_path: Path) -> None:
+    attempts = (
+        attempt(1, "failed", ("kill", 0), is_parallel=True),
+        attempt(2, "passed", ("kill", 0), purpose="retry"),
+    )
+    beyond = tuple(attempt(0, None, ("pause", n), depth="calls") for n in range(2000))
+    write_failed_sweep(
+        tmp_path,
+        verdict="valid",
+        failure=None,
+        depth="writes",
+        attempts=attempts,
+        remaining=beyond,
+    )
+    write_junit(tmp_path / "junit.xml", read_sweep(tmp_path), tmp_path)
+    root = ET.parse(tmp_path / "junit.xml").getroot()
+    assert [root.get(name) for name in ("tests", "failures", "skipped")] == ["3", "0", "1"]
+    assert root.find(".//skipped").get("message").startswith("2,000 attempts beyond")
+
+
+def test_junit_of_a_dry_run_has_no_failure(tmp_path: Path) -> None:
+    write_failed_sweep(tmp_path, verdict="unknown", reason="dry-run", failure=None)
+    write_junit(tmp_path / "junit.xml", read_sweep(tmp_path), tmp_path)
+    assert ET.parse(tmp_path / "junit.xml").getroot().get("failures") == "0"

@@ -8,23 +8,36 @@ from typing import Any
 
 import pytest
 
+from splitbrain.results.attempt_calls import Comparison, calls_of, compare
+from splitbrain.results.baselines import baseline_of, missing_writes_text
 from splitbrain.results.runs import at_work, read_run
+from splitbrain.results.stored_sweeps import read_sweep
 from splitbrain.results.sweep_page import write_attempt_page, write_sweep_page
 from splitbrain.results.sweep_page.diagram import diagram_of
+from splitbrain.results.sweep_page.overview import overview_of
 from splitbrain.results.sweep_page.table import table_of
-from splitbrain.results.sweeps import SweepRecord
+from splitbrain.results.sweeps import SweepRecord, write_sweep
 
+from .browser import Visit
 from .sweeps import attempt, call, swept, write_attempt, write_failed_sweep
 
 
-def lines(directory: Path) -> list[str]:
-    rows = diagram_of(read_run(directory)).rows
-    return [
-        f"{row.source} {'-x' if row.is_cut else '->'} {row.target}: {row.label}"
-        if row.kind in ("request", "reply")
-        else f"[{row.source}] {row.label}"
-        for row in rows
-    ]
+def lines(directory: Path, usual: Path | None = None) -> list[str]:
+    """Return the diagram as it appears before anything is unfolded."""
+    run = read_run(directory)
+    calls = calls_of(run)
+    comparison = compare(calls, calls_of(read_run(usual))) if usual else Comparison()
+    texts = []
+    for stretch in diagram_of(run, calls, comparison).stretches:
+        if stretch.summary:
+            texts.append(f"+ {stretch.summary}")
+            continue
+        for row in stretch.rows:
+            assert row.call or row.source == row.target
+            arrow = f"{row.source} {'-x' if row.is_cut else '->'} {row.target}:"
+            words = [arrow if row.call else f"[{row.source}]", row.text, row.reply]
+            texts.append(" ".join(filter(None, [*words, row.mark and f"({row.mark})"])))
+    return texts
 
 
 def test_diagram_shows_each_fault_where_it_struck(tmp_path: Path) -> None:
@@ -39,25 +52,168 @@ def test_diagram_shows_each_fault_where_it_struck(tmp_path: Path) -> None:
         "[client] order began",
         "[client] order returned",
         "worker -> bank: POST /charges",
-        "bank -x worker: 200 (kill)",
+        "bank -x worker: reply to POST /charges 200 (kill)",
         "[worker] worker-1 was killed",
         "[worker] worker-1 was restarted",
         "worker -x bank: GET /poll (dropped request)",
         "worker -> bank: B: POST /charges (pause)",
         "[worker] worker-1 was paused",
         "[worker] worker-1 was resumed",
-        "bank -> worker: B: 200",
+        "bank -> worker: B: reply to POST /charges 200",
         "[client] charged_once failed: assert 2 == 1",
     ]
 
 
-def test_long_diagram_keeps_the_fault_and_its_retry(tmp_path: Path) -> None:
-    calls = [call(10 * n, "GET /rates", writes=False) for n in range(1, 2001)]
-    calls += [call(10_001, fault="lost-reply"), call(19_001)]
-    shown = lines(write_attempt(tmp_path, calls, "assert 2 == 1"))
-    assert len(shown) < 210
-    assert shown.count("worker -> bank: POST /charges") == 2
-    assert sum(int(line.split()[1]) for line in shown if line.endswith("omitted")) == 1902
+def reads(start_ns: int, count: int, **fields: Any) -> list[dict[str, Any]]:
+    times = range(start_ns, start_ns + 10 * count, 10)
+    return [call(time_ns, "GET /rates", writes=False, **fields) for time_ns in times]
+
+
+def test_long_diagram_keeps_the_requests_the_fault_and_the_differences(tmp_path: Path) -> None:
+    common = [
+        *reads(10, 50, startup=True),
+        call(600, "GET /cart", caller="client", writes=False, idle=True),
+        *reads(1000, 3000),
+    ]
+    usual = [*common, call(40_000), *reads(41_000, 40), call(42_000, "POST /mail")]
+    calls = [*common, call(40_000, fault="lost-reply"), *reads(50_000, 10), call(60_000)]
+    paths = (
+        write_attempt(tmp_path / "2", calls, "no mail"),
+        write_attempt(tmp_path / "1", usual),
+    )
+    assert [line for line in lines(*paths) if "GET /rates" not in line][2:] == [
+        "+ 50 calls during startup",
+        "client -> bank: GET /cart 200",
+        "+ 2,998 calls",
+        "worker -> bank: POST /charges",
+        "bank -x worker: reply to POST /charges 200 (lost reply)",
+        "+ 38 calls (30 missing)",
+        "worker -> bank: POST /mail (missing)",
+        "worker -> bank: POST /charges 200 (repeated)",
+        "[client] charged_once failed: no mail",
+    ]
+
+
+def write_compared_sweep(directory: Path, struck: list[dict[str, Any]]) -> SweepRecord:
+    """Attempt 1 has migrated the schema, 2 is the last recording that passed, and 4 has a fault."""
+    startup = [call(3, "CREATE TABLE t", startup=True), call(4, "GET /version", startup=True)]
+    usual = [
+        call(10, "PUT /order", caller="client"),
+        call(20),
+        *(call(30 + n, f"GET /{n}", writes=False) for n in range(300)),
+        call(400, "UPDATE stock", status="UPDATE 1"),
+        call(500, "POST /mail"),
+        call(600, "GET /poll", idle=True),
+    ]
+    poll = call(2, "GET /poll", startup=True)  # not yet known to be idle
+    for name, calls in {
+        "1": [poll, *startup, *usual],
+        "2": startup[1:] + usual,
+        "3": [],
+    }.items():
+        write_attempt(directory / "runs" / name, calls)
+    write_attempt(directory / "runs/4", struck, "assert mailed\n" + "where\n" * 20)
+    results = ("passed", "passed", "error")
+    recordings = [attempt(n, each, purpose="recording") for n, each in enumerate(results, 1)]
+    record = SweepRecord(
+        name="test",
+        verdict="invalid",
+        sentence="INVALID: " + "a long headline " * 8,
+        details=(*read_run(directory / "runs/4").result.details, "4 attempts"),
+        attempts=(*recordings, attempt(4, "failed", ("lost-reply", 0))),
+        failure=4,
+        repeat_command="pytest " * 100,
+    )
+    write_sweep(directory, record)
+    return record
+
+
+STRUCK = [
+    call(10, "PUT /order", caller="client"),
+    call(20, fault="lost-reply"),
+    call(30),
+    *(call(40 + n, f"POST /refunds/{n}") for n in range(100)),
+    call(400, "UPDATE stock", status="UPDATE 0"),
+]
+
+
+def test_overview_shows_every_kind_of_difference_from_the_last_recording(
+    tmp_path: Path,
+) -> None:
+    record = write_compared_sweep(tmp_path, STRUCK)
+    calls = calls_of(read_run(tmp_path / "runs/4"))
+    baseline = baseline_of(record, tmp_path, calls)
+    assert baseline.number == 2
+    groups = overview_of(calls, compare(calls, baseline.calls))
+    firsts = [(group, group.lines[0]) for group in groups if group.shown]
+    assert [
+        (group.heading, group.total, line.call.shape, line.usual, line.actual)
+        for group, line in firsts
+    ] == [
+        ("test's request", 1, "PUT /order", "200", "200"),
+        ("fault", 1, "POST /charges", "200", "the reply was lost"),
+        ("missing", 301, "POST /mail", "200", "not made"),
+        ("repeated", 1, "POST /charges", "200", "lost reply, 200"),
+        ("new", 100, "POST /refunds/0", "not made", "200"),
+        ("other reply", 1, "UPDATE stock", "UPDATE 1", "UPDATE 0"),
+    ]
+    assert missing_writes_text(record, tmp_path, 4).startswith(
+        "worker -> bank POST /mail, which"
+    )
+    assert "compared with attempt 2" in write_attempt_page(tmp_path / "runs/4").read_text()
+    assert "compared with" not in write_attempt_page(tmp_path / "runs/1").read_text()
+
+
+@pytest.mark.browser
+def test_differences_fit_the_first_screen_and_labels_avoid_lifelines(
+    tmp_path: Path, chromium: Any
+) -> None:
+    write_compared_sweep(tmp_path, [*STRUCK, call(21, "INSERT INTO " + "t" * 300)])
+    page = chromium.new_page(viewport={"width": 1280, "height": 800})
+    assert Visit(page, write_sweep_page(tmp_path).as_uri()).errors == []
+    overview = page.locator(".overview").first.bounding_box()
+    assert overview["y"] + overview["height"] <= 800
+    lifelines = page.locator("#fault .tracks").bounding_box()
+    label = page.locator(".label code", has_text="INSERT INTO").first.bounding_box()
+    assert lifelines["x"] + lifelines["width"] <= label["x"] < 1280 - label["width"]
+    page.set_viewport_size({"width": 380, "height": 800})
+    assert page.evaluate("document.documentElement.scrollWidth") == 380
+
+
+def test_startup_is_compared_with_a_recording_that_has_all_of_it(tmp_path: Path) -> None:
+    record = write_compared_sweep(
+        tmp_path, [call(4, "GET /version", startup=True, fault="kill")]
+    )
+    assert missing_writes_text(record, tmp_path, 4).startswith("worker -> bank CREATE TABLE t")
+    shutil.rmtree(tmp_path / "runs/1")
+    shutil.rmtree(tmp_path / "runs/2")
+    assert "compared with" not in write_sweep_page(tmp_path).read_text()
+    write_attempt(tmp_path / "runs/2", [call(10)])  # older versions stored no startup here
+    assert "The startup is not compared" in write_sweep_page(tmp_path).read_text()
+
+
+def test_only_an_attempt_that_ran_alone_can_fail(tmp_path: Path) -> None:
+    parallel = {"is_parallel": True, "depth": "writes"}
+    write_failed_sweep(
+        tmp_path,
+        depth="calls",
+        attempts=(
+            attempt(1, "failed", ("kill", 0), **parallel),
+            attempt(2, "failed", ("lost-reply", 0), **parallel),
+            attempt(3, "passed", ("kill", 0), purpose="retry", depth="writes"),
+        ),
+        remaining=(
+            attempt(0, None, ("pause", 0), depth="calls"),
+            attempt(0, None, ("kill", 0), ("kill", 0), depth="full"),
+        ),
+    )
+    table = table_of(read_sweep(tmp_path))
+    assert table.depths == {
+        "writes": {"passed": 1, "undecided": 1},
+        "calls": {"not run": 1},
+        "full": {"beyond depth": 1},
+    }
+    assert "1 attempt did not pass beside others" in write_sweep_page(tmp_path).read_text()
 
 
 def test_table_combines_retries_and_places_second_faults() -> None:
@@ -74,12 +230,12 @@ def test_table_combines_retries_and_places_second_faults() -> None:
         ),
         remaining=(attempt(0, None, ("lost-reply", 1)),),
     )
-    rows = table_of(record).rows
+    rows = [row for part in table_of(record).parts for row in part.rows]
     assert [
         [[(it.status, it.decisive.number) for it in cell] for cell in row.cells.values()]
         for row in rows
-    ] == [[[("passed", 2)], [("unconfirmed", 3)]], [[("not run", 0)], []], [[], [("error", 5)]]]
-    assert list(rows[2].after) == ["a lost reply at worker → bank A"]
+    ] == [[[("passed", 2)], [("unconfirmed", 3)]], [[], [("error", 5)]], [[("not run", 0)], []]]
+    assert list(rows[1].after) == ["a lost reply at worker → bank A"]
 
 
 def test_page_of_thousands_of_attempts_is_small_and_keeps_the_failure(tmp_path: Path) -> None:
@@ -89,7 +245,7 @@ def test_page_of_thousands_of_attempts_is_small_and_keeps_the_failure(tmp_path: 
     write_failed_sweep(tmp_path, calls=calls, attempts=tuple(attempts))
     html = write_sweep_page(tmp_path).read_text()
     assert "GET /2999" in html
-    assert "omits 2,600 calls" in html
+    assert "omits 2,599 calls" in html
     assert len(html) < 250_000
 
 

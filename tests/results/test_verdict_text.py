@@ -71,6 +71,12 @@ def lines_labeled(text: VerdictText, label: str) -> list[str]:
     return [line for name, line in text.evidence if name == label]
 
 
+def before_kinds(text: VerdictText) -> tuple[tuple[str, str], ...]:
+    """Return the evidence of the leading anomaly, which ends where the list of kinds begins."""
+    labels = [label for label, _ in text.evidence]
+    return text.evidence[: labels.index("kinds")]
+
+
 def assert_well_formed(text: VerdictText, history: Any = ()) -> None:
     """Check the headline's length, the order of the events, and the single count of operations."""
     assert len(text.sentence.split()) <= 15, text
@@ -129,6 +135,7 @@ def test_invalid_verdict_has_a_headline_evidence_and_totals() -> None:
         "  3.070 s  process 6 wrote 103, and the write was acknowledged",
         "  4.136 s  process 0 read 85; no read ever returned 103",
         f"  fault    {PARTITIONED}",
+        "  kinds    lost write: 1; the write was acknowledged",
         "1 anomaly in 3 operations (4.1 s run, seed 1)",
     ]
     assert verdict_sentence(result, history, SPEC) == "INVALID: lost write on key 5"
@@ -140,7 +147,7 @@ def test_history_file_has_no_duration_in_its_totals() -> None:
 
 def test_evidence_does_not_need_the_history() -> None:
     text = verdict_text(lost_write()[0])
-    assert [label for label, _ in text.evidence] == ["3.070 s", "4.136 s"]
+    assert [label for label, _ in text.evidence] == ["3.070 s", "4.136 s", "kinds"]
     assert text.totals == "1 anomaly"
 
 
@@ -153,18 +160,18 @@ def test_fault_is_a_trigger_only_if_the_run_without_it_stayed_clean(
 ) -> None:
     result, history = lost_write()
     text = verdict_text(with_partition_tried(result, clean, until_s), history, SPEC)
-    assert text.evidence[2:] == ((label, PARTITIONED),)
+    assert before_kinds(text)[2:] == ((label, PARTITIONED),)
 
 
 def test_trigger_is_named_even_if_it_had_ended() -> None:
     """A lost write becomes visible only when the key is read later."""
     result, history = lost_write(heal_s=3.79)
     text = verdict_text(with_partition_tried(result, clean=True), history, SPEC)
-    assert text.evidence[2:] == (
+    assert before_kinds(text)[2:] == (
         ("trigger", f"{PARTITIONED} (the fault ended 310 ms before the anomaly)"),
     )
     text = verdict_text(with_partition_tried(result, clean=False), history, SPEC)
-    assert [label for label, _ in text.evidence[2:]] == ["fault"]
+    assert [label for label, _ in before_kinds(text)[2:]] == ["fault"]
 
 
 @pytest.mark.parametrize("heal_s", [1.5, 3.79])
@@ -223,7 +230,7 @@ def test_old_value_is_explained_by_data_loss_or_an_outdated_copy(
         assert "was lost" in text
         assert "outdated copy" in text
     assert "synced to disk" in causes
-    assert "followers" in causes
+    assert "replicas" in causes
 
 
 def test_read_of_nil_names_the_value_that_it_missed() -> None:
@@ -273,7 +280,7 @@ def test_crash_is_listed_with_the_anomaly_that_it_may_have_caused() -> None:
     assert merged.evidence == merged.anomalies
     assert merged.summary == result.summary
     text = verdict_text(merged, history, SPEC)
-    assert text.evidence[2:] == (("fault", PARTITIONED), ("crash", crash.explanation))
+    assert before_kinds(text)[2:] == (("fault", PARTITIONED), ("crash", crash.explanation))
     assert verdict_sentence(invalid(crash)) == "INVALID: node n1 crashed"
 
 
@@ -303,7 +310,13 @@ def test_first_anomaly_is_shown_and_all_are_counted(culprit: Any, fault: str) ->
     assert verdict_text(invalid(late, first, checkers=checkers), history, SPEC) == VerdictText(
         verdict="invalid",
         headline="early problem",
-        evidence=(("details", "first"), ("fault", fault)),
+        evidence=(
+            ("details", "first"),
+            ("fault", fault),
+            ("kinds", "early problem: 1"),
+            ("", "late problem: 1"),
+            ("", "69 more, which a checker counted but did not classify"),
+        ),
         totals="71 anomalies in 4 operations (10.0 s run, seed 1)",
     )
 
@@ -323,20 +336,20 @@ def test_labels_are_all_times_or_all_event_numbers(
 ) -> None:
     steps = (because("no order fits"), Step(8, times[1], "second"), Step(3, times[0], "first"))
     text = verdict_text(invalid(Anomaly(kind="stale-read", explanation="unused", steps=steps)))
-    assert text.evidence == tuple(
+    assert before_kinds(text) == tuple(
         zip([*labels, "because"], ["first", "second", "no order fits"], strict=True)
     )
 
 
 def test_history_whose_clock_stands_still_gets_event_numbers() -> None:
     text = check("write 1, write 2, read 1", step_s=0)
-    assert [label for label, _ in text.evidence] == ["event 3", "event 5"]
+    assert [label for label, _ in text.evidence] == ["event 3", "event 5", "kinds"]
 
 
 def test_long_evidence_keeps_its_beginning_and_end() -> None:
     steps = tuple(Step(n, n * SECOND, f"step {n}") for n in range(40))
     text = verdict_text(invalid(Anomaly(kind="stale-read", explanation="unused", steps=steps)))
-    assert [line for _, line in text.evidence] == [
+    assert [line for _, line in before_kinds(text)] == [
         "step 0", "step 1", "step 2", "... 33 more lines ...",
         "step 36", "step 37", "step 38", "step 39",
     ]  # fmt: skip
@@ -350,6 +363,7 @@ def test_anomaly_without_steps_shows_its_explanation() -> None:
         "INVALID: lost write on key k",
         '  details  a read returned "a. b"',
         "           the write of 5 was lost",
+        "  kinds    lost write: 1; the write was acknowledged",
         "1 anomaly",
     ]
 
@@ -375,7 +389,9 @@ def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
         result = invalid(*anomalies[:count], undecided=undecided, stats=stats)
         text = verdict_text(result)
         assert verdict_text(merge({"linearizable": result})) == text
-        return *text.evidence[1:], text.totals
+        return *(
+            line for line in text.evidence[1:] if line[0] not in ("kinds", "")
+        ), text.totals
 
     ten = "anomalies on keys 1, 2, 3, 4, 5, 6, 7, 8, 9, 10"
     assert details(1) == ("1 anomaly",)
@@ -610,7 +626,7 @@ def test_workload_anomalies_have_timed_steps(checker: Any, calls: Any, headline:
     text = verdict_text(checker.check(history, {}, Budget()), history)
     assert_well_formed(text, history)
     assert text.headline == headline
-    assert [label[-2:] for label, _ in text.evidence] == [" s"] * len(calls)
+    assert [label[-2:] for label, _ in before_kinds(text)] == [" s"] * len(calls)
 
 
 @pytest.mark.parametrize(
@@ -659,7 +675,9 @@ def test_verdicts_of_a_recorded_run_are_well_formed(
 
 def test_described_kinds_and_ranked_kinds_are_the_same() -> None:
     ranked = {kind for group in ranking._ORDER for kind in group if " " not in kind}
-    assert ranked == DESCRIPTIONS.keys()
+    assert ranked == {*DESCRIPTIONS, ranking.VANISHED_WRITE}
+    merged = {*ranking._IDS, *ranking._SYMPTOMS, *ranking._CAUSES, *ranking._CHANGE_THE_TOTAL}
+    assert merged <= ranked
 
 
 def test_every_kind_in_the_source_is_described() -> None:

@@ -50,6 +50,7 @@ def postgres() -> None:
         pytest.skip(str(error))
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.usefixtures("postgres")
 def test_postgres_run_check_and_report_do_not_import_minitikv(tmp_path: Path) -> None:
@@ -101,4 +102,5 @@ def test_plugin_can_redefine_the_values_of_a_first_release_option(tmp_path: Path
     catalog = load([str(plugin)], builtin())
     options = {"replicas": "eu,us", "port": "http"}
     settings = {"workload": "bidding", "system": "auction", "on": "sim", "options": options}
-    assert resolve(make_spec(settings, catalog), catalog).spec.options == options
+    resolved = resolve(make_spec(settings, catalog), catalog).spec.options
+    assert {name: resolved[name] for name in options} == options

@@ -2,6 +2,7 @@
 
 import io
 import json
+import math
 import pickle
 import shutil
 from itertools import product
@@ -13,16 +14,17 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 import splitbrain as sb
-from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import compose, merge
 from splitbrain.checkers.durability import ledger_of
+from splitbrain.checkers.early import early_anomaly
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.split import keys, parts, rounds, sampler
 from splitbrain.cli import main
 from splitbrain.harness import disk_ledger
 from splitbrain.history import streaming
 from splitbrain.results.export import export
-from splitbrain.runner import catalog
+from splitbrain.runner import catalog, check, ways
 from splitbrain.runner.long_history import Splitting, splitting_of
 from splitbrain.workloads import txn_rounds
 
@@ -66,6 +68,8 @@ SYSTEMS = {{"memory": Memory}}
 def make_long(monkeypatch):
     def lower_limits():
         monkeypatch.setattr(streaming, "LONG_BYTES", 10_000)
+        monkeypatch.setattr(ways, "SMALL_BYTES", 0)
+        monkeypatch.setattr(ways, "estimated_bytes", lambda *_: math.inf)
         monkeypatch.setattr(parts, "BLOCK_EVENTS", 200)
         monkeypatch.setattr(sampler, "SAMPLE_MAX", 500)
         monkeypatch.setattr(txn_rounds, "TRANSACTIONS", 200)
@@ -133,6 +137,56 @@ def test_export_and_the_check_of_its_file(whole, make_long, tmp_path, format_):
     assert "cannot be checked in parts" not in checked.output
 
 
+@pytest.mark.parametrize(
+    ("megabytes", "model", "expected"),
+    [
+        (1, "register", ("whole",)),
+        (60, "list-append", ("whole", "parts")),
+        (60, "rw-register", ("parts", "whole")),
+        (1000, "register", ("parts", "whole")),
+    ],
+)
+def test_file_that_fits_in_memory_is_checked_whole(tmp_path, megabytes, model, expected):
+    with (tmp_path / "file").open("wb") as file:
+        file.truncate(megabytes << 20)
+    assert ways.choose_ways(tmp_path / "file", 2 << 30, "jsonl", model) == expected
+
+
+@pytest.mark.parametrize("is_raised", [True, False])
+def test_parts_follow_if_the_whole_check_runs_out_of_memory(
+    whole, monkeypatch, tmp_path, is_raised
+):
+    def exhaust(*_):
+        if is_raised:
+            raise BudgetExhausted("memory")
+        return check.CheckedHistory(check.over_budget(BudgetExhausted("memory")), sb.History())
+
+    monkeypatch.setattr(check, "choose_ways", lambda *_: ("whole", "parts"))
+    monkeypatch.setattr(check, "_check_recorded_file", exhaust)
+    export(whole.directory, tmp_path / "file", format="jsonl")
+    result = sb.check(tmp_path / "file", model="register", budget_seconds=1e6)
+    assert result.verdict == whole.verdict
+
+
+def test_times_in_another_field_are_not_ignored(make_long, tmp_path):
+    make_long()
+    # By their times, the read and the write overlap.
+    steps = [
+        (0, "invoke", "write", 1),
+        (0, "ok", "write", 4),
+        (1, "invoke", "read", 2),
+        (1, "ok", "read", 3),
+    ]
+    lines = [
+        f"{{:process {process}, :type :{kind}, :f :{f}, :key 1, "
+        f":value {1 if f == 'write' else 'nil'}, :timestamp {time}}}"
+        for process, kind, f, time in steps
+    ]
+    (tmp_path / "file").write_text("\n".join(lines))
+    result = sb.check(tmp_path / "file", model="register", format="edn", nil_reads="value")
+    assert result.verdict == "valid"
+
+
 def test_file_that_cannot_be_split_is_checked_whole(make_long, tmp_path):
     make_long()
     events = [{"process": 0, "type": it, "f": "read"} for it in ("invoke", "ok")] * 300
@@ -148,6 +202,7 @@ def test_file_that_cannot_be_split_is_checked_whole(make_long, tmp_path):
     assert "file:601: process 0 completes read" in CliRunner().invoke(main, arguments).output
 
 
+@pytest.mark.deep_except("False-*", "*second*")
 @pytest.mark.parametrize(
     ("lost", "verdict"),
     [
@@ -220,11 +275,11 @@ SMALL_KEYS = {"ops-per-key-min": 20, "ops-per-key-max": 30}
 WEAK = {"level": "serializable"}
 OTHER_WORKLOADS = [
     ("set", SMALL_KEYS),
-    ("bank", {}),
-    ("predicate", {}),
     *(
         pytest.param(*case, marks=pytest.mark.deep)
         for case in [
+            ("bank", {}),
+            ("predicate", {}),
             ("set", {**SMALL_KEYS, "linearizable": False}),
             ("register", {**SMALL_KEYS, "guarantee": "eventual", "converge-seconds": 0}),
             ("unique-ids", {}),
@@ -238,26 +293,29 @@ OTHER_WORKLOADS = [
 ]
 
 
-def run_in_memory_store(directory, workload, options, endpoints):
+def run_in_memory_store(directory, workload, options, endpoints, rate=1000, time_limit=1.5):
     return sb.run(
         workload,
         system="memory",
         load=shutil.copy(STORE, directory),
         endpoints=endpoints,
-        rate=1000,
-        time_limit=1.5,
+        rate=rate,
+        time_limit=time_limit,
         seed=1,
         results_dir=directory,
         options={"catch-up-seconds": 0.2, **options},
     )
 
 
+@pytest.mark.deep_except("set")
 @pytest.mark.parametrize("workload", ["set", "bank", "predicate", "unique-ids"])
 def test_other_workloads_find_a_late_loss(make_long, monkeypatch, tmp_path, workload):
     make_long()
     monkeypatch.delattr(Splitting, "check")  # the worker process must have done it
+    options = SMALL_KEYS if workload == "set" else {}
+    # The store loses its keys at call 500, which a slow machine must also reach.
     result = run_in_memory_store(
-        tmp_path, workload, SMALL_KEYS if workload == "set" else {}, "forgetful"
+        tmp_path, workload, options, "forgetful", rate=300, time_limit=5
     )
     assert result.invalid
     assert f"of its {result.operations:,} operations" in result.report.read_text()
@@ -299,12 +357,14 @@ def test_other_workloads_get_the_same_verdict_in_parts(make_long, tmp_path, work
         results = splitting.complete(splitting.begin(Budget()), [history], Budget()).results
         split = merge({name: results[name] for name in splitting.checkers})
         assert split.verdict == whole.verdict, (seed, split.summary, whole.summary)
-        if whole.verdict == "valid" and bool(unchecked(split)) != bool(unchecked(whole)):
-            # A round can end in the final phase. Its closing reads are final for its own keys, but
-            # the whole check disregards every read that precedes a write to any key.
-            (text,) = unchecked(whole)
-            assert workload == "predicate", seed
-            assert "nodes with clients did not serve" in text, seed
+        if whole.verdict == "valid":
+            assert bool(unchecked(split)) == bool(unchecked(whole)), seed
+        if whole.verdict != "invalid":
+            prefix = history[: Random(seed).randrange(len(history))]
+            may_lag = splitting.options["may-lag"]
+            assert not early_anomaly(splitting.checkers, prefix, Budget(), may_lag=may_lag), (
+                seed
+            )
         if durability := getattr(splitting.checkers.get("durability"), "durability", None):
             on_disk = disk_ledger.DiskLedger(durability)
             for op in history:

@@ -73,6 +73,7 @@ def test_the_comparison_detects_a_nondeterministic_plugin(
     assert differences(*run_plugin_twice(tmp_path, workload))
 
 
+@pytest.mark.deep
 def test_runs_of_a_deterministic_plugin_depend_only_on_the_seed(tmp_path: Path) -> None:
     first, second = run_plugin_twice(tmp_path, "deterministic")
     assert differences(first, second) == []

@@ -306,6 +306,7 @@ SHAPES = {
 }
 
 
+@pytest.mark.deep_except("local-*", "netns-hold", "sim-*")
 @pytest.mark.parametrize("mode", ["hold", "reset"])
 def test_each_partition_shape_cuts_exactly_its_links(case, mode: str) -> None:
     case.nodes = ("n1", "n2", "n3", "n4", "n5")

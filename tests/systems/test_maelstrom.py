@@ -179,6 +179,7 @@ STYLES = ("loop", "threads", "pipe", "executor")
 NODE = Path(__file__).with_name("maelstrom_node.py")
 
 
+@pytest.mark.deep_except("loop", "threads")
 @pytest.mark.processes
 @pytest.mark.parametrize("style", STYLES)
 def test_simulated_node_can_read_its_input_in_any_way(style: str) -> None:

@@ -258,6 +258,7 @@ def test_a_minority_is_counted_within_a_service(run):
     assert result.valid, result
 
 
+@pytest.mark.deep_except("True-*", "False-lost-reply")
 @pytest.mark.processes
 @pytest.mark.parametrize("fault", ["lost-reply", "late-request"])
 @pytest.mark.parametrize("retries", [False, True])

@@ -20,7 +20,8 @@ _DURING = (0.5, 1.5)
 class Store(System):
     """Args:
     damage: ``twice`` repeats transactions, ``old`` serves reads from an old state, ``empty``
-        erases node n2 after the main phase, and an integer loses the commit with that timestamp.
+        erases node n2 after the main phase, ``wipe`` erases all data once in the middle of it,
+        and an integer loses the commit with that timestamp.
     """
 
     name = "store"
@@ -55,6 +56,10 @@ class Store(System):
 
     def is_empty(self, node):
         return self.damage == "empty" and node == "n2" and self.now() > SECONDS
+
+    def wipe_if_due(self):
+        if self.damage == "wipe" and self.now() > SECONDS / 2:
+            self.damage, self.versions = None, {}
 
     def commit(self, txn):
         ts = next(self.clock)
@@ -152,6 +157,7 @@ class Session:
     async def transact(self, body, options=None, footprint=None):
         store = self.store
         await asyncio.sleep(store.random.uniform(0.001, 0.005))
+        store.wipe_if_due()
         start_ts, version = next(store.clock), options.version if options else 0
         txn = Txn(store, version or start_ts)
         value = await body(txn)

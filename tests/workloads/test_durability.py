@@ -165,6 +165,7 @@ def test_the_lost_count_equals_the_appends_that_the_store_dropped(level):
     assert finished.result.stats["lost"] == len(appended - kept) > 20
 
 
+@pytest.mark.deep_except("*-append", "*-register", "*-txn-set", "every*-bank")
 @pytest.mark.parametrize("workload", [*WORKLOADS, "txn-set"])
 @pytest.mark.parametrize(
     "lag_s",

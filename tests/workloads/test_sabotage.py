@@ -35,7 +35,7 @@ def is_allowed(name, variant, damage):
     )
 
 
-def run(name, variant, damage=None):
+def run(name, variant, damage=None, options={}, **settings):  # noqa: B006
     def workload(spec):
         made = CATALOG.workloads[name](spec)
         if made.extension == "front-end":  # the front ends need minitikv, so bypass them
@@ -45,7 +45,7 @@ def run(name, variant, damage=None):
         return made
 
     store = Store(
-        "serializable" if variant == "serializable" else STRICT,
+        variant if variant in ("serializable", "read-committed") else STRICT,
         timestamps=variant == "timestamps",
         native=[name] if variant == "native" else [],
         damage=damage,
@@ -59,9 +59,9 @@ def run(name, variant, damage=None):
         concurrency=6,
         time_limit_s=SECONDS,
         seed=1,
-        options={"guarantee": "eventual"} if variant == "eventual" else {},
+        options=options | ({"guarantee": "eventual"} if variant == "eventual" else {}),
     )
-    return run_in_memory(spec, catalog), store
+    return run_in_memory(replace(spec, **settings), catalog), store
 
 
 def variants():
@@ -77,6 +77,22 @@ def variants():
             yield name, "serializable"
 
 
+@pytest.mark.deep_except(
+    "queue-*",
+    "register-*",
+    "append-*",
+    "bank-strict",
+    "set-*",
+    "kv-*",
+    "kafka-*",
+    "lock-strict",
+    "watch-*",
+    "predicate-strict",
+    "wr-serializable",
+    "g-counter-*",
+    "unique-ids-*",
+    "versioned-*",
+)
 @pytest.mark.parametrize(("name", "variant"), list(variants()))
 def test_damage_is_never_valid(name, variant):
     intact, store = run(name, variant)
@@ -102,8 +118,38 @@ def test_damage_is_never_valid(name, variant):
         assert damaged.reason != "checker-crashed", str(damaged)
         if is_allowed(name, variant, damage):
             continue
-        may_lag = damage == "empty" and (variant == "serializable" or name == "kafka")
+        may_lag = damage == "empty" and variant == "serializable"
         assert not damaged.valid or (may_lag and unchecked(damaged.result)), (
             f"{damage}: {damaged}"
         )
     assert visible >= {"lose-early", "lose-late"} or not store.commits
+
+
+WEAK = [(name, "read-committed") for name in ("bank", "monotonic", "wr", "predicate")]
+
+
+@pytest.mark.deep_except(
+    "queue-*",
+    "register-*",
+    "append-strict",
+    "bank-*",
+    "kv-*",
+    "kafka-*",
+    "lock-strict",
+    "watch-*",
+    "wr-read-committed",
+)
+@pytest.mark.parametrize(
+    ("name", "variant"), [each for each in (*variants(), *WEAK) if each[0] != "echo"]
+)
+def test_a_total_loss_is_never_valid(name, variant):
+    """``echo`` stores nothing. Workloads without witness keys never overwrite what they store."""
+    options = {"sim-version": 3, "catch-up-seconds": 1, "restart-share": 0}
+    settings = {"options": options, "rate_hz": 25}
+    intact, _ = run(name, variant, **settings)
+    assert intact.valid, str(intact)
+    assert not [text for text in unchecked(intact.result) if "witness" in text]
+    wiped, _ = run(name, variant, "wipe", **settings)
+    assert wiped.verdict == "invalid", str(wiped)
+    only_adds = (*EVENTUAL, "append", "txn-list-append", "set", "txn-set", "edge", "unique-ids")
+    assert "lost-witness" in wiped.kinds or name in only_adds or name.endswith("front-end")

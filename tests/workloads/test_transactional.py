@@ -78,6 +78,7 @@ def run(
     return history, result
 
 
+@pytest.mark.deep_except("*-optimistic", "*-serializable", "*-mixed")
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("name", MAKERS)
 def test_a_correct_database_is_valid_and_not_vacuous(name: str, level: str) -> None:

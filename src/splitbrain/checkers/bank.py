@@ -25,11 +25,13 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
 
+@declare_scope("key", prefixes=True)
 class BankChecker:
     """The balances have the same total in every read.
 

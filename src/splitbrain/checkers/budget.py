@@ -9,6 +9,7 @@ True
 from __future__ import annotations
 
 import gc
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
@@ -38,7 +39,8 @@ class Budget:
         megabytes: the memory in MiB that the check may use, in addition to what the process already
             uses.
         whole: apply ``megabytes`` to the total memory of the process instead of its growth.
-        clock: a function that returns the time in seconds since an arbitrary origin.
+        clock: a function that returns the time in seconds since an arbitrary origin.  A clock other
+            than the default also replaces the clock for CPU time.
         memory: a function that returns the number of bytes that the process uses.
         processes: a function that returns how many processes the check may fork, each with these
             limits. By default, it forks none.
@@ -47,6 +49,9 @@ class Budget:
     __slots__ = (
         "_bytes",
         "_clock",
+        "_cpu_check_at",
+        "_cpu_deadline",
+        "_cpu_start",
         "_deadline",
         "_memory",
         "_memory_check_at",
@@ -70,6 +75,8 @@ class Budget:
         self._bytes = int(megabytes * (1 << 20)) + (0 if whole else memory())
         self._memory_check_at = clock()
         self._deadline = self._memory_check_at + seconds
+        self._cpu_start = self._cpu_time(self._memory_check_at)
+        self._cpu_deadline = self._cpu_check_at = math.inf
 
     @property
     def bytes_max(self) -> int:
@@ -80,6 +87,18 @@ class Budget:
         """Return the remaining time in seconds, which is never negative."""
         return max(0.0, self._deadline - self._clock())
 
+    def used_cpu_s(self) -> float:
+        """Return the CPU time that this thread has used since the budget was created."""
+        return self._cpu_time(self._clock()) - self._cpu_start
+
+    def remaining_cpu_s(self) -> float:
+        """Return the most CPU time that the check can still use, which is never negative."""
+        now = self._clock()
+        return max(0.0, min(self._deadline - now, self._cpu_deadline - self._cpu_time(now)))
+
+    def _cpu_time(self, now: float) -> float:
+        return time.thread_time() if self._clock is time.monotonic else now
+
     def exceeded(self) -> bool:
         """Return whether the time is up or the memory limit is currently exceeded."""
         return self.why() is not None
@@ -89,6 +108,12 @@ class Budget:
         now = self._clock()
         if now >= self._deadline:
             return "time"
+        if now >= self._cpu_check_at:
+            # Reading the CPU time is a system call, and it cannot pass faster than wall-clock time.
+            remaining_cpu_s = self._cpu_deadline - self._cpu_time(now)
+            if remaining_cpu_s <= 0:
+                return "time"
+            self._cpu_check_at = now + remaining_cpu_s
         if now < self._memory_check_at:
             return None
         if self._memory() > self._bytes:
@@ -103,6 +128,19 @@ class Budget:
         budget._clock, budget._memory, budget._bytes = self._clock, self._memory, self._bytes
         budget._memory_check_at, budget.processes = self._clock(), self.processes
         budget._deadline = min(self._deadline, budget._memory_check_at + seconds)
+        budget._cpu_start = self._cpu_time(budget._memory_check_at)
+        budget._cpu_deadline, budget._cpu_check_at = self._cpu_deadline, self._cpu_check_at
+        return budget
+
+    def effort(self, cpu_seconds: float) -> Budget:
+        """Return a budget that expires after ``cpu_seconds`` of this thread, or with this budget.
+
+        Use it to limit an attempt that has an alternative, so that the load of the machine does not
+        decide which method is used.  ``part`` divides the user's time limit instead.
+        """
+        budget = self.part(math.inf)
+        budget._cpu_deadline = min(self._cpu_deadline, budget._cpu_start + cpu_seconds)
+        budget._cpu_check_at = -math.inf
         return budget
 
 

@@ -27,10 +27,12 @@ from splitbrain.checkers.observations import (
     require_observed,
 )
 from splitbrain.checkers.result_text import unknown
+from splitbrain.checkers.scope import computed_scope, scope_of_inner
 from splitbrain.checkers.verdict import (
     INVALID,
     UNKNOWN,
     VALID,
+    WRITE_OUTCOMES,
     Anomaly,
     Checker,
     Observation,
@@ -157,6 +159,7 @@ def _check_safely(
 # --- hiding operations from a checker ---------------------------------------------------------
 
 
+@computed_scope(scope_of_inner)
 class Only:
     """Restricts a checker to the client events of the given functions, plus all nemesis events.
 
@@ -173,17 +176,27 @@ class Only:
         self.functions = frozenset(functions)
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        return self.inner.check(history.filter(self._includes), options, budget)
+        return self.inner.check(history.filter(self.includes), options, budget)
 
-    def _includes(self, op: Op) -> bool:
+    def includes(self, op: Op) -> bool:
         return op.process == NEMESIS or op.f in self.functions
 
 
+@computed_scope(scope_of_inner)
 class Except(Only):
     """Hides the client events of the given functions from a checker."""
 
-    def _includes(self, op: Op) -> bool:
+    def includes(self, op: Op) -> bool:
         return op.process == NEMESIS or op.f not in self.functions
+
+
+def is_visible(op: Op, checker: Checker) -> bool:
+    """Return whether an event reaches the checker inside any ``Only`` and ``Except``."""
+    while isinstance(checker, Only):
+        if not checker.includes(op):
+            return False
+        checker = checker.inner
+    return True
 
 
 # --- validating results -----------------------------------------------------------------------
@@ -264,6 +277,13 @@ def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) ->
         yield f"{name} refers to operations that are not in the history: {listed}"
     if not all(_is_step(line) for line in anomaly.steps):
         yield f"the steps of {name} must be Step objects with two integers and a string"
+    if anomaly.write_outcome not in (None, *WRITE_OUTCOMES):
+        yield (
+            f"the write_outcome of {name} must be acknowledged, failed or unknown, not "
+            f"{anomaly.write_outcome!r}"
+        )
+    if type(anomaly.omitted) is not int or anomaly.omitted < 0:
+        yield f"omitted must be a count in {name}, not {anomaly.omitted!r}"
     for field, value in (("key", anomaly.key), ("picture", anomaly.picture)):
         problem = unwritable(f"the {field} of {name}", value)
         if problem is not None:

@@ -45,6 +45,7 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Observation, Result, Step
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -97,6 +98,11 @@ class _Key:
             if invoke.time_ns >= healed_ns and invoke.index > last_write_index
         ]
 
+    def reads_after(self, wait_s: float) -> list[_Read]:
+        """Return the reads that began when the key had been quiet for this long."""
+        since_ns = self.quiet_ns + int(wait_s * 1e9)
+        return [read for read in self.reads if read.invoke.time_ns >= since_ns]
+
     def slowness_ns(self) -> int:
         """Return how long after the key became quiet a read still differed from the final value."""
         final = max(self.reads, key=lambda read: read.end.index)
@@ -106,16 +112,20 @@ class _Key:
         return max(0, max(differing_ends_ns, default=self.quiet_ns) - self.quiet_ns)
 
 
+@declare_scope("key")
 class ConvergenceChecker:
     """All nodes agree once faults and writes have ended.
 
     Args:
         settle_s: the number of seconds after which a quiet key is settled.  The option
             ``converge-seconds`` of ``check`` overrides it.
+        early_s: if given, a key without settled reads also counts as compared if two nodes were
+            read at least this long after it became quiet, and all such reads agree.  Older runs
+            did not wait for as long as ``settle_s``.
     """
 
-    def __init__(self, *, settle_s: float = 0.0) -> None:
-        self.settle_s = settle_s
+    def __init__(self, *, settle_s: float = 0.0, early_s: float | None = None) -> None:
+        self.settle_s, self._early_s = settle_s, early_s
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         settle_s = float(
@@ -126,13 +136,19 @@ class ConvergenceChecker:
         anomalies: list[Anomaly] = []
         compared = slowest_ns = 0
         for key in keys:
-            settled_ns = key.quiet_ns + int(settle_s * 1e9)
-            settled_reads = [read for read in key.reads if read.invoke.time_ns >= settled_ns]
+            settled_reads = key.reads_after(settle_s)
             if len({read.node for read in settled_reads}) > 1:
                 compared += 1
                 slowest_ns = max(slowest_ns, key.slowness_ns())
                 if pair := _divergence(settled_reads):
                     anomalies.append(_anomaly(key, *pair))
+            elif self._early_s is not None and settle_s == self.settle_s:
+                early_reads = key.reads_after(self._early_s)
+                if len({read.node for read in early_reads}) > 1 and not _divergence(
+                    early_reads
+                ):
+                    compared += 1
+                    slowest_ns = max(slowest_ns, key.slowness_ns())
         stats = {
             "keys": len(keys),
             "compared": compared,

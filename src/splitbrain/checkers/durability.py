@@ -27,6 +27,7 @@ from typing import Any, Final, Literal, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import with_counts
 from splitbrain.checkers.final_reads import OTHER_PARTS
 from splitbrain.checkers.observations import (
     all_of,
@@ -41,7 +42,8 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
-from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result
+from splitbrain.checkers.scope import computed_scope, declare_scope, scope_of_inner
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Checker, Observation, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
 
@@ -233,6 +235,8 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
         final_ext: the ``ext`` that marks final reads.  If None, all reads after the last write
             count.
         name_key: formats a key for messages, such as "key 3".
+        has_stale_reads: whether a read before the final ones may skip writes because of lag.
+        sim_version: the first ``sim-version`` in which a simulation repeats the final reads.
     """
 
     data_type: DataType
@@ -241,6 +245,8 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     every_node: bool = False
     final_ext: Mapping[str, Any] | None = None
     name_key: Callable[[Any], str] = "key {}".format
+    has_stale_reads: bool = True
+    sim_version: int = 1
 
 
 class FinalRead(msgspec.Struct, frozen=True):
@@ -388,6 +394,7 @@ class _MissingWrite(NamedTuple):
     present_on: list[str | None]
 
 
+@declare_scope("key")
 class DurabilityChecker:
     """Every acknowledged write must be in the final reads."""
 
@@ -429,17 +436,18 @@ class DurabilityChecker:
         ]
         summary = f"none of the {acknowledged:,} acknowledged writes was lost"
         lost.sort(key=lambda entry: entry.write.acknowledged_at)
+        examples = [_lost_write(ledger, entry) for entry in lost[:LISTED_MAX]]
         return result(
             DURABILITY,
-            [_lost_write(ledger, entry) for entry in lost[:LISTED_MAX]],
+            with_counts(examples, {("lost-write", ACKNOWLEDGED): len(lost)}),
             stats,
             summary,
             more=f"; at least {len(lost):,} of {acknowledged:,} acknowledged writes are lost",
-            count=len(lost),
             observations=observed,
         )
 
 
+@computed_scope(scope_of_inner)
 class WithoutLaggingNodes:
     """Hides the reads of lagging replicas from a checker that would report their writes as lost."""
 
@@ -569,7 +577,7 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
             )
         )
     ops = (write.invoke, write.end, read.invoke, read.end)
-    lost = anomaly_from_steps("lost-write", steps, *ops)
+    lost = anomaly_from_steps("lost-write", steps, *ops, write_outcome=ACKNOWLEDGED)
     return msgspec.structs.replace(
         lost,
         explanation=f"{durability.name_key(key)}: {lost.explanation}",

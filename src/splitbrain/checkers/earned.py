@@ -46,7 +46,7 @@ from splitbrain.checkers.bands import (
     value_of,
 )
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.first_write import NO_WRITE, has_written, may_write
+from splitbrain.checkers.first_write import CRASHES, NO_WRITE, has_written, may_write
 from splitbrain.checkers.node_crash import SUPERVISED_EXIT, fatal_line, keeps_damaged_data
 from splitbrain.checkers.outside_files import outside_files, recovered_text
 from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
@@ -66,9 +66,6 @@ BUFFERED: Final = "buffered"
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
 _IN_USE: Final = "the partitioned services call each other (this is verified only on local)"
-
-_CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
-"""The faults that test whether written data survives, with their names in messages."""
 
 
 class Expectation(msgspec.Struct, frozen=True, kw_only=True):
@@ -235,7 +232,7 @@ class Earned:
         main_begin_ns, main_end_ns = marks.get("main", 0), marks.get("heal", end_ns)
         # A restarted node may need as long to start as the system did at first.
         restart_ns = main_begin_ns + int(self._expectation.recovery_s * 1e9)
-        crashes = [band for band in bands if band.fault in _CRASHES]
+        crashes = [band for band in bands if band.fault in CRASHES]
         restarts = merge(crashes, recovery_ns=restart_ns, end_ns=end_ns)
         answered = attempted = ok_outside = 0
         # A sequence's clients mostly work while it waits for a node, at the start or after a fault.
@@ -426,7 +423,7 @@ class Earned:
         """Report each kind of crash that never had an acknowledged write to lose."""
         if not any(map(may_write, self._expectation.functions)):
             return
-        for fault, name in _CRASHES.items():
+        for fault, name in CRASHES.items():
             times_ns = [
                 band.begin_ns
                 for band in bands

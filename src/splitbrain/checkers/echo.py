@@ -17,10 +17,12 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 
 
+@declare_scope("result", prefixes=True)
 class EchoChecker:
     """Every reply equals its request."""
 

@@ -14,6 +14,7 @@ from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, show
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.history.excerpt import Operation
 from splitbrain.history.history import History, freeze
@@ -132,6 +133,7 @@ def _only_reads(op: Op) -> bool:
     return op.f == "txn" and all(kind in ("r", "read") for kind, _, _ in _steps(op.value))
 
 
+@declare_scope("key")
 class FinalReadsChecker:
     """A run read every written key after the last fault and the key's last write.
 
@@ -186,6 +188,7 @@ def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]
     ]
 
 
+@declare_scope("excerpt", prefixes=True)
 class Skipped:
     """Takes the place of a check that cannot run, so that the verdict states it.
 

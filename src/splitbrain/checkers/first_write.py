@@ -10,6 +10,9 @@ from splitbrain.history.op import NEMESIS, Op
 NO_WRITE: Final = "no write was acknowledged"
 """The start of the summary of a run whose crashes came too early."""
 
+CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
+"""The faults that test whether written data survives, with their names in messages."""
+
 _WRITES: Final = frozenset(
     {"write", "put", "cas", "append", "add", "inc", "transfer", "leave", "txn"}
     | {"enqueue", "send", "acquire", "generate", "broadcast"}
@@ -19,6 +22,9 @@ _STORE_NOTHING: Final = frozenset(
     | {"timestamp", "echo", "delete", "dequeue", "drain", "release", "restart"}
 )
 """Reads, and the operations that change nothing in an empty system."""
+_ONLY_ADD: Final = frozenset(
+    {"append", "add", "insert", "send", "commit", "acquire", "generate", "broadcast"}
+)
 _STEPS_THAT_STORE_NOTHING: Final = ("r", "lock", "scan", "select", "delete")
 
 
@@ -30,6 +36,18 @@ def may_write(f: str) -> bool:
 def is_write(op: Op) -> bool:
     """Whether an operation can store data."""
     return may_write(op.f) and not _is_read_only_transaction(op)
+
+
+def is_known_write(op: Op) -> bool:
+    """Whether an operation changes data. An unfamiliar function does not count."""
+    return op.f == "delete" or (op.f in _WRITES and is_write(op))
+
+
+def may_overwrite(op: Op) -> bool:
+    """Whether an operation can store data that hides the loss of earlier data."""
+    if op.f == "txn" and isinstance(op.value, list | tuple):
+        return any(isinstance(step, list | tuple) and "w" in step[:1] for step in op.value)
+    return is_write(op) and op.f not in _ONLY_ADD
 
 
 def is_read(op: Op) -> bool:

@@ -491,6 +491,11 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "diverged transaction records",
             "Replicas that have applied the same log entries have different locks or commit records.",
         ),
+        "lost-witness": _Entry(
+            "lost data",
+            "A value was written and acknowledged before the first fault, and was never changed, "
+            "but it is missing at the end of the test. The system may have lost all of its data.",
+        ),
         "lost-table": _Entry(
             "lost table",
             "A node that had served the test's table later reported that the table does not exist.",
@@ -612,7 +617,8 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "unobserved": UnknownReason(
         "some acknowledged messages were never read, so they may be lost",
-        "check that the final reads succeed; if recovery is slow, raise `--option recovery-seconds`",
+        "check that the final reads succeed; if recovery is slow, raise `--option recovery-seconds` "
+        "and `--option catch-up-seconds`",
         "record a history that ends by reading or draining all remaining messages",
     ),
     "watch-behind": UnknownReason(

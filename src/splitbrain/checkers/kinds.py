@@ -1,14 +1,16 @@
-"""The ranking of anomaly kinds by their closeness to the root cause, and their former names.
+"""The ranking of anomaly kinds by harm, their synonyms, and their former names.
 
-One bug causes anomalies of many kinds.  For example, a partially committed transaction leads to
-fractured reads, wrong totals and dependency cycles.  The kinds are therefore grouped so that each
-group can cause the groups after it, but hardly ever those before it.  Within a group, the anomaly
-that became visible first is listed first.
+The loss of acknowledged data ranks first.  Wrong data follows, then outdated data, and finally what
+no client observed.  Where the harm is similar, a kind ranks above those that it can cause.  For
+example, a partially committed transaction leads to fractured reads, wrong totals and dependency
+cycles.  Within a group, the anomaly that became visible first is listed first.
 
-    >>> rank("torn-commit") < rank("wrong-total"), rank("lost-write") < rank("stale-read")
-    (True, True)
+    >>> rank("lost-write") < rank("torn-commit") < rank("stale-read") < rank("wrong-total")
+    True
     >>> rank("G1a") < rank("G1c-realtime"), rank("G1c-realtime") == rank("G1c")
     (True, True)
+    >>> rank("lost-element") < rank("stale-element") < rank("lost-element", write="unknown")
+    True
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
+MAY_BE_LAG: Final = ("lost-element", "lost-write")
+"""If replicas may lag, only the final reads can show these anomalies."""
 NODE_CRASH: Final = "node-crash"
 NODE_INVARIANTS: Final = "node-invariants"
 """The checker that reports violations of the invariants that a simulated system declares."""
@@ -24,14 +28,24 @@ REPLICAS: Final = "replicas"
 NOT_RECOVERED: Final = "not-recovered"
 """The reason that the ``replicas`` checker reports if some replicas did not recover."""
 
-_PLUGIN_KINDS: Final = "any kind of a plugin"
+LOST_WRITE: Final = "lost-write"
+VANISHED_WRITE: Final = "vanished-write"
+"""The ID for a write that was never acknowledged, but that was read and later missing."""
+
+_PLUGIN_LOSSES: Final = "any kind of a plugin whose name starts with lost"
+_PLUGIN_KINDS: Final = "any other kind of a plugin"
 _INVARIANT_KINDS: Final = "any other kind of node-invariants"
 
 _ORDER: Final[tuple[tuple[str, ...], ...]] = (
+    # Acknowledged data is lost.  Every read that should return it is stale.
+    ("lost-table", LOST_WRITE, "lost-element", "missing-element", "half-transaction"),
+    (_PLUGIN_LOSSES,),
+    # Data was lost at an unknown time.  The kinds above show more precisely when and how.
+    ("lost-witness",),
     # Timestamps were issued twice or out of order.  Every commit depends on them.
     ("timestamp-order",),
     # The stores' own records contradict each other.  Clients can see this as any kind below.
-    ("torn-commit", "half-transaction", "committed-and-rolled-back", "two-locks"),
+    ("torn-commit", "committed-and-rolled-back", "two-locks"),
     # A write took effect although it was reported as failed or was never committed.  Anything based
     # on it is wrong, and whatever it overwrote looks lost.
     (
@@ -45,11 +59,8 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
         "phantom-element", "value-missing", "phantom-event", "revision-conflict",
         "predicate-mismatch",
     ),
-    # Acknowledged data is lost.  Every read that should return it is stale.
-    (
-        "lost-table", "lost-write", "lost-element", "missing-element", "incompatible-order",
-        "offset-conflict", "lost-event",
-    ),
+    # Clients disagree on what was written, or never learned of a write.
+    ("incompatible-order", "offset-conflict", "lost-event"),
     # A transaction got a wrong commit timestamp.  This changes snapshots that were already read,
     # and hides conflicts.
     (
@@ -72,6 +83,8 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
         "false-progress", "stale-progress", "split-revision", "wrong-previous-value",
         "PMP",
     ),
+    # No client was promised that this write would last, but a client has read it.
+    (VANISHED_WRITE,),
     # Plugins and sweeps check their own guarantees, whose relation to the other kinds is unknown.
     (_PLUGIN_KINDS, "failed-check"),
     # Transactions cannot be ordered, although each may look correct alone.  The cause is missing
@@ -93,16 +106,136 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
 _RANKS: Final = {kind: position for position, kinds in enumerate(_ORDER) for kind in kinds}
 
 
-def rank(kind: str, invariants: Collection[str] = ()) -> int:
-    """Return the position of a kind's group, where 0 is closest to the root cause.
+_SYNONYMS: Final[Mapping[str, tuple[str, ...]]] = {
+    LOST_WRITE: (
+        "lost-element", "missing-element", "lost-witness", "lost-table", "half-transaction",
+    ),
+    "failed-write-visible": (
+        "G1a", "aborted-read", "dirty-update", "ghost-commit", "failed-write-event",
+    ),
+    "intermediate-read": ("G1b",),
+    "garbage-read": ("phantom-element",),
+    "duplicate-element": ("duplicate-elements", "write-applied-twice"),
+    "lost-update": ("write-overlap", "duplicate-value"),
+    "divergence": ("replica-divergence", "replicas-differ"),
+    "stale-read": (
+        "stale-element", "stale-snapshot", "stale-beyond-bound", "value-went-back",
+    ),
+    "write-skew": ("G2-item", "not-serializable"),
+    "long-fork": ("G-nonadjacent",),
+    "phantom": ("G2",),
+}  # fmt: skip
+"""The names under which other checkers, or other data types, report the same behavior."""
+_IDS: Final = {name: id_ for id_, names in _SYNONYMS.items() for name in names}
+_ORDER_SUFFIXES: Final = ("-process", "-realtime")
+_MISSES: Final = frozenset(
+    {LOST_WRITE, "lost-element", "missing-element", "stale-element", "stale-read"}
+)
 
-    ``invariants`` are the kinds that the ``node-invariants`` checker reported.  The suffixes
-    ``-process`` and ``-realtime``, which name the order that closes a cycle, are ignored.
+_SYMPTOMS: Final = frozenset({
+    "G-monotonic", "G0", "G1c", "G-single", "G-nonadjacent", "G2-item", "G2", "G-single-predicate",
+    "G-nonadjacent-predicate", "not-serializable", "not-linearizable", "causality-violation",
+    "cyclic-versions", "wrong-total", "negative-balance", "wrong-accounts", "wrong-sum",
+    "impossible-sum", "snapshot-changed",
+})  # fmt: skip
+"""Kinds that show that something is wrong, but not what."""
+_CAUSES: Final[Mapping[str, tuple[str, ...]]] = {
+    "incompatible-order": (LOST_WRITE,),
+    "offset-conflict": (LOST_WRITE,),
+    "lost-update": (LOST_WRITE,),
+    "fractured-read": (LOST_WRITE, "torn-commit", "commit-below-read"),
+    "commit-below-read": ("commit-ts-too-early",),
+    "stale-snapshot": ("timestamp-order",),
+    "value-order": ("lost-update",),
+}
+"""Kinds that are symptoms only of the kinds with these IDs."""
+_CHANGE_THE_TOTAL: Final = frozenset({
+    LOST_WRITE, "torn-commit", "failed-write-visible", "lost-update", "fractured-read",
+    "future-read", "commit-below-read",
+})  # fmt: skip
+SYMPTOMS_OF_A_KEY: Final = frozenset({"not-linearizable", "incompatible-order"})
+"""Symptoms that are reported once per key, so any anomaly on that key can be their cause."""
+
+_IMPLIED_OUTCOMES: Final = {
+    **dict.fromkeys((LOST_WRITE, "lost-witness", "half-transaction"), "acknowledged"),
+    **dict.fromkeys(
+        ("failed-write-visible", "G1a", "dirty-update", "ghost-commit", "failed-write-event"),
+        "failed",
+    ),
+}
+_ABOUT_A_WRITE: Final = frozenset({
+    LOST_WRITE, "lost-element", "missing-element", "aborted-read", "intermediate-read", "G1b",
+    "future-read", "write-applied-twice", "duplicate-element", "duplicate-elements", "stale-read",
+    "stale-element", "stale-snapshot", "stale-beyond-bound", "fractured-read", "lost-update",
+    "write-overlap", "commit-below-read", "snapshot-changed", "torn-commit", "value-missing",
+    "committed-and-rolled-back", "offset-conflict", "lost-event", "duplicate-event",
+    "G-single-realtime", "G-single-process",
+})  # fmt: skip
+
+
+def rank(kind: str, invariants: Collection[str] = (), write: str | None = None) -> int:
+    """Return the position of a kind's group, where 0 is the most harmful.
+
+    ``invariants`` are the kinds that the ``node-invariants`` checker reported, and ``write`` is
+    ``Anomaly.write_outcome``.  The suffixes ``-process`` and ``-realtime``, which name the order that
+    closes a cycle, are ignored.
     """
-    base_kind = str(kind).removesuffix("-process").removesuffix("-realtime")
-    return _RANKS.get(
-        base_kind, _RANKS[_INVARIANT_KINDS if kind in invariants else _PLUGIN_KINDS]
-    )
+    if _has_vanished(kind, write):
+        return _RANKS[VANISHED_WRITE]
+    if _base_kind(kind) in _RANKS:
+        return _RANKS[_base_kind(kind)]
+    if kind in invariants:
+        return _RANKS[_INVARIANT_KINDS]
+    is_loss = str(kind).startswith("lost") and write in (None, "acknowledged")
+    return _RANKS[_PLUGIN_LOSSES if is_loss else _PLUGIN_KINDS]
+
+
+def kind_id(kind: str, write: str | None = None) -> str:
+    """Return the ID that a kind shares with its synonyms.
+
+    >>> kind_id("lost-element"), kind_id("lost-element", "unknown"), kind_id("G-single-realtime")
+    ('lost-write', 'vanished-write', 'stale-read')
+    """
+    if _has_vanished(kind, write):
+        return VANISHED_WRITE
+    # These cycles exist only because a read missed a write that had completed before it.
+    is_ordered_cycle = _base_kind(kind) in _SYMPTOMS and kind.endswith(_ORDER_SUFFIXES)
+    if is_ordered_cycle and kind.startswith(("G-", "G2")):
+        return "stale-read"
+    return _IDS.get(kind, kind)
+
+
+def can_explain(cause_id: str, kind: str) -> bool:
+    """Return whether anomalies of a kind can be mere symptoms of the kind with this ID."""
+    if cause_id in _CAUSES.get(kind, ()):
+        return True
+    return _base_kind(kind) in _SYMPTOMS and rank(cause_id) < rank(kind)
+
+
+def can_outlast(cause_id: str, kind: str) -> bool:
+    """Return whether a symptom can persist, so that later operations show it without its cause.
+
+    A transfer that takes effect partly, or that uses a wrong balance, changes the total for good.
+    """
+    return kind == "wrong-total" and cause_id in _CHANGE_THE_TOTAL
+
+
+def implied_outcome(kind: str) -> str | None:
+    """Return the outcome that the write in question has by the definition of a kind, if any."""
+    return _IMPLIED_OUTCOMES.get(kind)
+
+
+def concerns_a_write(kind: str) -> bool:
+    """Return whether a kind is about one write with any outcome.  A plugin's kind may be."""
+    return kind in _ABOUT_A_WRITE or _base_kind(kind) not in _RANKS
+
+
+def _has_vanished(kind: str, write: str | None) -> bool:
+    return kind in _MISSES and write in ("failed", "unknown")
+
+
+def _base_kind(kind: str) -> str:
+    return str(kind).removesuffix("-process").removesuffix("-realtime")
 
 
 def is_ranked(kind: str) -> bool:

@@ -22,6 +22,7 @@ from splitbrain.checkers.result_text import (
     result,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -30,6 +31,7 @@ PAUSED_S: Final = "paused_s"
 """The ``ext`` key of a successful ``acquire`` whose process then pauses for that many seconds."""
 
 
+@declare_scope("key", prefixes=True)
 class HoldersChecker:
     """No lock had two holders at the same time."""
 

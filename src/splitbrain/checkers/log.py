@@ -21,13 +21,14 @@ The anomalies are:
 An operation with an unknown outcome counts as acknowledged if one of its messages was polled.
 
 Delivery may be delayed indefinitely.  If some acknowledged messages were never polled, they may or
-may not be lost, so the verdict is unknown with the reason ``unobserved``.
+may not be lost, so the verdict is unknown with the reason ``unobserved``.  The same applies if the last
+``read`` of a log on some node ends before an acknowledged message, since that node may have lost it.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -42,7 +43,9 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.verdict import Anomaly, Observation, Result, WriteOutcome
+from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -83,6 +86,7 @@ class Log(msgspec.Struct):
     has_all_starts: bool = False
 
 
+@declare_scope("key", prefixes=True)
 class LogChecker:
     """The messages of a log keep their offsets, and no poll skips one."""
 
@@ -108,19 +112,39 @@ def logs_of_run(history: History) -> dict[Any, Log]:
     return logs
 
 
-def _final_reads(log: Log) -> Iterator[bool]:
-    """For each read that found the end of the log, yield whether an earlier send lies beyond it."""
-    for poll in log.polls:
-        is_final = poll.invoke.f == "read" or (poll is log.polls[-1] and not poll.messages)
-        if is_final and poll.start is not None:
-            last = max((offset for offset, _ in poll.messages), default=poll.start - 1)
-            yield any(
-                send.end.type == "ok"
-                and send.end.index < poll.invoke.index
-                and send.offset > last
-                for send in log.sends
-                if send.end is not None and send.offset is not None
-            )
+def _final_reads(log: Log) -> Iterable[Poll]:
+    """Return the polls that found the end of the log. Of a node's repeated reads, the last counts."""
+    reads = {}
+    for poll in sorted(log.polls, key=lambda poll: poll.end.index):
+        if poll.invoke.f == "read" and poll.start is not None:
+            reads[poll.invoke.node or poll.invoke.process] = poll
+    last = log.polls[-1] if log.polls else None
+    if last and last.invoke.f != "read" and last.start is not None and not last.messages:
+        return [*reads.values(), last]
+    return reads.values()
+
+
+def _is_short(poll: Poll, log: Log) -> bool:
+    """Whether a send that was acknowledged before the poll lies beyond its last message."""
+    assert poll.start is not None
+    last = max((offset for offset, _ in poll.messages), default=poll.start - 1)
+    return any(
+        send.end.type == "ok" and send.end.index < poll.invoke.index and send.offset > last
+        for send in log.sends
+        if send.end is not None and send.offset is not None
+    )
+
+
+def _final_reads_observation(logs: Collection[Log]) -> Observation:
+    reads = [(poll, log) for log in logs for poll in _final_reads(log)]
+    short = [poll.invoke for poll, log in reads if _is_short(poll, log)]
+    problem = "stopped before the log's last message"
+    # A run repeats its reads on each node. A consumer in another history may simply have stopped.
+    nodes = sorted({str(op.node) for op in short if op.f == "read" and op.node})
+    if nodes:
+        problem += f", so {', '.join(nodes)} may have lost it"
+    reason = "unobserved" if nodes else None
+    return all_of("final reads", len(reads), len(short), problem, reason)
 
 
 def check_logs(logs: Mapping[Any, Log]) -> Result:
@@ -135,7 +159,6 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
         "polled": sum(len(log.polled) for log in analyses),
         "unobserved": sum(len(log.sent.keys() - log.polled) for log in analyses),
     }
-    is_short = [short for log in logs.values() for short in _final_reads(log)]
     observed = [
         all_of(
             "acknowledged messages",
@@ -144,9 +167,7 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
             "were never polled",
             "unobserved",
         ),
-        all_of(
-            "final reads", len(is_short), sum(is_short), "stopped before the log's last message"
-        ),
+        _final_reads_observation(logs.values()),
     ]
     summary = (
         "every message had a unique offset, and no poll skipped one; "
@@ -226,6 +247,9 @@ class _Analysis:
         self._conflicts: list[Anomaly] = []
         self.sent: dict[Any, Op] = {}
         self.polled: dict[Any, tuple[int, Op]] = {}
+        self._send_ends: dict[Any, list[Op | None]] = {}
+        for send in log.sends:
+            self._send_ends.setdefault(send.message, []).append(send.end)
         for invoke, end, message, offset in log.sends:
             last = end or invoke
             if last.type == "ok" or invoke.index in committed:
@@ -237,21 +261,31 @@ class _Analysis:
                 self._record(offset, message, poll.end)
                 self.polled.setdefault(message, (offset, poll.end))
 
-    def _anomaly(self, kind: str, *lines: tuple[Op, str]) -> Anomaly:
+    def _send_outcome(self, message: Any) -> WriteOutcome | None:
+        ends = self._send_ends.get(message)
+        return outcome_of(ends) if ends else None
+
+    def _anomaly(
+        self, kind: str, *lines: tuple[Op, str], write: WriteOutcome | None = None
+    ) -> Anomaly:
         """Create an anomaly from events, each with a description of what its process did."""
         steps = [step(op, f"process {op.process} {text}") for op, text in lines]
-        return anomaly_from_steps(kind, steps, *(op for op, _ in lines), key=self._key)
+        return anomaly_from_steps(
+            kind, steps, *(op for op, _ in lines), key=self._key, write_outcome=write
+        )
 
     def _record(self, offset: int, message: Any, end: Op) -> None:
         first_message, first_event = self._messages.setdefault(offset, (message, end))
         if first_message != message:
             first = first_event, _observed(first_event, first_message, offset)
             second = end, _observed(end, message, offset)
-            self._conflicts.append(self._anomaly("offset-conflict", first, second))
+            write = self._send_outcome(first_message)
+            self._conflicts.append(self._anomaly("offset-conflict", first, second, write=write))
         first_offset = self._offsets.setdefault(message, offset)
         if first_offset != offset:
             text = f"{_observed(end, message, offset)}, but it is also at offset {first_offset}"
-            self._conflicts.append(self._anomaly("duplicate-element", (end, text)))
+            write = self._send_outcome(message)
+            self._conflicts.append(self._anomaly("duplicate-element", (end, text), write=write))
 
     def anomalies(self) -> Iterator[Anomaly]:
         yield from self._conflicts
@@ -324,7 +358,10 @@ class _Analysis:
         message, evidence = self._messages[offset]
         text = f"read up to offset {reached}, {detail} {show(message)} at offset {offset}"
         return self._anomaly(
-            "lost-element", (evidence, _observed(evidence, message, offset)), (end, text)
+            "lost-element",
+            (evidence, _observed(evidence, message, offset)),
+            (end, text),
+            write=self._send_outcome(message),
         )
 
     def _wrong_starts(self) -> Iterator[Anomaly]:

@@ -30,11 +30,13 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 
+@declare_scope("key", prefixes=True)
 class LongForkChecker:
     """One order of the writes explains all reads of a group.
 

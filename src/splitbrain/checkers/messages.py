@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
@@ -19,6 +20,7 @@ BETWEEN_NODES: Final = "messages-between-nodes"
 WITH_CLIENTS: Final = "messages-with-clients"
 
 
+@declare_scope("excerpt", prefixes=True)
 class MessagesChecker:
     """Counts the messages between nodes per operation."""
 

@@ -27,6 +27,7 @@ from splitbrain.checkers.result_text import (
     result,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -34,6 +35,7 @@ from splitbrain.history.op import Op
 Increment = tuple[Op, Op]
 
 
+@declare_scope("key", prefixes=True)
 class MonotonicChecker:
     """Counters increase with commit timestamps and with real time.
 

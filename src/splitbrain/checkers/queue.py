@@ -25,7 +25,15 @@ from typing import Any, Final, NamedTuple
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly_from_steps, counted, result, show, step
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.verdict import (
+    ACKNOWLEDGED,
+    FAILED,
+    INDETERMINATE,
+    Anomaly,
+    Result,
+    WriteOutcome,
+)
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -45,6 +53,7 @@ Only a linearizable queue never appears empty while it holds an element that no 
 """
 
 
+@declare_scope("key", prefixes=True)
 class QueueChecker:
     """Every element was dequeued as often and in the order that the queue guarantees.
 
@@ -185,11 +194,25 @@ class _Queue:
         }
         self._traffic = Traffic(passages, missing, drains, unknown, atomic_drains)
 
-    def _anomaly(self, kind: str, *lines: tuple[Op, str]) -> Anomaly:
+    def _enqueue_outcome(self, element: Any) -> WriteOutcome | None:
+        if element in self.enqueued:
+            return ACKNOWLEDGED
+        if element in self.attempts:
+            return INDETERMINATE
+        return FAILED if element in self._failures else None
+
+    def _anomaly(
+        self, kind: str, *lines: tuple[Op, str], write: WriteOutcome | None = None
+    ) -> Anomaly:
         """Create an anomaly from events, each with a description of what its process did."""
         steps = [step(op, f"process {op.process} {text}") for op, text in lines]
         return anomaly_from_steps(
-            kind, steps, *(op for op, _ in lines), key=self.key, noun="queue"
+            kind,
+            steps,
+            *(op for op, _ in lines),
+            key=self.key,
+            noun="queue",
+            write_outcome=write,
         )
 
     def duplicates(self) -> Iterator[Anomaly]:
@@ -198,7 +221,10 @@ class _Queue:
             if take is not first:
                 text = f"dequeued {show(take.element)}"
                 yield self._anomaly(
-                    "duplicate-element", (first.end, text), (take.end, f"{text} again")
+                    "duplicate-element",
+                    (first.end, text),
+                    (take.end, f"{text} again"),
+                    write=self._enqueue_outcome(take.element),
                 )
 
     def phantoms(self) -> Iterator[Anomaly]:
@@ -220,7 +246,9 @@ class _Queue:
     def lost_elements(self, *, in_time: bool) -> Iterator[Anomaly]:
         for element in self._traffic.lost_elements(in_time=in_time):
             text = f"enqueued {show(element)}; it was never dequeued, although the queue was drained"
-            yield self._anomaly("lost-element", (self.enqueued[element], text))
+            yield self._anomaly(
+                "lost-element", (self.enqueued[element], text), write=ACKNOWLEDGED
+            )
 
     def disorder(self, *, in_time: bool) -> Iterator[Anomaly]:
         timestamps = [

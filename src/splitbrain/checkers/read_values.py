@@ -14,13 +14,13 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability import Access
 from splitbrain.checkers.observations import successful_reads
 from splitbrain.checkers.result_text import (
-    LISTED_MAX,
     anomaly_from_steps,
     because,
     excerpt,
     result,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
@@ -94,6 +94,7 @@ class _Key:
         self.last_write: Op | None = None
 
 
+@declare_scope("key", prefixes=True)
 class ReadValuesChecker:
     """Every value that was read is explained by the writes of its key.
 
@@ -134,8 +135,9 @@ class ReadValuesChecker:
                 found = key.values.violation(
                     freeze(value), settled, in_flight + key.begun[begun:]
                 )
-                if found and name not in anomalies and len(anomalies) < LISTED_MAX:
-                    anomalies[name] = self._anomaly(*found, name, value, invoke, op, write)
+                if found and (name, found[0]) not in anomalies:
+                    anomaly = self._anomaly(*found, name, value, invoke, op, write)
+                    anomalies[name, anomaly.kind] = anomaly
         summary = (
             "every read was up to date" if self._current else "the writes explain every read"
         )

@@ -24,12 +24,12 @@ became known to the last read that missed it.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
-from itertools import islice
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import FinalReads, healed_ns, nodes_read
+from splitbrain.checkers.examples import Group, examples_of
 from splitbrain.checkers.observations import (
     at_least_one,
 )
@@ -42,7 +42,13 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
-from splitbrain.checkers.set_full import NEVER, Read, SetFullChecker, SetObservations
+from splitbrain.checkers.set_full import (
+    NEVER,
+    Read,
+    SetFullChecker,
+    SetObservations,
+    add_outcome,
+)
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -126,7 +132,7 @@ class ReplicatedSetChecker:
             at_least_one("final reads", len(reads), "no node was read"),
             nodes,
         ]
-        anomalies += islice(_anomalies(observations, nodes_without), LISTED_MAX)
+        anomalies += _anomalies(observations, nodes_without)
         more = f"; missing: {', '.join(f'{n} at {node}' for node, n in missing.items())}"
         latencies = set_result.stats["stable_latencies_s"] or {}
         summary = f"{nodes_text} had every element at the end; {counted(len(known), 'element')}"
@@ -141,7 +147,6 @@ class ReplicatedSetChecker:
             stats,
             summary,
             more=more if missing else None,
-            count=count,
             observations=observed,
         )
 
@@ -164,37 +169,43 @@ class ReplicatedSetChecker:
 
 def _anomalies(
     observations: SetObservations, nodes_without: Mapping[int, Mapping[Any, Read]]
-) -> Iterator[Anomaly]:
-    """Yield an anomaly for each overdue element, naming all nodes that are missing it."""
-    for number, nodes in sorted(nodes_without.items()):
-        reads = list(nodes.values())
-        attempt = observations.attempts[number][0]
-        ops: list[Op] = [attempt.invoke, *(op for read in reads for op in read)]
-        element = show(observations.elements[number])
-        added = f"{element} on node {attempt.invoke.node}" if attempt.invoke.node else element
-        adder = f"process {attempt.invoke.process}"
-        add = step(
-            attempt.invoke, f"{adder} started to add {added}, and a read later returned it"
-        )
-        if attempt.completion is not None and attempt.acknowledged:
-            add = step(
-                attempt.completion, f"{adder} added {added}, and the add was acknowledged"
-            )
-            ops.append(attempt.completion)
-        singular, plural = (
-            ("node", "nodes") if reads[0].invoke.node else ("process", "processes")
-        )
-        names = f"{plural if len(nodes) > 1 else singular} {', '.join(map(str, nodes))}"
-        steps = [
-            add,
-            step(
-                reads[0].completion,
-                f"{element} was still missing from the last read of {names}",
-            ),
-        ]
-        yield anomaly_from_steps(
-            "missing-element", steps, *ops, culprit=reads[0].completion.index
-        )
+) -> tuple[Anomaly, ...]:
+    """Count the overdue elements, and explain the first ones."""
+
+    def group(number: int) -> Group:
+        return "missing-element", add_outcome(observations.attempts[number])
+
+    def explain(number: int) -> Anomaly:
+        return _anomaly(observations, number, nodes_without[number])
+
+    return examples_of(sorted(nodes_without), group, explain, LISTED_MAX)
+
+
+def _anomaly(observations: SetObservations, number: int, nodes: Mapping[Any, Read]) -> Anomaly:
+    """Describe an overdue element, naming all nodes that are missing it."""
+    reads = list(nodes.values())
+    attempt = observations.attempts[number][0]
+    ops: list[Op] = [attempt.invoke, *(op for read in reads for op in read)]
+    element = show(observations.elements[number])
+    added = f"{element} on node {attempt.invoke.node}" if attempt.invoke.node else element
+    adder = f"process {attempt.invoke.process}"
+    add = step(attempt.invoke, f"{adder} started to add {added}, and a read later returned it")
+    if attempt.completion is not None and attempt.acknowledged:
+        add = step(attempt.completion, f"{adder} added {added}, and the add was acknowledged")
+        ops.append(attempt.completion)
+    singular, plural = ("node", "nodes") if reads[0].invoke.node else ("process", "processes")
+    names = f"{plural if len(nodes) > 1 else singular} {', '.join(map(str, nodes))}"
+    steps = [
+        add,
+        step(reads[0].completion, f"{element} was still missing from the last read of {names}"),
+    ]
+    return anomaly_from_steps(
+        "missing-element",
+        steps,
+        *ops,
+        culprit=reads[0].completion.index,
+        write_outcome=add_outcome(observations.attempts[number]),
+    )
 
 
 CHECKERS = {"everywhere": ReplicatedSetChecker}

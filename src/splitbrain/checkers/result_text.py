@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.checkers.examples import keep_examples, represented
 from splitbrain.checkers.observations import (
     require_observed,
 )
@@ -17,6 +18,7 @@ from splitbrain.checkers.verdict import (
     Observation,
     Result,
     Step,
+    WriteOutcome,
 )
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import Frozen, History, freeze
@@ -108,6 +110,7 @@ def anomaly(
     key: Any = None,
     culprit: int = -1,
     steps: Iterable[Step] = (),
+    write_outcome: WriteOutcome | None = None,
     **more: Any,
 ) -> Anomaly:
     """Create an anomaly that involves the given events.
@@ -117,7 +120,13 @@ def anomaly(
     indexes = tuple(sorted({op if isinstance(op, int) else op.index for op in ops}))
     picture = {"op": indexes[-1] if culprit < 0 else culprit, **more}
     return Anomaly(
-        kind=kind, explanation=text, ops=indexes, key=key, picture=picture, steps=tuple(steps)
+        kind=kind,
+        explanation=text,
+        ops=indexes,
+        key=key,
+        picture=picture,
+        steps=tuple(steps),
+        write_outcome=write_outcome,
     )
 
 
@@ -135,11 +144,11 @@ def result(
     """Return a valid result with ``summary``, or an invalid one if there are anomalies.
 
     The summary of an invalid result is the first anomaly's explanation, followed by ``more``.
-    ``count`` is the total number of anomalies, if ``anomalies`` does not contain all of them.
+    ``count`` is the total number of anomalies, if ``anomalies`` does not represent all of them.
     A shortfall in ``observations`` can change valid to unknown.
     """
-    count = max(count, len(anomalies))
-    listed = tuple(anomalies[:LISTED_MAX])
+    count = max(count, represented(anomalies))
+    listed = keep_examples(anomalies, LISTED_MAX)
     if listed:
         more = (f"; {count} anomalies" if count > 1 else "") if more is None else more
         summary = f"{listed[0].explanation}{more}"

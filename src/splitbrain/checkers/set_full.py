@@ -31,8 +31,8 @@ is stable or lost tests nothing, so its verdict is unknown with the reason ``vac
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
-from itertools import chain, islice
+from collections.abc import Callable, Mapping, Sequence
+from itertools import chain
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -40,6 +40,7 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import Group, examples_of, with_counts
 from splitbrain.checkers.observations import (
     all_of,
     at_least_one,
@@ -55,6 +56,7 @@ from splitbrain.checkers.result_text import (
     total_stats,
     unknown_function,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import (
     INVALID,
     UNKNOWN,
@@ -63,7 +65,10 @@ from splitbrain.checkers.verdict import (
     CheckSettings,
     Result,
     Step,
+    WriteOutcome,
+    sort_anomalies,
 )
+from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -286,6 +291,7 @@ def _hashable(element: Any) -> Any:
 # --- the verdict ------------------------------------------------------------------------------
 
 
+@declare_scope("key", prefixes=True)
 class SetFullChecker:
     """Every read returns each previously added element exactly once.
 
@@ -320,7 +326,7 @@ class SetFullChecker:
         if linearizable:
             parts += [outcomes.stale_elements() for outcomes in sets]
             anomaly_count += stats["stale_count"]
-        anomalies = tuple(chain(*parts))
+        anomalies = sort_anomalies(chain(*parts))
         verdict, reason = VALID, None
         summary = _counts_text(stats)
         unread = sum(outcomes.unread for outcomes in sets)
@@ -388,71 +394,130 @@ class _Outcomes:
         numbers = np.flatnonzero(selected)
         return [int(n) for n in numbers[np.argsort(-order_by[numbers], kind="stable")]]
 
-    def lost_elements(self) -> Iterator[Anomaly]:
-        observations, reads = self.observations, self.observations.reads
-        begun, known = observations.begun, observations.known
-        for number in self.element_numbers(self.lost, -known)[:ANOMALIES_MAX]:
-            origin, ops = self._became_known(number)
-            present = int(observations.last_present[number])
-            first = max(present + 1, int(np.searchsorted(begun, known[number], side="right")))
-            missing, later = reads[first], len(reads) - first - 1
-            element = show(self.elements[number])
-            remark = "; this was the last read"
-            if later:
-                remark = (
-                    f", and neither did the {'read' if later == 1 else counted(later, 'read')} "
-                    "after it"
-                )
-            steps = [origin, self._missed_step(number, missing, remark)]
-            if present >= 0:
-                invoke, end = reads[present]
-                if end.index != origin.op:
-                    steps.append(
-                        step(end, f"process {invoke.process} was the last to read {element}")
-                    )
-                ops += [invoke, end]
-            ops += [*missing, *reads[int(observations.last_absent[number])]]
-            yield self._anomaly("lost-element", steps, ops, missing)
+    def lost_elements(self) -> Sequence[Anomaly]:
+        numbers = self.element_numbers(self.lost, -self.observations.known)
+        return self._examples("lost-element", numbers, self._first_final_miss, self._lost)
 
-    def stale_elements(self) -> Iterator[Anomaly]:
-        for number in self.element_numbers(self.stale, self.stable_ns)[:ANOMALIES_MAX]:
-            origin, ops = self._became_known(number)
-            # All reads that began after the last miss returned the element.
-            position = int(self.observations.last_absent[number])
-            missing, again = self.observations.reads[position : position + 2]
-            text = (
-                f"process {again.invoke.process} started a read that returned "
-                f"{show(self.elements[number])}"
-            )
-            steps = [origin, self._missed_step(number, missing), step(again.invoke, text)]
-            yield self._anomaly("stale-element", steps, [*ops, *missing, *again], missing)
+    def stale_elements(self) -> Sequence[Anomaly]:
+        numbers = self.element_numbers(self.stale, self.stable_ns)
+        return self._examples("stale-element", numbers, self._last_miss, self._stale)
+
+    def _examples(
+        self,
+        kind: str,
+        numbers: Sequence[int],
+        miss: Callable[[int], int],
+        explain: Callable[[int], Anomaly],
+    ) -> Sequence[Anomaly]:
+        """Explain the first elements, and for each outcome of the add, the earliest one missed.
+
+        ``miss`` returns the number of the read that is blamed for an element.
+        """
+
+        def group(number: int) -> Group:
+            return kind, add_outcome(self._missed_attempts(number))
+
+        earliest: dict[Group, int] = {}
+        for number in sorted(numbers, key=miss):
+            earliest.setdefault(group(number), number)
+        listed = dict.fromkeys([*numbers[:ANOMALIES_MAX], *earliest.values()])
+        return with_counts(list(map(explain, listed)), Counter(map(group, numbers)))
+
+    def _missed_attempts(self, number: int) -> Sequence[Attempt]:
+        """Return the adds of an element, except those that began after it was last missing."""
+        attempts = self.observations.attempts[number]
+        missed_at = self.observations.reads[self._last_miss(number)].completion.index
+        return [attempt for attempt in attempts if attempt.invoke.index < missed_at] or attempts
+
+    def _last_miss(self, number: int) -> int:
+        return int(self.observations.last_absent[number])
+
+    def _first_final_miss(self, number: int) -> int:
+        """Return the read from which on a lost element was always missing."""
+        observations = self.observations
+        first_due = np.searchsorted(
+            observations.begun, observations.known[number], side="right"
+        )
+        return max(int(observations.last_present[number]) + 1, int(first_due))
+
+    def _lost(self, number: int) -> Anomaly:
+        reads = self.observations.reads
+        steps, ops = self._became_known(number)
+        first = self._first_final_miss(number)
+        missing, later = reads[first], len(reads) - first - 1
+        remark = "; this was the last read"
+        if later:
+            later_reads = "read" if later == 1 else counted(later, "read")
+            remark = f", and neither did the {later_reads} after it"
+        present = int(self.observations.last_present[number])
+        if present >= 0:
+            invoke, end = reads[present]
+            if end.index != steps[-1].op:
+                element = show(self.elements[number])
+                steps.append(
+                    step(end, f"process {invoke.process} was the last to read {element}")
+                )
+            ops += [invoke, end]
+        steps.append(self._missed_step(number, missing, remark))
+        ops += [*missing, *reads[self._last_miss(number)]]
+        attempts = self._missed_attempts(number)
+        return self._anomaly("lost-element", steps, ops, missing, attempts)
+
+    def _stale(self, number: int) -> Anomaly:
+        steps, ops = self._became_known(number)
+        # All reads that began after the last miss returned the element.
+        position = self._last_miss(number)
+        missing, again = self.observations.reads[position : position + 2]
+        text = (
+            f"process {again.invoke.process} started a read that returned "
+            f"{show(self.elements[number])}"
+        )
+        steps += [self._missed_step(number, missing), step(again.invoke, text)]
+        attempts = self._missed_attempts(number)
+        return self._anomaly(
+            "stale-element", steps, [*ops, *missing, *again], missing, attempts
+        )
 
     def _missed_step(self, number: int, read: Read, remark: str = "") -> Step:
         element = show(self.elements[number])
         text = f"process {read.invoke.process} started a read that did not return {element}"
         return step(read.invoke, text + remark)
 
-    def unexpected_elements(self) -> Iterator[Anomaly]:
+    def unexpected_elements(self) -> Sequence[Anomaly]:
         """Report elements that reads returned too often, or should not have returned at all."""
-        for extra in islice(self.observations.duplicated, ANOMALIES_MAX):
-            attempts = "once" if len(extra.attempts) == 1 else f"{len(extra.attempts)} times"
-            remark = f", but it was added only {attempts}"
-            yield self._extra("duplicate-element", extra, remark)
-        for extra in islice(self.observations.phantoms, ANOMALIES_MAX):
-            kind, cause = _classify_phantom(extra)
-            remark = "" if cause else ", which no client tried to add"
-            yield self._extra(kind, extra, remark, cause)
+        duplicated, phantoms = self.observations.duplicated, self.observations.phantoms
+        return (
+            *examples_of(duplicated, _duplicate_group, self._duplicate, ANOMALIES_MAX),
+            *examples_of(phantoms, _phantom_group, self._phantom, ANOMALIES_MAX),
+        )
 
-    def _became_known(self, number: int) -> tuple[Step, list[Op]]:
-        """Return the step at which an element became known, and the events that show it."""
-        element, attempts = show(self.elements[number]), self.observations.attempts[number]
+    def _duplicate(self, extra: Extra) -> Anomaly:
+        attempts = "once" if len(extra.attempts) == 1 else f"{len(extra.attempts)} times"
+        return self._extra("duplicate-element", extra, f", but it was added only {attempts}")
+
+    def _phantom(self, extra: Extra) -> Anomaly:
+        kind, cause = _classify_phantom(extra)
+        remark = "" if cause else ", which no client tried to add"
+        return self._extra(kind, extra, remark, cause)
+
+    def _became_known(self, number: int) -> tuple[list[Step], list[Op]]:
+        """Return the steps up to the one at which an element became known, and their events."""
+        element, attempts = show(self.elements[number]), self._missed_attempts(number)
         for invoke, end in attempts:
             if end is not None and end.index == self.observations.known[number]:
                 text = f"process {invoke.process} added {element}, and the add was acknowledged"
-                return step(end, text), [invoke, end]
+                return [step(end, text)], [invoke, end]
         first = self.observations.reads[int(self.observations.first_seen[number])]
-        text = f"process {first.invoke.process} read a set that contained {element}"
-        return step(first.completion, text), [attempts[0].invoke, *first]
+        outcome = _ADD_OUTCOMES[add_outcome(attempts)]
+        add = attempts[0].invoke
+        steps = [
+            step(add, f"process {add.process} started to add {element}; {outcome}"),
+            step(
+                first.completion,
+                f"process {first.invoke.process} read a set that contained {element}",
+            ),
+        ]
+        return steps, [add, *first]
 
     def _extra(
         self, kind: str, extra: Extra, remark: str, cause: Step | None = None
@@ -467,14 +532,51 @@ class _Outcomes:
         attempted_ops = [
             op for attempt in extra.attempts[:5] for op in attempt if op is not None
         ]
-        return self._anomaly(kind, steps, [*attempted_ops, *read], read)
+        attempts = _attempts_in_question(kind, extra)
+        return self._anomaly(kind, steps, [*attempted_ops, *read], read, attempts)
 
     def _anomaly(
-        self, kind: str, steps: Sequence[Step], ops: Sequence[Op], culprit: Read
+        self,
+        kind: str,
+        steps: Sequence[Step],
+        ops: Sequence[Op],
+        culprit: Read,
+        attempts: Sequence[Attempt],
     ) -> Anomaly:
         return anomaly_from_steps(
-            kind, steps, *ops, key=self.key, culprit=culprit.completion.index
+            kind,
+            steps,
+            *ops,
+            key=self.key,
+            culprit=culprit.completion.index,
+            write_outcome=add_outcome(attempts),
         )
+
+
+_ADD_OUTCOMES: Final[Mapping[str | None, str]] = {
+    "acknowledged": "the add was acknowledged later",
+    "failed": "the add failed",
+    "unknown": "the add was never acknowledged, and its outcome is unknown",
+}
+
+
+def add_outcome(attempts: Sequence[Attempt]) -> WriteOutcome | None:
+    """Return the outcome of the attempts to add an element, or None if there were none."""
+    return outcome_of(attempt.completion for attempt in attempts) if attempts else None
+
+
+def _attempts_in_question(kind: str, extra: Extra) -> Sequence[Attempt]:
+    """A failed add stays the one in question, even if it was retried after the read."""
+    return extra.attempts[:1] if kind == "failed-write-visible" else extra.attempts
+
+
+def _duplicate_group(extra: Extra) -> Group:
+    return "duplicate-element", add_outcome(extra.attempts)
+
+
+def _phantom_group(extra: Extra) -> Group:
+    kind, _ = _classify_phantom(extra)
+    return kind, add_outcome(_attempts_in_question(kind, extra))
 
 
 def _classify_phantom(extra: Extra) -> tuple[str, Step | None]:

@@ -29,11 +29,13 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
 
+@declare_scope(prefixes=True)
 class SnapshotChecker:
     """Keys that are written together have equal values in every read.
 
@@ -99,6 +101,7 @@ def _fractures(invoke: Op, end: Op) -> Iterator[Anomaly]:
         yield violation("non-repeatable-read", text)
 
 
+@declare_scope(prefixes=True)
 class VersionedChecker:
     """The value of a key at a timestamp never changes."""
 

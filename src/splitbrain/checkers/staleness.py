@@ -36,6 +36,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import keep_examples, with_kind_counts
 from splitbrain.checkers.observations import (
     successful_reads,
 )
@@ -49,6 +50,7 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.time_text import exact
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import RequestError
@@ -96,6 +98,7 @@ class _Write(msgspec.Struct):
     effective_at: int
 
 
+@declare_scope("key", prefixes=True)
 class StalenessChecker:
     """Measures how stale reads are, and compares the age with an optional bound.
 
@@ -125,7 +128,8 @@ class StalenessChecker:
         if len(beyond_bound) > ANOMALIES_MAX:  # list the earliest read, then the worst ones
             first = min(beyond_bound, key=lambda read: read.end.index)
             beyond_bound = [first, *(read for read in beyond_bound if read is not first)]
-        anomalies = [_beyond_bound(read, bound) for read in beyond_bound[:ANOMALIES_MAX]]
+        examples = [_beyond_bound(read, bound) for read in beyond_bound[:ANOMALIES_MAX]]
+        anomalies = with_kind_counts(examples, {"stale-beyond-bound": len(beyond_bound)})
         ages = sorted(read.age_ns for read in all_reads.stale)
         reads = sum(row["reads"] for row in all_reads.nodes.values())
         stats = {
@@ -146,11 +150,10 @@ class StalenessChecker:
             summary = f"{len(ages):,} of {reads:,} reads were stale, by at most {worst_s:.3f} s"
         return result(
             "staleness",
-            [*all_reads.phantoms[:ANOMALIES_MAX], *anomalies],
+            [*keep_examples(all_reads.phantoms, ANOMALIES_MAX), *anomalies],
             stats,
             summary,
             more=f"; {summary}",
-            count=len(all_reads.phantoms) + len(beyond_bound),
             assumed=("all writes to a key have distinct values",),
             observations=[successful_reads(reads + all_reads.ambiguous)],
         )

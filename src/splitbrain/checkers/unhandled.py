@@ -11,6 +11,8 @@ exception's class:
     no-client: KeyError: 'port'      KeyError              yes
     no-client: Definite: refused     - (expected)
 
+A code such as ``SlowDown`` looks like a class, so its completion has the field ``declared``.
+
 Each unexpected exception leaves the other checkers with an indeterminate operation, so they are
 worth investigating.  An exception that Python raises for a programming error means that the *test*
 is broken, not the system.
@@ -37,6 +39,8 @@ from splitbrain.history.op import NEMESIS, Op
 
 MISTAKE: Final = "mistake"
 """The ``ext`` field that describes an error caused by a plugin's bug, with its file and line."""
+DECLARED: Final = "declared"
+"""The ``ext`` field that marks an error as a client's own code, although it looks like a class."""
 
 EXAMPLE_MAX: Final = 300
 _CODE: Final = re.compile(r"[a-z0-9][a-z0-9-]*")
@@ -53,7 +57,7 @@ class UnhandledChecker:
         groups: dict[str, list[Op]] = {}
         for op in history:
             failed = op.process != NEMESIS and op.type in ("fail", "info")
-            name = error_class(op.error) if failed and op.error else None
+            name = exception_class(op) if failed else None
             if name is not None:
                 groups.setdefault(name, []).append(op)
         rows: list[dict[str, Any]] = [
@@ -89,6 +93,12 @@ class UnhandledChecker:
             else (),
             stats=stats,
         )
+
+
+def exception_class(op: Op) -> str | None:
+    """Return the class of the unexpected exception that ended an operation, if there was one."""
+    is_declared = op.ext is not None and op.ext.get(DECLARED) is True
+    return error_class(op.error) if op.error and not is_declared else None
 
 
 def error_class(error: str) -> str | None:

@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.observations import (
     at_least_one,
 )
@@ -32,6 +33,7 @@ from splitbrain.checkers.result_text import (
     step,
     unknown_function,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -44,6 +46,7 @@ Generated = tuple[Op, Op]
 """An operation's invocation and its ok completion."""
 
 
+@declare_scope("unique-result", prefixes=True)
 class UniqueIdsChecker:
     """No ID was returned twice."""
 
@@ -72,7 +75,8 @@ class UniqueIdsChecker:
             "duplicated": [[pairs[0][1].value, len(pairs)] for pairs in most_frequent],
             "range": _range([pairs[0][1].value for pairs in operations_of_id.values()]),
         }
-        anomalies = [_duplicate(pairs) for pairs in duplicates[:ANOMALIES_MAX]]
+        examples = [_duplicate(pairs) for pairs in duplicates[:ANOMALIES_MAX]]
+        anomalies = with_kind_counts(examples, {"duplicate-id": len(duplicates)})
         more = (
             f"; {len(duplicates):,} IDs were returned more than once"
             if len(duplicates) > 1
@@ -86,7 +90,6 @@ class UniqueIdsChecker:
             stats,
             summary,
             more=more,
-            count=len(duplicates),
             observations=observed,
         )
 

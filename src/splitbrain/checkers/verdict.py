@@ -28,6 +28,12 @@ VALID: Verdict = "valid"
 INVALID: Verdict = "invalid"
 UNKNOWN: Verdict = "unknown"
 
+WriteOutcome = Literal["acknowledged", "failed", "unknown"]
+ACKNOWLEDGED: WriteOutcome = "acknowledged"
+FAILED: WriteOutcome = "failed"
+INDETERMINATE: WriteOutcome = "unknown"
+WRITE_OUTCOMES = (ACKNOWLEDGED, FAILED, INDETERMINATE)
+
 _RANK = {VALID: 0, UNKNOWN: 1, INVALID: 2}
 
 
@@ -57,6 +63,11 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         picture: JSON-serializable data for the report's diagram.  Its structure depends on ``kind``.
         steps: the evidence as short lines, which the verdict prints in time order.  Without steps,
             the verdict prints the explanation.
+        write_outcome: whether the write in question was ``acknowledged``, ``failed``, or has an
+            ``unknown`` outcome.  If a checker does not set it, and the writes in ``ops`` all have
+            the same outcome, splitbrain fills it in.
+        omitted: the number of further anomalies of this kind that the checker counted, but did not
+            list.
     """
 
     kind: str
@@ -65,6 +76,8 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: Any = None
     picture: Mapping[str, Any] | None = None
     steps: tuple[Step, ...] = ()
+    write_outcome: WriteOutcome | None = None
+    omitted: int = 0
 
     def __post_init__(self) -> None:
         _shorten_times(self, "explanation")
@@ -75,11 +88,17 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         op = self.picture.get("op") if isinstance(self.picture, Mapping) else None
         return op if isinstance(op, int) else None
 
+    @property
+    def detected_at(self) -> int:
+        """The index of the event that revealed the anomaly, or a huge number if it has no events."""
+        events = (self.blamed, *reversed(self.ops))
+        return next((event for event in events if isinstance(event, int)), sys.maxsize)
+
 
 def sort_anomalies(
     anomalies: Iterable[Anomaly], parts: Mapping[str, Result] = {}
 ) -> tuple[Anomaly, ...]:
-    """Sort anomalies by the rank of their kind (see ``kinds``), then by when they became visible.
+    """Sort anomalies by the harm of their kind (see ``kinds``), then by when they became visible.
 
     The first node crash is placed second, next to the anomaly that it may have caused.  ``parts``
     maps checker names to the results that the anomalies come from.
@@ -89,15 +108,14 @@ def sort_anomalies(
     >>> [anomaly.kind for anomaly in sort_anomalies(anomalies)]
     ['lost-write', 'node-crash', 'stale-read', 'wrong-total']
     """
-
-    def detected_at(anomaly: Anomaly) -> int:
-        events = (anomaly.blamed, *reversed(anomaly.ops))
-        return next((event for event in events if isinstance(event, int)), sys.maxsize)
-
     broken = parts[NODE_INVARIANTS].anomalies if NODE_INVARIANTS in parts else ()
     invariants = {anomaly.kind for anomaly in broken}
     ordered = sorted(
-        anomalies, key=lambda anomaly: (rank(anomaly.kind, invariants), detected_at(anomaly))
+        anomalies,
+        key=lambda anomaly: (
+            rank(anomaly.kind, invariants, anomaly.write_outcome),
+            anomaly.detected_at,
+        ),
     )
     crashes = (
         position for position, anomaly in enumerate(ordered) if anomaly.kind == NODE_CRASH
@@ -161,7 +179,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def evidence(self) -> tuple[Anomaly, ...]:
-        """All anomalies, including those of nested ``checkers``, with the most important first."""
+        """All anomalies, including those of nested ``checkers``, with the most harmful first."""
         parts = self.checkers.values()
         return sort_anomalies(
             (anomaly for part in parts for anomaly in part.evidence)

@@ -42,6 +42,7 @@ from splitbrain.checkers.result_text import (
     seconds,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.time_text import exact
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
@@ -71,6 +72,7 @@ class StaleVersion(msgspec.Struct, frozen=True):
         return 0 if self.past is None else max(0, self.invoke.time_ns - self.past.time_ns)
 
 
+@declare_scope(prefixes=True)
 class VersionAgeChecker:
     """Measures the age of the versions of stale reads, and compares it with an optional bound.
 

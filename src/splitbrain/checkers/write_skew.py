@@ -25,10 +25,12 @@ from splitbrain.checkers.result_text import (
     result,
     step,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 
 
+@declare_scope("key", prefixes=True)
 class WriteSkewChecker:
     """One member of each pair is on, unless the isolation level allows write skew.
 

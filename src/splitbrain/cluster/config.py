@@ -140,6 +140,18 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     entries_per_append: Annotated[
         int, knob("Maximum number of Raft entries in one append message.", minimum=1)
     ] = 64
+    bytes_per_append: Annotated[
+        int,
+        knob(
+            "Maximum size of the Raft entries in one append message, in bytes. A message always "
+            "has room for one entry.",
+            minimum=1,
+        ),
+    ] = 1 << 20
+    entries_per_apply: Annotated[
+        int,
+        knob("Maximum number of committed Raft entries that are applied together.", minimum=1),
+    ] = 1024
     inflight: Annotated[
         int, knob("Maximum number of append messages in flight to one follower.", minimum=1)
     ] = 256
@@ -301,6 +313,8 @@ class StoreConfig(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
             heartbeat_ticks=max(1, round(ticks * self.heartbeat_s / self.election_s)),
             election_timeout_ticks=None if factor is None else round(factor * ticks),
             max_entries_per_append=self.entries_per_append,
+            max_bytes_per_append=self.bytes_per_append,
+            max_entries_per_ready=self.entries_per_apply,
             max_inflight=self.inflight,
             max_uncommitted=self.max_uncommitted,
             lease_reads=self.lease_reads,

@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.checkers.budget import rare_garbage_collection
 from splitbrain.checkers.verdict import VALID
 from splitbrain.commands import completers
+from splitbrain.commands.field_flag import FIELD
 from splitbrain.commands.flags import (
     FILE,
     HISTORY_FORMATS,
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.check import Checked
 
-_ENGINES = ("auto", "zones", "distinct", "jit", "wgl", "reference")
+_ENGINES = ("auto", "zones", "distinct", "sums", "jit", "wgl", "reference")
 TALLY_ABOVE = 10
 """When more paths than this are checked, a final line counts the verdicts."""
 
@@ -65,7 +66,7 @@ TALLY_ABOVE = 10
             "--linearizable", "--accounts", "--total", "--negative-balances", "--group-size",
             "--converge-seconds", "--guarantee",
         ),
-        "Input": ("--format", "--independent"),
+        "Input": ("--format", "--independent", "--field"),
         "Search": ("--engine", "--order", "--budget-seconds", "--budget-mb"),
         "Output": ("--witness", "--report", "--json"),
     },
@@ -173,6 +174,7 @@ TALLY_ABOVE = 10
     "(wildcard). Default: determined by the file format.",
 )
 @INDEPENDENT
+@FIELD
 @click.option(
     "--format",
     metavar="FORMAT",
@@ -313,6 +315,7 @@ def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterato
 
 def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     from splitbrain.checkers.observations import unchecked
+    from splitbrain.results.text import shorten, visible
     from splitbrain.runner.check import check_path
     from splitbrain.runner.evaluation import EXIT_CODES
 
@@ -329,6 +332,8 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
             )
     elif lines and (skipped := unchecked(checked.result)):
         lines[0] += f" (skipped: {skipped[0]})"
+    elif lines and (unused := checked.result.stats.get("unused_fields")):
+        lines[0] += f" (unused: {visible(shorten(', '.join(unused), 80))})"
     if request.options.witness and is_valid and not request.as_json:
         from splitbrain.results.verdict_text import witness_lines
 
@@ -358,7 +363,8 @@ def checked_row(checked: Checked) -> dict[str, Any]:
     checks = {"notes": list(checked.notes), "undecided": list(checked.result.undecided)}
     stats = checked.result.stats
     # These are top-level statistics only for files. For a run, they belong to its checkers.
-    checks |= {name: stats[name] for name in ("witness", "missing_writes") if name in stats}
+    names = ("witness", "missing_writes", "unused_fields")
+    checks |= {name: stats[name] for name in names if name in stats}
     checks["observations"] = msgspec.to_builtins(list(checked.result.observations))
     return {"path": str(checked.path), **row, **checks}
 

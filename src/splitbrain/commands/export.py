@@ -8,9 +8,11 @@ from pathlib import Path
 import click
 
 from splitbrain.commands import completers
+from splitbrain.commands.field_flag import FIELD
 from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import ALL_PLATFORMS
+from splitbrain.history.field_map import parse_fields
 
 
 @click.command(
@@ -19,7 +21,7 @@ from splitbrain.env.platforms import ALL_PLATFORMS
     short_help="Convert a history to EDN or JSON Lines.",
     platforms=ALL_PLATFORMS,
     groups={
-        "Input": ("--from", "--independent", "--key", "--all"),
+        "Input": ("--from", "--independent", "--field", "--key", "--all"),
         "Output": ("--format", "--output"),
     },
     examples=(
@@ -46,6 +48,7 @@ from splitbrain.env.platforms import ALL_PLATFORMS
     help=f"Format of the input file: {', '.join(HISTORY_FORMATS)}.",
 )
 @INDEPENDENT
+@FIELD
 @click.option(
     "--key",
     metavar="KEY",
@@ -65,6 +68,7 @@ def command(
     output: Path | None,
     source: str,
     independent: bool | None,
+    fields: tuple[str, ...],
     key: str | None,
     include_internal: bool,
 ) -> None:
@@ -77,6 +81,7 @@ def command(
         format=format_,
         source=source,
         independent=independent,
+        fields=parse_fields(fields),
         key=key,
         whole=include_internal,
     )

@@ -45,7 +45,17 @@ class RenamedOption(click.Option):
 POSITIVE = NumberRange(min=0, min_open=True)
 FILE = click.Path(path_type=Path, dir_okay=False)
 DIRECTORY = click.Path(path_type=Path, file_okay=False)
-HISTORY_FORMATS = ("auto", "jsonl", "edn", "jepsen-log", "etcd-log", "kv-text", "plume")
+HISTORY_FORMATS = (
+    "auto",
+    "jsonl",
+    "edn",
+    "jepsen-log",
+    "etcd-log",
+    "kv-text",
+    "plume",
+    "operations",
+    "etcd-report",
+)
 
 _COMPLETERS: Mapping[str, Any] = {
     "system": completers.names("systems"),

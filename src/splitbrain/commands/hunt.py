@@ -240,8 +240,8 @@ class Screen(LiveScreen):
         from splitbrain.campaigns.hunt.findings import group_of
 
         self._groups.add(group_of(finding))
-        lines = (f"\n{finding.cause}", finding.sentence, *finding.details, *_evidence(finding))
-        self._print("\n".join((*lines, "reproducing this failure ...")))
+        lines = (f"\n{finding.title}", finding.sentence, *finding.details, *_evidence(finding))
+        self._print("\n".join((*lines, "the hunt will try to reproduce this failure ...")))
 
     def finding(self, finding: Finding) -> None:
         """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
@@ -251,7 +251,7 @@ class Screen(LiveScreen):
         if announced := self._announced.get(finding.key):
             self._print(finding_text(finding, announced))
         elif is_known and finding.directory and not (finding.gone or finding.test):
-            self._print(f"\n{finding.cause}: the same kind of failure as an earlier finding")
+            self._print(f"\n{finding.title}: the same kind of failure as an earlier finding")
             self._print(f"report  {finding.directory}/report.html")
         else:
             self._print(finding_text(finding))
@@ -267,11 +267,26 @@ class Screen(LiveScreen):
     ) -> None:
         """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
         from splitbrain.campaigns.hunt.findings import by_cause
-        from splitbrain.results.hunt_text import tried_lines, undecided_lines
+        from splitbrain.results.hunt_text import (
+            client_crash_lines,
+            finding_lines,
+            tried_lines,
+            undecided_lines,
+            unreached_lines,
+        )
 
         knowledge = outcome.own
-        finding_count = len(by_cause(outcome.findings))
-        self._print(f"{_effort_text(knowledge)}: {plural(finding_count, 'finding')}")
+        groups = by_cause(outcome.findings)
+        output = hunt_output(request, outcome, coverage_points, program)
+        if knowledge.findings:
+            self._print("")
+        self._print(f"{_effort_text(knowledge)}: {plural(len(groups), 'finding')}")
+        for line in (
+            *finding_lines(groups),
+            *unreached_lines(output),
+            *client_crash_lines(output),
+        ):
+            self._print(line)
         for reason, tally in knowledge.undecided.items():
             example = "".join(map(self._command_of, tally.configurations[-1:]))
             self._print("\n".join(undecided_lines(reason, tally.runs, example)))
@@ -280,7 +295,6 @@ class Screen(LiveScreen):
             self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
         if outcome.nondeterminism:
             self._print(f"warning    {outcome.nondeterminism.splitlines()[0]}")
-        output = hunt_output(request, outcome, coverage_points, program)
         for line in tried_lines(output):
             self._print(line)
         if outcome.total.runs > knowledge.runs:
@@ -312,6 +326,7 @@ def hunt_output(
     request: Request, outcome: HuntResult, coverage_points: Sequence[str], program: str = ""
 ) -> HuntOutput:
     """Return the JSON object for a hunt."""
+    from splitbrain.campaigns.hunt.findings import harm_of
     from splitbrain.results.hunts import HuntOutput
     from splitbrain.results.provenance import current_build
 
@@ -332,7 +347,7 @@ def hunt_output(
             for name, runs in _coverage(outcome.total, coverage_points, program).items()
             if not runs
         ),
-        findings=tuple(knowledge.findings.values()),
+        findings=tuple(sorted(knowledge.findings.values(), key=harm_of)),
         directory=str(request.directory),
         substrate=outcome.substrate,
         faults=knowledge.faults,
@@ -342,6 +357,7 @@ def hunt_output(
         sequences=next(iter(knowledge.sequences.values()), {}),
         left_out=outcome.left_out,
         recorded_by=current_build(),
+        client_crashes=outcome.client_crashes,
     )
 
 
@@ -359,7 +375,6 @@ def figures_text(figures: Figures) -> str:
     return (
         f"{minutes:3}:{seconds:02}  {plural(figures.runs, 'run')}"
         f"{', ' if figures.step else effort}{plural(figures.findings, 'finding')}"
-        f"{', reproducing a failure' if figures.followed else ''}"
         f"{f'; {figures.step}' if figures.step else ''}"
     )
 
@@ -367,13 +382,15 @@ def figures_text(figures: Figures) -> str:
 def finding_text(finding: Finding, announced: Finding | None = None) -> str:
     """Format a finding as its verdict, unless that was ``announced``, and how to reproduce it."""
     if finding.gone:
-        return f"\n{finding.cause}: no longer reproduces"
-    lines = [f"\n{finding.cause}{' (continued)' if announced else ''}"]
+        return f"\n{finding.title}: no longer reproduces"
+    lines = [f"\n{finding.title}{' (continued)' if announced else ''}"]
     verdict = (finding.sentence, *finding.details)
     if announced is None or verdict != (announced.sentence, *announced.details):
         lines += verdict
     if finding.small is not None:
         lines.append(f"shrunk  to {shrunk_text(finding.small)}")
+    if finding.confirmation:
+        lines.append(f"note    {finding.confirmation}")
     if finding.failed < finding.tried or (
         finding.spec.substrate != "sim" and finding.tried > 1
     ):
@@ -390,7 +407,10 @@ def finding_text(finding: Finding, announced: Finding | None = None) -> str:
         and finding.directory
         and not finding.test
     ):
-        lines.append(f"shrink  splitbrain shrink {shlex.quote(str(finding.directory))}")
+        words = ["splitbrain", "shrink", finding.directory]
+        if finding.kind_id and finding.kinds != (finding.kind,):
+            words += ["--kind", finding.kind]
+        lines.append(f"shrink  {shlex.join(words)}")
     return "\n".join(lines)
 
 

@@ -206,6 +206,7 @@ def result_row(
     details: Sequence[str] = (),
 ) -> dict[str, Any]:
     """Return the JSON object for one verdict."""
+    from splitbrain.results.anomaly_kinds import kind_records
     from splitbrain.results.stored_result import tried_faults_of
 
     checkers = {name: msgspec.to_builtins(checker) for name, checker in result.checkers.items()}
@@ -222,6 +223,7 @@ def result_row(
         "ops": operations,
         "seconds": None if seconds is None else round(seconds, 3),
         "anomalies": [{"ops": [], **anomaly} for anomaly in anomalies],
+        "kinds": msgspec.to_builtins(kind_records(result)),
         "checkers": checkers,
         "faults": earned.get("faults", {}),
         **({"tried_faults": msgspec.to_builtins(tried)} if tried else {}),
@@ -239,6 +241,7 @@ def error_row(
         "ops": 0,
         "seconds": None,
         "anomalies": [],
+        "kinds": [],
         "checkers": {},
         "faults": {},
     }
@@ -291,15 +294,26 @@ def _with_counts(names: Sequence[str]) -> list[str]:
 
 
 class LiveLine:
-    """Displays progress by redrawing one line on a terminal, or else by printing every 10 s."""
+    """Displays progress by redrawing one line on a terminal, or else by printing every 10 s.
 
-    def __init__(self, stream: TextIO = sys.stderr) -> None:
+    Args:
+        is_shared: whether other processes write to the same terminal, which prevents redrawing.
+        first_s: when the first line is printed, if lines are not redrawn.
+    """
+
+    def __init__(
+        self,
+        stream: TextIO = sys.stderr,
+        *,
+        is_shared: bool = False,
+        first_s: float = _LOG_INTERVAL_S,
+    ) -> None:
         self._stream = stream
-        self._is_terminal = stream.isatty()
+        self._is_terminal = stream.isatty() and not is_shared
         self._last_rate_s = 0.0
         self._last_completed = 0
         self._rate = 0.0
-        self._last_logged_s = 0.0
+        self._last_logged_s = first_s - _LOG_INTERVAL_S
         self._width = 0
 
     def __call__(self, state: Progress) -> None:
@@ -318,6 +332,11 @@ class LiveLine:
         elif time_s - self._last_logged_s >= _LOG_INTERVAL_S:
             self._last_logged_s = time_s
             self._write(text + "\n")
+
+    def print(self, text: str) -> None:
+        """Print text that stays above the line."""
+        self.clear()
+        self._write(text + "\n")
 
     def restart(self) -> None:
         """Reset the line for the next test, whose clock starts at 0."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from collections.abc import Callable, Iterable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn
 
@@ -110,6 +111,7 @@ def command(
     """
     from splitbrain.runner.capacity import capacity_warnings
     from splitbrain.runner.catalog import Parts
+    from splitbrain.runner.crash_reporter import reporting_crashes
     from splitbrain.runner.request import Request
 
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
@@ -129,10 +131,16 @@ def command(
     )
     for warning in capacity_warnings(parts, store):
         click.echo(f"warning {warning}", err=True)
+    if settings.get("stop_on_anomaly"):
+        from splitbrain.runner.follower import late_checkers_note
+
+        if late_note := late_checkers_note(test.workload):
+            click.echo(f"note    {late_note}", err=as_json or dry_run)
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return
-    _run_all(request, test, test_count, store, as_json=as_json)
+    with nullcontext() if test.spec.substrate == "sim" else reporting_crashes(store):
+        _run_all(request, test, test_count, store, as_json=as_json)
 
 
 def _stored_spec(settings: dict[str, Any]) -> TestSpec:

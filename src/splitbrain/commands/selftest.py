@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from splitbrain.commands import completers
-from splitbrain.commands.flags import DIRECTORY, JOBS, JSON, POSITIVE, SHRINK, STORE
+from splitbrain.commands.flags import DIRECTORY, JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.hunt import Screen
 from splitbrain.commands.output import exit_with, shrunk_text
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     short_help="Verify that hunts find minitikv's seeded bugs.",
     platforms=LINUX_AND_MACOS,
     groups={
-        "Search": ("--minutes", "--seed", "--shrink", "--jobs"),
+        "Search": ("--outside", "--load", "--minutes", "--seed", "--shrink", "--jobs"),
         "Output": ("--directory", "--results-dir", "--json"),
     },
     exit_codes={
@@ -36,9 +36,19 @@ if TYPE_CHECKING:
         1: "A bug was missed.",
         3: "The self-test was interrupted.",
     },
-    examples=("splitbrain selftest ack-on-append --minutes 2",),
+    examples=(
+        "splitbrain selftest ack-on-append --minutes 2",
+        "splitbrain selftest --outside --minutes 1",
+    ),
 )
 @click.argument("bugs", nargs=-1, metavar="[BUG ...]", shell_complete=completers.bugs)
+@click.option(
+    "--outside",
+    is_flag=True,
+    help="Count only the clients' history and node crashes, as in a hunt of an unmodified "
+    "database. This sets the option outside=true, and saves progress in the subdirectory outside/.",
+)
+@LOAD
 @click.option(
     "--minutes",
     type=POSITIVE,
@@ -69,6 +79,8 @@ if TYPE_CHECKING:
 @JSON
 def command(
     bugs: tuple[str, ...],
+    outside: bool,
+    load: tuple[str, ...],
     as_json: bool,
     jobs: int | None,
     minutes: float,
@@ -81,7 +93,7 @@ def command(
 
     Each BUG is enabled in turn, and a hunt searches for it with random workloads and faults. The
     hunt does not use any knowledge of how to trigger the bug. By default all bugs are tested; see
-    'splitbrain list bugs'.
+    'splitbrain list bugs'. A plugin that is passed to --load can add further bugs.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit
@@ -89,11 +101,12 @@ def command(
     from splitbrain.results.hunts import SelftestOutput
 
     catalogs = Catalogs()
-    bug_names = bugs_named(bugs, catalogs.of(()))
+    bug_names = bugs_named(bugs, catalogs.of(load))
+    directory = directory or store / "selftest"
     for reason in why_slow():
         click.echo(f"note: {reason}", err=True)
     screen = Trials(as_json=as_json)
-    with hunter(catalogs, screen, jobs) as hunt:
+    with hunter(catalogs, screen, jobs, load=load, outside=outside) as hunt:
 
         def hunt_for(bug: str, request: Request) -> HuntResult:
             screen.live.restart()
@@ -101,7 +114,7 @@ def command(
 
         trials = hunt_each(
             bug_names,
-            directory or store / "selftest",
+            directory / "outside" if outside else directory,
             limit_s=60 * minutes,
             seed=seed,
             shrink=shrink,

@@ -26,6 +26,10 @@ if TYPE_CHECKING:
     short_help="Reduce a failing run to a minimal test.",
     platforms=LINUX_AND_MACOS,
     exit_codes={0: "The anomaly was reproduced.", 4: "The anomaly could not be reproduced."},
+    groups={
+        "Search": ("--minutes", "--attempts", "--kind", "--load"),
+        "Output": ("--results-dir", "--json"),
+    },
     examples=("splitbrain shrink store/latest --minutes 2",),
 )
 @RUN
@@ -47,11 +51,24 @@ if TYPE_CHECKING:
     help="On real nodes, the maximum number of runs of each candidate test, and the number of runs "
     "that measure the failure rate.",
 )
+@click.option(
+    "--kind",
+    metavar="KIND",
+    default="",
+    help="Kind of anomaly that the smaller test must have, such as stale-read. Default: the most "
+    "harmful kind in the run.",
+)
 @STORE
 @LOAD
 @JSON
 def command(
-    run: Path, minutes: float, attempts: int, store: Path, load: tuple[str, ...], as_json: bool
+    run: Path,
+    minutes: float,
+    attempts: int,
+    kind: str,
+    store: Path,
+    load: tuple[str, ...],
+    as_json: bool,
 ) -> None:
     """Search for a smaller test that produces the same anomaly as the run in the directory RUN.
 
@@ -76,7 +93,7 @@ def command(
         live.show(text, time.monotonic() - start_s)
 
     result = shrink_run(
-        run, load, store, seconds=60 * minutes, attempts=attempts, progress=progress
+        run, load, store, seconds=60 * minutes, attempts=attempts, progress=progress, kind=kind
     )
     live.clear()
     shrunk = result.shrunk

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -13,17 +15,39 @@ import msgspec
 
 from splitbrain.commands.flags import FILE, JSON, LOAD, POSITIVE, STORE
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
-from splitbrain.commands.output import LiveLine, exit_with, sweep_row
-from splitbrain.errors import RequestError, SplitbrainError, UnknownName
+from splitbrain.commands.output import exit_with, sweep_row
+from splitbrain.commands.sweep_display import SweepDisplay
+from splitbrain.errors import CannotError, RequestError, SplitbrainError, UnknownName
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.application import Application
     from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.execution import Sweeper
+    from splitbrain.campaigns.sweep.execution import Driven, Sweeper
 
 _COUNT = click.IntRange(min=1)
-_NOT_REPEATED = ("attempt", "as_json", "junit", "minutes", "preload", "startup")
+_NOT_REPEATED = (
+    *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
+    *("depth", "jobs", "dry_run", "snapshot"),
+)
 _SETTINGS = (
+    (
+        "--depth",
+        click.Choice(["writes", "calls", "full"]),
+        "DEPTH",
+        (
+            "writes: the most damaging faults at each call that may write. calls: every fault at "
+            "every call of the test. full: also second faults and the startup. Default: full."
+        ),
+    ),
+    (
+        "--jobs",
+        str,
+        "N",
+        (
+            "Number of attempts that run at once, on copies of the application, or auto to follow "
+            "the free CPU and memory. Default: 1."
+        ),
+    ),
     (
         "--faults",
         str,
@@ -37,7 +61,7 @@ _SETTINGS = (
         "--minutes",
         POSITIVE,
         "MINUTES",
-        "Time limit. If attempts remain, the verdict is unknown. Default: 60.",
+        "Time limit for all attempts. If some remain, the verdict is unknown. Default: 60.",
     ),
     (
         "--recovery-s",
@@ -93,14 +117,14 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
         "Test": ("--act", "--check", "--attempt"),
         "Application": (
             *("--load", "--system", "--compose"),
-            *("--protect", "--setup", "--role", "--preload"),
+            *("--protect", "--setup", "--role", "--passive", "--preload", "--snapshot"),
         ),
-        "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup"),
+        "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup", "--dry-run"),
         "Output": ("--junit", "--results-dir", "--json"),
     },
     exit_codes={
         **VERDICT_EXIT_CODES,
-        0: "Valid: the check passed in every attempt.",
+        0: "Valid: the check passed in every attempt. Also the result of a dry run.",
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
     examples=("splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",),
@@ -156,6 +180,13 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     help="Declare a Compose service a program, a server or a setup. The calls of a declared server "
     "get no faults. Repeatable. Default: the role follows from what the service runs.",
 )
+@click.option(
+    "--passive",
+    multiple=True,
+    metavar="SERVICE",
+    help="A Compose service that works only while it handles a request, so that the sweep does not "
+    "wait for its silence. Repeatable.",
+)
 @_settings
 @click.option(
     "--exclude",
@@ -176,11 +207,22 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     "Default: yes.",
 )
 @click.option(
+    "--snapshot/--no-snapshot",
+    default=None,
+    help="Whether attempts may begin from the data that the programs' first start has left, so that "
+    "they do not repeat a migration. Default: yes.",
+)
+@click.option(
     "--attempt",
     "attempt",
     multiple=True,
     metavar="STEP",
     help="Make only this attempt, as printed by a failing sweep. Repeat the flag for each step.",
+)
+@click.option(
+    "--dry-run",
+    is_flag=True,
+    help="Stop after the recordings, and print the number of attempts and the projected time.",
 )
 @click.option(
     "--junit", type=FILE, help="Write the results to this file as JUnit XML. Default: no file."
@@ -199,7 +241,9 @@ def command(
     protect: tuple[str, ...],
     setup: tuple[str, ...],
     roles: tuple[str, ...],
+    passive: tuple[str, ...],
     attempt: tuple[str, ...],
+    dry_run: bool,
     junit: Path | None,
     store: Path,
     as_json: bool,
@@ -212,30 +256,42 @@ def command(
     """
     from splitbrain.campaigns.sweep.calls import Schedule
     from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.execution import Sweeper
+    from splitbrain.campaigns.sweep.copies import Copy, CopyCommand, take_connection
+    from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
     from splitbrain.campaigns.sweep.settings import SweepSettings
     from splitbrain.runner.evaluation import EXIT_CODES
 
-    test, live = CommandTest(actions, check), LiveLine(sys.stderr)
-    sweeper = Sweeper(
-        " | ".join(actions),
-        _application(load, system, compose, protect, setup, roles),
-        SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
-        store=store,
-        only=Schedule.parse(attempt) if attempt else None,
-        repeat=lambda texts: _repeat_command(ctx, texts),
-        progress=live.show,
-        kills_client=test.has_one_action,
-    )
-    try:
-        _run(sweeper, test)
-    except KeyboardInterrupt:
-        if sweeper.directory is None:
-            raise
-    finally:
-        live.clear()
+    connection = take_connection()
+    argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]
+    copy_command = CopyCommand(argv, Path.cwd(), dict(os.environ))  # before plugins change them
+    test = CommandTest(actions, check)
+    application = _application(load, system, compose, protect, setup, roles, passive)
+    if connection is not None:
+        with suppress(KeyboardInterrupt, EOFError), Copy(connection, application) as copy:
+            _run(copy, test)
+        return
+    with closing(SweepDisplay()) as display:
+        sweeper = Sweeper(
+            " | ".join(actions),
+            application,
+            SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
+            store=store,
+            only=Schedule.parse(attempt) if attempt else None,
+            repeat=lambda texts: _repeat_command(ctx, texts),
+            copy_command=copy_command,
+            display=display,
+            is_dry_run=dry_run,
+            kills_client=test.has_one_action,
+        )
+        try:
+            with sweeper:
+                _run(sweeper, test)
+        except KeyboardInterrupt:
+            if sweeper.directory is None:
+                raise
     _print(sweeper, junit, as_json=as_json)
-    exit_with(EXIT_CODES[sweeper.record.verdict or "unknown"])
+    if sweeper.record.reason != DRY_RUN:
+        exit_with(EXIT_CODES[sweeper.record.verdict or "unknown"])
 
 
 def _application(
@@ -245,9 +301,11 @@ def _application(
     protect: Sequence[str],
     setup: Sequence[str],
     roles: Sequence[str],
+    passive: Sequence[str],
 ) -> Application:
     if not compose:
-        for flag, values in {"--protect": protect, "--setup": setup, "--role": roles}.items():
+        flags = {"--protect": protect, "--setup": setup, "--role": roles, "--passive": passive}
+        for flag, values in flags.items():
             if values:
                 raise RequestError(f"{flag} requires --compose")
         return _stack_application(load, system)
@@ -266,7 +324,9 @@ def _application(
             raise RequestError(
                 f"--role gives {service} two roles: {declared[service]} and {role}"
             )
-    return ComposeApplication(compose, protect=protect, setup=setup, roles=declared)
+    return ComposeApplication(
+        compose, protect=protect, setup=setup, roles=declared, passive=passive
+    )
 
 
 def _stack_application(load: Sequence[str], system: str | None) -> Application:
@@ -292,17 +352,24 @@ def _stack_application(load: Sequence[str], system: str | None) -> Application:
     return StackApplication(stacks[name], catalog, name)
 
 
-def _run(sweeper: Sweeper, test: CommandTest) -> None:
-    with sweeper:
-        while sweeper.advance():
-            sweep, failure = sweeper.begin(), None
-            try:
-                test(sweep, sweeper.label)
-            except SplitbrainError:
+def _run(driven: Driven, test: CommandTest) -> None:
+    while driven.advance():
+        try:
+            driven.end(_failure_of(test, driven))
+        except CannotError as error:
+            if not driven.excuse(error):
                 raise
-            except Exception as error:  # noqa: BLE001 - the result of the attempt
-                failure = error
-            sweeper.end(failure)
+
+
+def _failure_of(test: CommandTest, driven: Driven) -> Exception | None:
+    sweep = driven.begin()
+    try:
+        test(sweep, driven.label)
+    except SplitbrainError:
+        raise
+    except Exception as error:  # noqa: BLE001 - the result of the attempt
+        return error
+    return None
 
 
 def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:

@@ -23,6 +23,7 @@ class Load(msgspec.Struct, kw_only=True, eq=False):
         nodes: the nodes whose clients work. If empty, all clients do.
         limit: the number of operations to invoke, or None for no limit.
         on_change: called after each change of the counts.
+        completed: the number of operations that have ended, whatever their outcome.
         served: the number of operations with a normal result, by the node of the client.
     """
 
@@ -32,6 +33,7 @@ class Load(msgspec.Struct, kw_only=True, eq=False):
     limit: int | None = None
     on_change: Callable[[], None] = lambda: None
     invoked: int = 0
+    completed: int = 0
     acknowledged_writes: int = 0
     served: Counter[str | None] = msgspec.field(default_factory=Counter)
 

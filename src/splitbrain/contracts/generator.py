@@ -103,4 +103,7 @@ class Generator(Protocol):
         """Return the next operation, PENDING if none is ready yet, or None if exhausted."""
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        """Return the generator to use after ``event``, which is an invocation or a completion."""
+        """Return the generator to use after ``event``, which is an invocation or a completion.
+
+        On real nodes, the history may record an invocation with a slightly later index and time.
+        """

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.contracts.spec import Scalar, ScheduledFault, TestSpec
 from splitbrain.env.coverage import CoveragePoint
 from splitbrain.history.history import History
+
+T = TypeVar("T")
 
 
 class Bug(msgspec.Struct, frozen=True, kw_only=True):
@@ -90,3 +94,13 @@ class Instrumented:
 def instruments_of(system: object) -> Instrumented:
     """Return the system if it is instrumented, and otherwise the empty defaults."""
     return system if isinstance(system, Instrumented) else Instrumented()
+
+
+def as_visible_in(system: T, spec: TestSpec) -> T:
+    """Return the system, or with ``outside``, a copy without checks, coverage points or timestamps."""
+    if not isinstance(system, Instrumented) or not OutsideOptions.of(spec).outside:
+        return system
+    visible: Any = copy.copy(system)
+    driver = msgspec.structs.replace(visible.driver, timestamps=False)
+    vars(visible).update(checks=frozenset(), places={}, driver=driver)
+    return visible  # type: ignore[no-any-return]

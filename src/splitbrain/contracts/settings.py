@@ -222,7 +222,8 @@ _ROWS = (
     Setting(
         "faults",
         NonEmptyStr,
-        "Inject faults at fixed times, from a JSON Lines file or a bundled schedule. Default: none.",
+        "Inject faults at fixed times, from a JSON Lines file or a bundled schedule. If there is "
+        "no such file, fault names are accepted as for --nemesis. Default: none.",
         metavar="FILE",
     ),
     Setting(

@@ -141,6 +141,15 @@ class ConsistencyOptions(Options, owner="consistency"):
     )
 
 
+class OutsideOptions(Options, owner="minitikv"):
+    outside: bool = option(
+        False,
+        "Test minitikv from outside, like an unmodified database: only the clients' history and "
+        "node crashes count. This turns off internal invariants, replica comparisons, dumps, "
+        "transaction timestamps, coverage points, trigger points and fail points.",
+    )
+
+
 class StallOptions(Options, owner="sim"):
     sim_stalls: tuple[str, ...] = option(
         ("all",),
@@ -173,5 +182,6 @@ class TestbedOptions(Options, owner="substrates"):
 OPTIONS = {
     **RunOptions.declarations(),
     **ConsistencyOptions.declarations(),
+    **OutsideOptions.declarations(),
     **TestbedOptions.declarations(),
 }

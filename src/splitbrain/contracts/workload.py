@@ -12,6 +12,7 @@ from splitbrain.checkers.final_reads import FinalReadScope
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.witness_keys import WitnessPlan
 from splitbrain.errors import HarnessError, Undetermined
 from splitbrain.history.op import Op
 
@@ -290,6 +291,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             ``every-node`` if it must do so on each node. Otherwise the verdict is unknown. The
             reads must be named ``read``, ``get`` or ``drain``, or be ``r`` steps of a ``txn``. If
             this is empty, each distinct final operation must succeed once.
+        witness_keys: set by the bundled workloads that overwrite their data. A workload that is
+            derived from one of them keeps its witness keys if it keeps its generator, client and
+            checkers.
+        final_wait_s: how long ``final_generator`` deliberately waits before its first operation.
     """
 
     name: str
@@ -306,3 +311,5 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     wait_s: float = 0.0
     extension: str = ""
     final_reads: FinalReadScope = ""
+    witness_keys: WitnessPlan | None = None
+    final_wait_s: float = 0.0

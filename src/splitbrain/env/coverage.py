@@ -61,6 +61,7 @@ class Visits:
             it.
         violations: the first violation of each invariant, by name.
         damaged: the nodes whose files a fault has modified. They may have lost any of their data.
+        is_thorough: whether costly invariants are checked at every step, instead of occasionally.
     """
 
     __slots__ = (
@@ -68,6 +69,7 @@ class Visits:
         "counts",
         "damaged",
         "declared",
+        "is_thorough",
         "node",
         "statements",
         "struck_ns",
@@ -84,6 +86,7 @@ class Visits:
         self.statements: dict[tuple[Hashable, ...], tuple[Any, str]] = {}
         self.violations: dict[str, Violation] = {}
         self.damaged: set[str] = set()
+        self.is_thorough = False
         self._shared: dict[Hashable, Any] = {}
 
     def shared(self, key: Hashable, make: Callable[[], T]) -> T:
@@ -180,6 +183,12 @@ def collect_coverage_points(*modules: ModuleType) -> Mapping[str, CoveragePoint]
 def watched() -> Visits | None:
     """Return the ``Visits`` of the simulation running in this thread, or None."""
     return _watched.visits
+
+
+def is_thorough() -> bool:
+    """Return whether this thread's simulation checks costly invariants at every step."""
+    visits = _watched.visits
+    return visits is not None and visits.is_thorough
 
 
 def watch(visits: Visits | None) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import mmap
 import os
 import sys
@@ -32,6 +33,18 @@ def resident_bytes(pid: int | None = None) -> int:
             return _on_windows(pid or os.getpid())
         return _on_linux(pid)
     return _from_ps(pid or os.getpid(), time.monotonic() // _PS_INTERVAL_S)
+
+
+def release_free_memory() -> None:
+    """Return the memory of discarded objects to the system, so that it is no longer measured."""
+    import ctypes
+
+    gc.collect()
+    if sys.platform == "linux":
+        with suppress(
+            OSError, AttributeError
+        ):  # only glibc keeps the memory, and has this function
+            ctypes.CDLL(None).malloc_trim(0)
 
 
 def _on_linux(pid: int | None) -> int:

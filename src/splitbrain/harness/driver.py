@@ -10,6 +10,12 @@
 Each phase after setup begins with a ``phase`` event in the history. The driver runs on the caller's
 event loop and reads the time only from the testbed. Even after an error, it heals all faults, stops
 all nodes and flushes the history.
+
+On real nodes, an operation's recorded interval must contain its request and its response, and little
+else. A worker therefore records the invocation just before it calls the client, and the completion
+just after. Each event gets its time and its index in one step, so their orders agree. The driver also
+starts only one operation per turn of the event loop. If the process cannot keep up, clients then
+wait before their invocations, instead of their responses waiting in the sockets.
 """
 
 from __future__ import annotations
@@ -25,9 +31,11 @@ from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.final_reads import FINAL_READS
+from splitbrain.checkers.first_write import CRASHES, may_write
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.checkers.saturation import SATURATION
 from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.services import RunningComposite
@@ -39,6 +47,7 @@ from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
 from splitbrain.harness.disk_ledger import DiskLedger
 from splitbrain.harness.final_operations import FinalProgress, Tracked
+from splitbrain.harness.garbage import short_collections
 from splitbrain.harness.generator.choice import any_of
 from splitbrain.harness.generator.lift import DONE, concat, lift
 from splitbrain.harness.generator.limits import cycle, until_ok
@@ -58,9 +67,11 @@ from splitbrain.harness.phases import (
     without_rate,
 )
 from splitbrain.harness.restarts import RestartCheck
+from splitbrain.harness.saturation import SaturationMeter
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
-from splitbrain.harness.workers import NemesisWorker, Worker, one_line
+from splitbrain.harness.witness_keys import WitnessKeys
+from splitbrain.harness.workers import ClientWorker, NemesisWorker, Worker, one_line
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import NEMESIS, Op
@@ -199,8 +210,12 @@ class _Driver:
         self._spec = setup.test.spec
         self._loop = asyncio.get_running_loop()
         self._now = setup.testbed.time_ns
+        self._is_real_time = self._spec.substrate != "sim"
+        self._meter = SaturationMeter()
         self._completions: deque[tuple[int, Op]] = deque()
         self._waker: asyncio.Future[None] | None = None
+        self._alarm: asyncio.TimerHandle | None = None
+        self._alarm_ns = 0
         self._failure: BaseException | None = None
         self._timer_lead_ns = 0.4 if self._spec.operations else 0.0
         """How much earlier timers are set. Event loops round up, but scripts need 1 ns precision."""
@@ -217,6 +232,7 @@ class _Driver:
             random=setup.run.random.child("harness").stream("generator"),
             record=self._record,
             nodes=setup.test.client_nodes,
+            defers_invocations=self._is_real_time,
         )
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
@@ -224,12 +240,15 @@ class _Driver:
         ledger = Ledger if setup.test.spec.substrate == "sim" else DiskLedger
         self._ledger = None if workload.durability is None else ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
+        self._witness_keys = WitnessKeys(setup, self._workers, lambda: self._is_stopped)
         self._concurrent_ops: dict[int, Op] = {}
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
         self._idle_workers: list[int] = []
         self._phase = "start"
         self._ready_ns: int | None = None
         self._heal_failed = False
+        self._has_ended = False
+        """Whether the workers were stopped. A client that ignored this must not add events."""
         self._progress = progress
         self._read_marks = read_marks
         self._active_marks: dict[str, Mapping[str, Any]] = {}
@@ -258,25 +277,41 @@ class _Driver:
     async def phases(self, stop: asyncio.Event | None, cut_short: asyncio.Event | None) -> None:
         """Create the workers, and run the main, heal and final phases."""
         setup = self.setup
-        self._workers.update(await setup.make_workers(self._finished, self._fail))
-        self._packages = setup.packages
-        self._nemesis_functions = setup.nemesis.functions
+        on_start = self._started if self._is_real_time else None
+        self._workers |= await setup.make_client_workers(self._finished, self._fail, on_start)
+        if not self._is_real_time:  # stored simulations depend on this order
+            await self._make_nemesis()
         for worker in self._workers.values():
             worker.start()
         self._watcher = self._loop.create_task(self._watch(cut_short), name="watch")
         if stop is not None:
             self._stopper = self._loop.create_task(self._await_stop(stop))
+        await self._witness_keys.write()
         restarts = None
         if setup.test.checks_restarts:
             restarts = RestartCheck(setup.testbed, setup.running.accepts_clients)
             await restarts.begin()
-        remaining = await self._main()
+        if self._is_real_time:
+            with short_collections():
+                # This comes last, so that no other step uses up the time before the first fault.
+                await self._make_nemesis()
+                self._workers[NEMESIS].start()
+                with self._meter.sampling():
+                    remaining = await self._main()
+        else:
+            remaining = await self._main()
         await self._heal()
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
         # A fault that was not healed can keep a node out, for example by having removed it.
         if not (self._is_stopped or self._heal_failed):
             await self._find_stuck_nodes(restarts, recovered_by_ns)
+
+    async def _make_nemesis(self) -> None:
+        setup = self.setup
+        self._workers[NEMESIS] = await setup.make_nemesis_worker(self._finished, self._fail)
+        self._packages = setup.packages
+        self._nemesis_functions = setup.nemesis.functions
 
     async def _find_stuck_nodes(self, restarts: RestartCheck | None, deadline_ns: int) -> None:
         def is_over() -> bool:
@@ -294,6 +329,10 @@ class _Driver:
         self._begin_phase("main")
         spec, workload = self._spec, self.setup.test.workload
         faults = [lift(package.generator) for package in self._packages]
+        final_generator = lift(workload.final_generator)
+        for op in self._witness_keys.side_effects:
+            event = self._interpreter.record_event(op, self._now())
+            final_generator = self._interpreter.notify(final_generator, event)
         now_ns = self._now()
         self._ready_ns = now_ns if self.setup.test.starts_programs else None
         shift_ns, end_ns = schedule_timing(spec, now_ns)
@@ -315,9 +354,10 @@ class _Driver:
         campaign = Campaign(
             work=work,
             faults=any_of(*faults, scheduled_faults(spec.schedule, shift_ns)),
-            final_generator=lift(workload.final_generator),
+            final_generator=final_generator,
             end_ns=end_ns,
             min_end_ns=min_end_ns,
+            write_awaited_until_ns=self._first_write_deadline_ns(now_ns),
         )
         # Operations that are still waiting for their effect must not delay the heal phase.
         try:
@@ -327,6 +367,18 @@ class _Driver:
         ended_campaign = self._interpreter.generator
         assert isinstance(ended_campaign, Campaign)
         return ended_campaign
+
+    def _first_write_deadline_ns(self, now_ns: int) -> int:
+        """Return until when random faults wait for a write that a crash could lose, or 0."""
+        spec = self._spec
+        if not self._is_real_time or spec.schedule or spec.operations:
+            return 0  # these must repeat at their recorded times
+        crashes = any(
+            fault in CRASHES for package in self._packages for fault in package.faults
+        )
+        if not (crashes and any(map(may_write, self.setup.test.workload.functions))):
+            return 0
+        return now_ns + round(min(spec.time_limit_s / 2, self.setup.recovery_s) * 1e9)
 
     async def _heal(self) -> None:
         self._begin_phase("heal")
@@ -389,15 +441,23 @@ class _Driver:
             unserved_mask = ended_recovery.unserved_mask
             if unserved_mask and self.setup.run.power and not self._is_stopped:
                 self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
-        if self._is_stopped or workload.final_generator is None:
+        if self._is_stopped:
             return
-        progress = await self._final_operations(clients(limit_rate(rate, final_generator)))
-        if not workload.final_reads:  # otherwise the operations show what is missing
-            self._final_shortfall = progress.shortfall()
-        await self._catch_up(rate, unserved_mask)
+        if workload.final_generator is not None:
+            operations = clients(limit_rate(rate, final_generator))
+            progress = await self._final_operations(operations, workload.final_wait_s)
+            if not workload.final_reads:  # otherwise the operations show what is missing
+                self._final_shortfall = progress.shortfall()
+            await self._catch_up(rate, unserved_mask)
+        await self._witness_keys.read(unserved_mask)
 
-    async def _final_operations(self, generator: Generator) -> FinalProgress:
-        """Run a generator for periods of ``recovery_s``, until it ends or stops making progress."""
+    async def _final_operations(
+        self, generator: Generator, wait_s: float = 0.0
+    ) -> FinalProgress:
+        """Run a generator for periods of ``recovery_s``, until it ends or stops making progress.
+
+        The first period is longer by ``wait_s``, the time for which the generator waits on purpose.
+        """
         limit = self._spec.concurrency * self._interpreter.count
         # Stored simulations must replay identically, and their operations were not paced.
         pause_ns = (
@@ -407,7 +467,8 @@ class _Driver:
         generator = Tracked(generator, progress)
         while True:
             begin_ns = self._now()
-            end_ns = begin_ns + round(self.setup.recovery_s * 1e9)
+            end_ns = begin_ns + round((wait_s + self.setup.recovery_s) * 1e9)
+            wait_s = 0.0
             await self._execute(Until(generator, end_ns))
             if self._is_stopped or not progress.continues(begin_ns, end_ns):
                 return progress
@@ -454,6 +515,7 @@ class _Driver:
             await setup.force_heal()
         for worker in self._workers.values():
             await worker.stop()
+        self._has_ended = True
         self._record_late_completions(failure)
         for op in (self._nemesis_op, *self._concurrent_ops.values()):
             self._record_fault(op, None)
@@ -472,6 +534,9 @@ class _Driver:
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
+        if saturation := self._meter.result():
+            value[SATURATION] = msgspec.structs.asdict(saturation)
+        value |= self._witness_keys.marker()
         stops = {
             "interrupted": self._is_interrupted,
             "crashed": self._is_decided,
@@ -557,6 +622,8 @@ class _Driver:
             kind = type(action)
             if kind is Invoke or kind is Pseudo:
                 self._dispatch(action, now)
+                if self._is_real_time:
+                    await asyncio.sleep(0)  # responses that have arrived go first
             elif kind is Done:
                 if not (await_concurrent and self._concurrent_ops):
                     return
@@ -579,6 +646,9 @@ class _Driver:
                 self._execute_concurrently(op, now)
                 return
             self._nemesis_op = op
+        elif self._director is not None and op.index >= 0:
+            # The gate must count the invocation before the next poll, and it counts recorded ones.
+            self._interpreter.start(thread, now)
         limit_ns = self.setup.nemesis_limit_ns if thread == NEMESIS else self.setup.op_limit_ns
         self._workers[thread].give(op, now + limit_ns if op.index >= 0 else 1 << 62)
 
@@ -618,8 +688,21 @@ class _Driver:
         self._record_fault(invocation, event)
         self._open_faults.forget_one_shots(self._nemesis_functions)
 
+    def _started(self, thread: int) -> Op:
+        if self._has_ended:
+            raise asyncio.CancelledError
+        try:
+            return self._interpreter.start(thread, self._now())
+        except Exception as exc:
+            # The worker would take any other exception for an error of its client.
+            self._fail(exc)
+            raise HarnessError(one_line(exc)) from exc
+
     def _finished(self, thread: int, op: Op) -> None:
-        self._completions.append((thread, op))
+        if self._is_real_time and thread >= 0 and not self._has_ended:
+            self._complete(thread, op)
+        else:
+            self._completions.append((thread, op))
         self._wake()
 
     async def _wait(self, until_ns: int | None) -> None:
@@ -627,17 +710,33 @@ class _Driver:
             return
         waker = self._waker = self._loop.create_future()
         timer = None
-        if until_ns is not None:
-            # Wait at least a microsecond, or an event loop that rounds down would keep waking too
-            # early.
-            delay_s = max((until_ns - self._now() - self._timer_lead_ns) / 1e9, 1e-6)
-            timer = self._loop.call_later(delay_s, self._wake)
+        if until_ns is not None and self._is_real_time:
+            self._set_alarm(until_ns)
+        elif until_ns is not None:
+            timer = self._loop.call_later(self._delay_s(until_ns), self._wake)
         try:
             await waker
         finally:
             self._waker = None
             if timer is not None:
                 timer.cancel()
+
+    def _delay_s(self, until_ns: int) -> float:
+        # Wait at least a microsecond, or an event loop that rounds down would keep waking too early.
+        return max((until_ns - self._now() - self._timer_lead_ns) / 1e9, 1e-6)
+
+    def _set_alarm(self, until_ns: int) -> None:
+        """Wake at this time or earlier. Keeping an earlier timer is cheaper than replacing it."""
+        if self._alarm is not None:
+            if self._alarm_ns <= until_ns:
+                return
+            self._alarm.cancel()
+        self._alarm_ns = until_ns
+        self._alarm = self._loop.call_later(self._delay_s(until_ns), self._on_alarm)
+
+    def _on_alarm(self) -> None:
+        self._alarm = None
+        self._wake()
 
     def _wake(self) -> None:
         waker = self._waker
@@ -695,6 +794,7 @@ class _Driver:
                 self._record_crashes(self.setup.testbed.crashes())
                 self._record_violations()
                 now = self._now()
+                self._record_slow_connections(now)
                 for worker in self._workers.values():
                     if worker.deadline_ns <= now:
                         worker.expire(OVERDUE)
@@ -707,6 +807,13 @@ class _Driver:
                     self._end_main_phase()
         except Exception as exc:  # noqa: BLE001  # aborts the test
             self._fail(exc)
+
+    def _record_slow_connections(self, now: int) -> None:
+        """Record the invocations of clients that are still connecting, since they are unavailable."""
+        for thread in self._interpreter.deferred_threads:
+            worker = self._workers[thread]
+            if isinstance(worker, ClientWorker) and worker.client is None:
+                self._interpreter.start(thread, now)
 
     def progress(self) -> Progress:
         return Progress(

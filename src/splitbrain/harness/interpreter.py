@@ -17,6 +17,10 @@ concurrent with one that starts later. The interpreter follows these rules:
 - ``sleep`` and ``log`` occupy a thread, but are not recorded.
 - Events have consecutive indexes and non-decreasing times. Each event is recorded before the
   generator receives it, so the history is complete even if the generator fails.
+
+On real nodes, a client's invocation is *deferred*: it is recorded when its worker calls ``start``,
+just before the request. The generator must receive it before the next poll, and so gets the index and
+the time that it would have had without the delay.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ _POLL_DELAY_MAX_NS = 16 * _MILLISECOND
 
 
 class Invoke(msgspec.Struct, frozen=True):
-    """Run ``op``, which is already recorded, on ``thread``, and then call ``complete``."""
+    """Run ``op`` on ``thread``, and then call ``complete``. It is recorded, unless deferred."""
 
     thread: int
     op: Op
@@ -84,6 +88,7 @@ class Interpreter:
         record: Callable[[Op], None],
         nodes: tuple[str, ...] = (),
         nemesis: bool = True,
+        defers_invocations: bool = False,
     ) -> None:
         self.generator = generator
         self.test = test
@@ -99,6 +104,9 @@ class Interpreter:
         self._processes = start_context.processes
         self._now = 0
         self._in_flight: dict[int, Op] = {}
+        self._defers_invocations = defers_invocations
+        self._deferred: dict[int, int] = {}
+        """The threads whose invocation is not recorded yet, with its index in a script, or -1."""
         self._released_count = 0
         self._offer: Emit | None = None
         self._poll_delay_ns = _MILLISECOND
@@ -107,6 +115,11 @@ class Interpreter:
     def outstanding_count(self) -> int:
         """The number of operations that have not completed, including released ones."""
         return len(self._in_flight) + self._released_count
+
+    @property
+    def deferred_threads(self) -> tuple[int, ...]:
+        """The threads whose invocation is not recorded yet."""
+        return tuple(self._deferred)
 
     def op_in_flight(self, thread: int) -> Op | None:
         return self._in_flight.get(thread)
@@ -148,8 +161,25 @@ class Interpreter:
             return WaitUntil(offer.op.time_ns)
         return self._dispatch(offer, now)
 
+    def start(self, thread: int, now_ns: int) -> Op:
+        """Record the thread's invocation if it is still deferred, and return it for the client."""
+        op = self._in_flight[thread]
+        script_index = self._deferred.pop(thread, None)
+        if script_index is None:
+            return op
+        event = Op(
+            index=self.count, time_ns=self._advance_clock(now_ns), process=op.process,
+            type="invoke", f=op.f, key=op.key, value=op.value, node=op.node, ext=op.ext,
+        )  # fmt: skip
+        self._record(event)
+        self.count += 1
+        op = self._in_flight[thread] = _for_client(event, script_index)
+        return op
+
     def complete(self, thread: int, op: Op, now_ns: int) -> Op:
         """Complete the thread's operation with ``op``, and return the event as recorded."""
+        if thread in self._deferred:  # it ended before its request
+            self.start(thread, now_ns)
         now = self._advance_clock(now_ns)
         invocation = self._in_flight.pop(thread, None)
         if invocation is None:
@@ -203,6 +233,10 @@ class Interpreter:
         self.count += 1
         return event
 
+    def notify(self, generator: Generator, event: Op) -> Generator:
+        """Pass an event to a generator that is not running yet."""
+        return generator.update(self.test, self._context(), event)
+
     def _advance_clock(self, now_ns: int) -> int:
         if now_ns > self._now:
             self._now = now_ns
@@ -227,24 +261,25 @@ class Interpreter:
             node = op.node
             if node is None and thread >= 0 and self._nodes:
                 node = self._nodes[thread % len(self._nodes)]
+            is_deferred = self._defers_invocations and thread >= 0
+            index = self.count + len(self._deferred) if is_deferred else self.count
             op = Op(
-                index=self.count, time_ns=now, process=process,
+                index=index, time_ns=now, process=process,
                 type="invoke" if thread >= 0 else "info", f=op.f, key=op.key, value=op.value,
                 node=node, ext=op.ext,
             )  # fmt: skip
-            self._record(op)
-            self.count += 1
+            if is_deferred:
+                self._deferred[thread] = offer.op.index
+            else:
+                self._record(op)
+                self.count += 1
         self._free_mask &= ~(1 << (thread + 1))
         self._in_flight[thread] = op
         self.generator = offer.next
         self._update_generator(op)
         if is_pseudo:
             return Pseudo(thread, op)
-        # Clients vary their behavior by the index, so a scripted operation keeps its original
-        # index.
-        if offer.op.index >= 0:
-            op = msgspec.structs.replace(op, index=offer.op.index)
-        return Invoke(thread, op)
+        return Invoke(thread, _for_client(op, offer.op.index))
 
     def _update_generator(self, event: Op) -> None:
         """Pass the event to the generator, and discard the generator's previous offer."""
@@ -258,3 +293,8 @@ class Interpreter:
             raise
         except Exception as exc:
             raise generator_error(generator, ctx, "update", event, exc) from exc
+
+
+def _for_client(op: Op, script_index: int) -> Op:
+    """Give a scripted operation its original index, because clients vary their behavior by it."""
+    return op if script_index < 0 else msgspec.structs.replace(op, index=script_index)

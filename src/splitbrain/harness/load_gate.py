@@ -73,6 +73,7 @@ class LoadGate:
             if (load := self._loads_by_process.pop(op.process, None)) is None:
                 return
             code = (op.error or "").partition(":")[0]
+            load.completed += 1
             load.served[op.node] += op.type == "ok" or code in self._answers
             load.acknowledged_writes += op.type == "ok" and is_write(op)
         elif (load := self._load) is None:

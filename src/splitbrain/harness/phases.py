@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.durability import Ledger
+from splitbrain.checkers.first_write import is_write
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit
@@ -54,6 +55,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         relief_from_ns: unless 0, few operations are in flight during every second period after this
             time. Clients that retry can otherwise keep a system overloaded forever. The other
             periods let many clients time out and reconnect at once.
+        write_awaited_until_ns: no fault starts before this time. The first acknowledged write
+            resets it to 0.
     """
 
     work: Generator
@@ -65,6 +68,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     ends_when_served: bool = False
     served_rest: bool = False
     relief_from_ns: int = 0
+    write_awaited_until_ns: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """Return the next client or nemesis operation, whichever is earlier."""
@@ -80,7 +84,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
                 work = PENDING
         faults: Offer = None
         nemesis = ctx.restrict(NEMESIS_ONLY)
-        if nemesis.free_mask:
+        if nemesis.free_mask and ctx.time_ns >= self.write_awaited_until_ns:
             faults = self.faults.op(test, nemesis)
         # The nemesis wins ties. Clients without a rate limit are always due, and would starve it.
         if (
@@ -119,6 +123,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             ends_when_served=self.ends_when_served,
             served_rest=self.served_rest,
             relief_from_ns=self.relief_from_ns,
+            write_awaited_until_ns=self.write_awaited_until_ns,
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
@@ -126,6 +131,9 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         if event.process == NEMESIS:
             faults = self.faults.update(test, ctx.restrict(NEMESIS_ONLY), event)
             return self._copy_with(self.work, faults, self.final_generator, self.unserved_mask)
+        if self.write_awaited_until_ns and event.type == "ok" and is_write(event):
+            released = msgspec.structs.replace(self, write_awaited_until_ns=0)
+            return released.update(test, ctx, event)
         clients = ctx.restrict(CLIENTS)
         work = self.work.update(test, clients, event)
         final_generator = self.final_generator.update(test, clients, event)

@@ -22,7 +22,14 @@ from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import CannotError, HarnessError, NodeFailed, SplitbrainError, mistake_in
 from splitbrain.harness.heal import heal_and_restart
-from splitbrain.harness.workers import ClientWorker, NemesisWorker, OnFinished, Worker, one_line
+from splitbrain.harness.workers import (
+    ClientWorker,
+    NemesisWorker,
+    OnFinished,
+    OnStart,
+    Worker,
+    one_line,
+)
 from splitbrain.history.op import NEMESIS, Op
 
 LINK_DIAGNOSIS = "link-diagnosis"
@@ -209,10 +216,13 @@ class Setup:
         diagnose = getattr(self.testbed, "diagnose_links", None)
         return (diagnose and await self._try_step("examining the links", diagnose)) or ""
 
-    async def make_workers(
-        self, on_finished: OnFinished, on_failure: Callable[[BaseException], None]
+    async def make_client_workers(
+        self,
+        on_finished: OnFinished,
+        on_failure: Callable[[BaseException], None],
+        on_start: OnStart | None = None,
     ) -> dict[int, Worker]:
-        """Open and set up a client for each worker, and create the fault packages."""
+        """Open and set up a client for each worker."""
         test, nodes = self.test, self.test.client_nodes
         opener = self.running.openers.get(test.workload.vocabulary)
         if opener is None:
@@ -229,7 +239,7 @@ class Setup:
             if self._client_proxy and any(service.is_proxy for service in self._services):
                 self._client_proxy.redirect(thread, self.testbed.client_address(node))
             worker = ClientWorker(
-                thread, on_finished, on_failure, factory, node, self._client_proxy
+                thread, on_finished, on_failure, factory, node, self._client_proxy, on_start
             )
             self._clients.append(worker)
             workers[thread] = worker
@@ -240,11 +250,16 @@ class Setup:
         settle = getattr(self.testbed, "settle", None)
         if settle is not None:
             await settle()
+        return workers
+
+    async def make_nemesis_worker(
+        self, on_finished: OnFinished, on_failure: Callable[[BaseException], None]
+    ) -> Worker:
+        """Create and set up the fault packages. Their random schedules count from this time."""
         self._make_nemesis()
         self._nemesis_ready = True
         await self._run_step("nemesis setup", self.nemesis.setup())
-        workers[NEMESIS] = NemesisWorker(NEMESIS, on_finished, on_failure, self.nemesis)
-        return workers
+        return NemesisWorker(NEMESIS, on_finished, on_failure, self.nemesis)
 
     async def _open_client(self, worker: ClientWorker) -> None:
         try:

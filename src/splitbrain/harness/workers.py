@@ -20,6 +20,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checkers.unhandled import DECLARED, error_class
 from splitbrain.contracts.clients import ROUTE, ClientProxy
 from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.workload import Client
@@ -34,6 +35,7 @@ from splitbrain.harness.validate import (
 from splitbrain.history.op import Op
 
 OnFinished = Callable[[int, Op], None]
+OnStart = Callable[[int], Op]
 OnFailure = Callable[[BaseException], None]
 
 NEVER_NS = 1 << 62
@@ -69,7 +71,7 @@ def _observation_ext(code: str, observed: object) -> dict[str, Any]:
 def _with_writable_ext(completion: Any) -> Any:
     """Make a completion's ``ext`` serializable if the client put ``NOT_REPORTED`` in it."""
     ext = getattr(completion, "ext", None)
-    if not isinstance(ext, Mapping) or ext.get("observed") is not NOT_REPORTED:
+    if ext is None or not isinstance(ext, Mapping) or ext.get("observed") is not NOT_REPORTED:
         return completion
     other_fields = {name: value for name, value in ext.items() if name != "observed"}
     code = str(completion.error).partition(":")[0]
@@ -133,7 +135,9 @@ class Worker:
             while True:
                 op = self._op = await self._inbox
                 self._inbox = loop.create_future()
-                completion = self._after_expiry(op, await self._execute(op))
+                completion = await self._execute(op)
+                if self._expiry_reason is not None:
+                    completion = self._after_expiry(op, completion)
                 self._op = None
                 self.deadline_ns = NEVER_NS
                 self._on_finished(self.thread, completion)
@@ -161,7 +165,11 @@ class Worker:
             reason, self._expiry_reason = self._expiry_reason, None
             return _completion(op, "info", reason)
         except Exception as exc:  # noqa: BLE001  # any other exception: outcome unknown
-            return _completion(op, "info", one_line(exc), mistake_ext(exc))
+            return _completion(op, "info", one_line(exc), self._error_ext(exc, one_line(exc)))
+
+    def _error_ext(self, exc: Exception, error: str) -> dict[str, Any]:
+        """Return the ``ext`` of a completion whose ``error`` describes an exception."""
+        return mistake_ext(exc)
 
     def _after_expiry(self, op: Op, completion: Op) -> Op:
         """Correct the completion if the client caught the cancellation from ``expire``.
@@ -201,6 +209,7 @@ class ClientWorker(Worker):
 
     Args:
         proxy: the proxies through which the client connects, if the run has client faults.
+        on_start: called just before the request. It records the invocation, and returns it.
     """
 
     def __init__(
@@ -211,12 +220,14 @@ class ClientWorker(Worker):
         factory: Client,
         node: str,
         proxy: ClientProxy | None = None,
+        on_start: OnStart | None = None,
     ) -> None:
         super().__init__(thread, on_finished, on_failure)
         self.node = node
         self.client: Client | None = None
         self._factory = factory
         self._proxy = proxy
+        self._on_start = on_start
         self._route = None if proxy is None else proxy.route(thread)
 
     async def _run(self) -> None:
@@ -252,12 +263,34 @@ class ClientWorker(Worker):
             except HarnessError:
                 raise
             except Exception as exc:  # noqa: BLE001  # the operation was never sent
+                self._start(op)
                 # Without a pause, a node that refuses connections would be retried in a busy loop.
                 await asyncio.sleep(_REOPEN_PAUSE_S)
-                return _completion(op, "fail", f"no-client: {one_line(exc)}", mistake_ext(exc))
+                error = f"no-client: {one_line(exc)}"
+                return _completion(op, "fail", error, self._error_ext(exc, error))
+        op = self._start(op)
         if self._proxy is None:
             return await self._call(client, op)
         return await self._proxy.execute(self.thread, op, partial(self._call, client, op))
+
+    def _start(self, op: Op) -> Op:
+        return op if self._on_start is None else self._on_start(self.thread)
+
+    async def execute_unrecorded(self, op: Op, limit_s: float) -> Op:
+        """Execute an operation in the caller's task, outside the history. The worker must be idle."""
+        on_start, self._on_start = self._on_start, None
+        token = ROUTE.set(self._route)
+        try:
+            async with asyncio.timeout(limit_s):
+                completion = await self._execute(op)
+        except TimeoutError:
+            completion = _completion(op, "info", f"timeout: no response within {limit_s:g} s")
+        finally:
+            ROUTE.reset(token)
+            self._on_start = on_start
+        if completion.type == "info":
+            await self.close()
+        return completion
 
     async def _call(self, client: Client, op: Op) -> Op:
         try:
@@ -266,8 +299,18 @@ class ClientWorker(Worker):
         except Undecodable as exc:
             return _completion(op, "fail", " ".join(str(exc).split()), exc.ext)
         except Definite as exc:
-            ext = {**_observation_ext(exc.code, exc.observed), **mistake_ext(exc)}
-            return _completion(op, "fail", " ".join(str(exc).split()), ext)
+            error = " ".join(str(exc).split())
+            ext = {**_observation_ext(exc.code, exc.observed), **self._error_ext(exc, error)}
+            return _completion(op, "fail", error, ext)
+
+    def _error_ext(self, exc: Exception, error: str) -> dict[str, Any]:
+        if mistake := mistake_ext(exc):
+            return mistake
+        # A new field would change the history of a stored simulation, which has no ``on_start``.
+        is_simulated = self._on_start is None
+        if is_simulated or not isinstance(exc, Definite | Undetermined):
+            return {}
+        return {} if error_class(error) is None else {DECLARED: True}
 
     async def _after_info(self) -> None:
         await self.close()

@@ -1,4 +1,4 @@
-"""Reads list-append transactions from JSON Lines straight into columns.
+"""Reads list-append transactions from JSON Lines or EDN straight into columns.
 
 This accepts only a file that needs no sorting, note or error message, and whose elements are
 integers. ``formats.read`` reads any other.
@@ -10,8 +10,8 @@ import os
 import struct
 from bisect import bisect
 from collections import defaultdict
-from collections.abc import Callable
-from functools import cache
+from collections.abc import Callable, Sequence
+from functools import cache, partial
 from itertools import chain, count
 from pathlib import Path
 from typing import Any, Final, Literal
@@ -19,11 +19,16 @@ from typing import Any, Final, Literal
 import msgspec
 import numpy as np
 
+from splitbrain.errors import MalformedFile
+from splitbrain.history.edn_blocks import read_blocks
+from splitbrain.history.edn_data import EdnError
 from splitbrain.history.event_order import is_file_order
+from splitbrain.history.file_events import ProcessNames
 from splitbrain.history.history import TYPE_CODES, Mispaired, pair_events
 from splitbrain.history.jsonl import line_blocks, ops_of_lines
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.history.tables import Accesses, Ints, TableHistory
+from splitbrain.history.text import open_text
 
 
 class _Read(msgspec.Struct, array_like=True, tag="r", forbid_unknown_fields=True, gc=False):
@@ -52,6 +57,7 @@ class _Event(msgspec.Struct, forbid_unknown_fields=True, gc=False):
 
 
 _DECODE: Final = msgspec.json.Decoder(_Event).decode_lines
+_EDN_BLOCK: Final = 1000
 _INVOKE, _OK, _FAIL = (TYPE_CODES[name] for name in ("invoke", "ok", "fail"))
 
 
@@ -67,43 +73,67 @@ def require(condition: Any) -> None:
 class _File:
     """The columns of a file's events and micro-operations, in file order."""
 
-    def __init__(self, path: str | os.PathLike[str]) -> None:
+    def __init__(self) -> None:
         self.keys: dict[Any, int] = defaultdict(count().__next__)
         self.notable: list[Op] = []
         self.others: list[int] = []
         """The events that are not transactions."""
-        self.blocks: list[bytes] = []
+        self.blocks: list[Callable[[], Sequence[Op]]] = []
+        """For each block, a function that decodes its events."""
         self.starts = [0]
         self._columns: dict[str, list[Ints]] = defaultdict(list)
-        with Path(path).open("rb", buffering=0) as file:
-            for block in line_blocks(file):
-                self._add(block)
-        require(self.starts[-1] > 0)
 
     def column(self, name: str) -> Ints:
         return np.concatenate(self._columns.pop(name))
 
-    def _add(self, block: bytes) -> None:
-        try:
-            events = _DECODE(block)
-        except msgspec.ValidationError:
-            events = [
-                self._event(*it) for it in enumerate(ops_of_lines(block), self.starts[-1])
-            ]
-        self.blocks.append(block)
+    def read_jsonl(self, path: str | os.PathLike[str]) -> None:
+        with Path(path).open("rb", buffering=0) as file:
+            for block in line_blocks(file):
+                try:
+                    events = _DECODE(block)
+                except msgspec.ValidationError:
+                    ops = enumerate(ops_of_lines(block), self.starts[-1])
+                    events = [self._event(position, op) for position, op in ops]
+                times = [
+                    event.time if event.time_ns == -1 else event.time_ns for event in events
+                ]
+                self._add(events, [event.index for event in events], times)
+                self.blocks.append(partial(ops_of_lines, block))
+
+    def read_edn(self, path: str | os.PathLike[str], *, keep_text: bool) -> None:
+        micros = tuple[_Read | _Append, ...]  # plain values are never tuples
+        with open_text(path) as file:
+            for block in read_blocks(
+                file, ProcessNames(), keep_text=False, size=_EDN_BLOCK, preferred=micros
+            ):
+                events = [
+                    op
+                    if type(op.value) is tuple and op.f == "txn"
+                    else self._event(op.index, op)
+                    for op in block.ops
+                ]
+                self._add(events, block.indexes, [op.time_ns for op in block.ops])
+                self.blocks.append(block.packed(keep_text=keep_text))
+
+    def _add(self, events: Sequence[Any], indexes: list[int], times: list[int]) -> None:
+        """Add events that have the ``process``, ``type``, ``value`` and ``error`` of ``_Event``."""
+        if "ok" in [event.type for event in events if event.error is not None]:
+            raise Irregular
         self.starts.append(self.starts[-1] + len(events))
-        micros, keys = [micro for it in events for micro in it.value], self.keys
-        values = [it.value for it in micros]
+        micros, keys = [micro for event in events for micro in event.value], self.keys
+        values = [micro.value for micro in micros]
         columns = {
-            "index": [it.index for it in events],
-            "time": [it.time if it.time_ns == -1 else it.time_ns for it in events],
-            "process": [it.process for it in events],
-            "type": [TYPE_CODES[it.type] for it in events],
-            "size": [len(it.value) for it in events],
-            "key": [keys[it.key] for it in micros],
-            "length": [-1 if type(it) is int else len(it or ()) for it in values],  # type: ignore[arg-type]
-            "appended": [it for it in values if type(it) is int],
-            "read": list(chain.from_iterable([it for it in values if type(it) is tuple])),
+            "index": indexes,
+            "time": times,
+            "process": [event.process for event in events],
+            "type": [TYPE_CODES[event.type] for event in events],
+            "size": [len(event.value) for event in events],
+            "key": [keys[micro.key] for micro in micros],
+            "length": [-1 if type(value) is int else len(value or ()) for value in values],
+            "appended": [value for value in values if type(value) is int],
+            "read": list(
+                chain.from_iterable([value for value in values if type(value) is tuple])
+            ),
         }
         for name, numbers in columns.items():
             self._columns[name].append(
@@ -130,6 +160,7 @@ class AppendTable(TableHistory):
     """
 
     def __init__(self, file: _File) -> None:
+        require(file.starts[-1] > 0)
         require(is_file_order(file.column("index").tolist(), file.column("time").tolist()))
         require(len(set(map(type, file.keys))) == 1)
         process, kind, size, key, length = map(
@@ -172,10 +203,20 @@ class AppendTable(TableHistory):
         self.elements, self.first = file.column("read"), (np.cumsum(length) - length)[done]
 
 
-def read_appends(path: str | os.PathLike[str]) -> AppendTable | None:
+def read_appends(
+    path: str | os.PathLike[str], format_: str = "jsonl", *, keep_text: bool = True
+) -> AppendTable | None:
+    """Return None if the file needs the general reader. The arguments are as in ``formats.read``."""
+    file = _File()
     try:
-        return AppendTable(_File(path))
+        if format_ == "edn":
+            file.read_edn(path, keep_text=keep_text)
+        else:
+            file.read_jsonl(path)
+        return AppendTable(file)
     except (Irregular, Mispaired, msgspec.MsgspecError, struct.error, UnicodeError, OSError):
+        return None
+    except (EdnError, MalformedFile):
         return None
 
 
@@ -194,7 +235,7 @@ def _partners(process: Ints, kind: Ints, faults: list[Op]) -> Ints:
 
 
 def _events(file: _File) -> Callable[[int], Op]:
-    decoded = cache(lambda number: ops_of_lines(file.blocks[number]))
+    decoded = cache(lambda number: file.blocks[number]())
 
     def event(index: int) -> Op:
         number = bisect(file.starts, index) - 1

@@ -20,27 +20,25 @@ it from the invocations of reads.
 from __future__ import annotations
 
 import os
+from array import array
 from collections.abc import Iterable, Iterator
 from itertools import count, islice
+from operator import eq
 from pathlib import Path
 from typing import Any, Final, TextIO
 
+import msgspec
+
 from splitbrain.errors import HostError, MalformedFile
-from splitbrain.history.edn_data import EdnError, Reader, Token, plain
-from splitbrain.history.edn_ops import (
-    LINE,
-    line_of_op,
-    op_of_value,
-    original_index,
-    quick_op,
-    quick_original_index,
-    reindexed,
-)
+from splitbrain.history.edn_blocks import read_blocks
+from splitbrain.history.edn_data import EdnError, Reader, plain
+from splitbrain.history.edn_ops import line_of_op as line_of_op
+from splitbrain.history.edn_ops import lines_of_ops, reindexed
 from splitbrain.history.file_events import (
-    NO_PROCESS,
     FileEvents,
     ProcessNames,
     in_file_order,
+    renumbered,
     with_invocations,
     with_processes,
 )
@@ -78,18 +76,29 @@ def read_edn(path: str | os.PathLike[str], *, independent: bool = False) -> Hist
     return in_file_order(split_tuples(source) if independent else source)
 
 
-def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
+def gather_edn(path: str | os.PathLike[str], *, keep_text: bool = True) -> FileEvents:
     """Read the operations of a file, in file order.
+
+    Args:
+        keep_text: whether the ops must be able to restore their maps exactly. A check does not
+            need this, and it takes most of the time and memory.
 
     Raises:
         MalformedFile: the file is not valid EDN, or a map is not an operation.
     """
-    lines: list[int] = []
+    lines = array("q")
     indexes: list[int] = []
     names = ProcessNames()
+
+    def events(file: TextIO) -> Iterator[Op]:
+        for block in read_blocks(file, names, keep_text=keep_text):
+            lines.extend(block.lines)
+            indexes.extend(block.indexes)
+            yield from block.ops
+
     try:
         with open_text(path) as file:
-            ops = list(with_processes(_ops(Reader(file), lines, indexes, names), names))
+            ops = list(with_processes(events(file), names))
     except UnicodeDecodeError:
         read_text(path)  # raises an error that includes the line number
         raise
@@ -98,71 +107,38 @@ def gather_edn(path: str | os.PathLike[str]) -> FileEvents:
     except Mispaired as error:
         raise MalformedFile(path, lines[error.position], error.problem) from error
     notes = names.assign_numbers(ops)
-    return with_invocations(
+    source = with_invocations(
         FileEvents(
             path=path,
             notes=notes,
             ops=ops,
             line_at=lines.__getitem__,
             indexes=indexes,
-            renumber=reindexed,
+            renumber=reindexed if keep_text else renumbered,
         )
     )
+    if source.ops is ops and all(map(eq, indexes, count())):
+        return msgspec.structs.replace(source, indexes=None)  # saves several passes
+    return source
 
 
-def gather_edn_blocks(path: str | os.PathLike[str]) -> Iterator[FileEvents]:
+def gather_edn_blocks(
+    path: str | os.PathLike[str], *, keep_text: bool = False
+) -> Iterator[FileEvents]:
     """Read a file a few thousand events at a time. A process without a number stays negative.
 
     Raises:
         EdnError, UnicodeDecodeError: the file is malformed.
     """
-    lines: list[int] = []
-    indexes: list[int] = []
     with open_text(path) as file:
-        ops = _ops(Reader(file), lines, indexes, ProcessNames())
-        while block := list(islice(ops, _BATCH)):
+        for block in read_blocks(file, ProcessNames(), keep_text=keep_text, size=_BATCH):
             yield FileEvents(
-                path=path, ops=block, line_at=lines[:].__getitem__, indexes=indexes[:]
+                path=path,
+                ops=block.ops,
+                line_at=block.lines.__getitem__,
+                indexes=block.indexes,
+                renumber=reindexed if keep_text else renumbered,
             )
-            del lines[:], indexes[:]
-
-
-def _ops(
-    reader: Reader, lines: list[int], indexes: list[int], names: ProcessNames
-) -> Iterator[Op]:
-    """Yield the ops, appending each one's line to ``lines`` and its file index to ``indexes``.
-
-    The ops are the top-level values, or the elements of the first value if it is a vector or list.
-    """
-
-    def number(name: str) -> int:
-        return names.number(name) if name else NO_PROCESS
-
-    token = reader.significant()
-    closer: Token | None = None
-    opening_line = reader.line
-    if token in (("open", "["), ("open", "(")):
-        closer = ("close", "]" if token == ("open", "[") else ")")
-        token = reader.significant()
-    positions = count()
-    while token is not None and token != closer:
-        index, line = next(positions), reader.line
-        lines.append(line)
-        text = reader.ahead(LINE) if token == ("open", "{") else None
-        op = None if text is None else quick_op(text, index)
-        if text is not None and op is not None:
-            reader.skip(text)
-            indexes.append(index if op.ext is None else quick_original_index(text))
-        else:
-            value = reader.value(token)
-            op = op_of_value(value, index, line, number)
-            indexes.append(original_index(value))
-        yield op
-        token = reader.significant()
-    if closer is not None and token is None:
-        raise EdnError(opening_line, "the opening bracket of the history is never closed")
-    if closer is not None and reader.significant() is not None:
-        raise EdnError(reader.line, "unexpected text after the history's closing bracket")
 
 
 def write_edn(path: str | os.PathLike[str], history: Iterable[Op]) -> None:
@@ -180,6 +156,6 @@ def write_edn(path: str | os.PathLike[str], history: Iterable[Op]) -> None:
 
 def write_lines(file: TextIO, history: Iterable[Op]) -> None:
     """Write a history to an open file, holding only a few thousand lines in memory at a time."""
-    ops = iter(history)
-    while batch := list(islice(ops, _BATCH)):
-        file.write("".join([f"{line_of_op(op)}\n" for op in batch]))
+    lines = lines_of_ops(history)
+    while batch := list(islice(lines, _BATCH)):
+        file.write("\n".join(batch) + "\n")

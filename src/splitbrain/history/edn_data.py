@@ -25,7 +25,7 @@ import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from decimal import Decimal
-from typing import Any, Final, TextIO
+from typing import Any, Final, Protocol
 
 import msgspec
 
@@ -114,7 +114,7 @@ _INVALID_OCTAL: Final = re.compile(r"[+-]?0\d+N?", re.ASCII)
 _FLOAT: Final = re.compile(r"[+-]?\d+(\.\d*)?([eE][+-]?\d+)?(M?)", re.ASCII)
 _RATIO: Final = re.compile(r"[+-]?\d+/\d+", re.ASCII)
 _NUMBER_START: Final = re.compile(r"[+-]?\d", re.ASCII)
-_LONG_LIMIT: Final = 1 << 63
+LONG_LIMIT: Final = 1 << 63
 _DIGITS_MAX: Final = 4000
 """Slightly below Python's limit on the number of digits that it converts to an integer."""
 
@@ -145,7 +145,7 @@ def _number(text: str) -> Any:
         )
     if match := _INTEGER.fullmatch(text):
         number = _integer(match)
-        is_long = -_LONG_LIMIT <= number < _LONG_LIMIT
+        is_long = -LONG_LIMIT <= number < LONG_LIMIT
         return (
             Atom(f"{number}N", number) if text[-1] == "N" and match[7] and is_long else number
         )
@@ -300,6 +300,12 @@ _TOKEN: Final = re.compile(
 _CLOSERS: Final = {"[": "]", "(": ")", "{": "}", "#{": "}"}
 _DEPTH_MAX: Final = 200
 _BLOCK: Final = 1 << 20
+BLANK: Final = re.compile(r"[\s,]*(?:;[^\n]*\n)?")
+"""Matches whitespace, which may end with a complete comment."""
+
+
+class Source(Protocol):
+    def read(self, size: int = -1, /) -> str: ...
 
 
 class Reader:
@@ -310,17 +316,20 @@ class Reader:
 
     Args:
         source: the text. It is read in blocks, so a file does not have to fit in memory.
+        block: the least number of characters to request at a time.
 
     Attributes:
         line: the line on which the last token began, starting at 1.
+        next_line: the line on which the unread text begins.
     """
 
-    def __init__(self, source: TextIO) -> None:
+    def __init__(self, source: Source, block: int = _BLOCK) -> None:
         self._source = source
+        self._block = block
         self._text = ""
         self._position = 0
         self._at_end = False
-        self._next_line = 1
+        self.next_line = 1
         self.line = 1
 
     @classmethod
@@ -332,23 +341,29 @@ class Reader:
         if self._at_end:
             return False
         unread = self._text[self._position :]
-        block = self._source.read(max(_BLOCK, len(unread)))
+        block = self._source.read(max(self._block, len(unread)))
         self._at_end = not block
         self._text, self._position = unread + block, 0
         return not self._at_end
 
-    def ahead(self, pattern: re.Pattern[str]) -> str | None:
-        """Match a pattern, starting at the opening bracket that was the last token.
+    def drop_blank(self) -> bool:
+        """Drop the buffered text if it is blank, and return whether it was.
 
-        Return None if it does not match within the buffered text. The pattern must end with a
-        closing bracket, so that further text cannot extend the match.
+        Until it requests the next token, the caller may then take whole values from the source. It
+        must add their lines to ``next_line``.
         """
-        match = pattern.match(self._text, self._position - 1)
-        return None if match is None else match.group()
+        if not BLANK.fullmatch(self._text, self._position):
+            return False
+        self.next_line += self._text.count("\n", self._position)
+        self._position = len(self._text)
+        return True
 
-    def skip(self, text: str) -> None:
-        """Skip the text that ``ahead`` returned, which must not contain a newline."""
-        self._position += len(text) - 1
+    def _may_continue(self, match: re.Match[str]) -> bool:
+        """Return whether more text could change a token. A printed object may contain anything."""
+        if match.end() == len(self._text):
+            return True
+        is_object = self._text.startswith("#<", self._position)
+        return is_object and self._text.find("\n", match.end()) < 0
 
     def rest(self) -> str:
         """Return the unread text."""
@@ -357,15 +372,15 @@ class Reader:
     def _token(self) -> Token | None:
         while True:
             match = _TOKEN.match(self._text, self._position)
-            if (match is None or match.end() == len(self._text)) and self._read_more():
+            if (match is None or self._may_continue(match)) and self._read_more():
                 continue
-            self.line = self._next_line
+            self.line = self.next_line
             if match is None:
                 break
             self._position = match.end()
             text, kind = match.group(), str(match.lastgroup)
             if kind in ("skip", "string"):
-                self._next_line += text.count("\n")
+                self.next_line += text.count("\n")
             if kind != "skip":
                 return kind, text
         if self._position < len(self._text):
@@ -491,7 +506,7 @@ def _map_text(pairs: Iterable[tuple[Any, Any]]) -> str:
 _PRINTERS: Final[Mapping[type, Callable[[Any], str]]] = {
     type(None): lambda _: "nil",
     bool: lambda value: "true" if value else "false",
-    int: lambda value: str(value) if -_LONG_LIMIT <= value < _LONG_LIMIT else f"{value}N",
+    int: lambda value: str(value) if -LONG_LIMIT <= value < LONG_LIMIT else f"{value}N",
     float: _float_text,
     str: quoted,
     Keyword: lambda value: f":{value}",
@@ -523,15 +538,29 @@ def plain(value: Any) -> Any:
     if kind is EdnMap:
         return _plain_map(value)
     if kind is EdnSet:
-        return sorted([plain(item) for item in value], key=_set_order)
+        return sorted([plain(item) for item in value], key=set_order)
     if kind is Tagged:
         return plain(value.value)
     return value.plain if kind is Atom else value
 
 
-def _set_order(value: Any) -> tuple[bool, float, str]:
+def plain_text(value: Any) -> str | None:
+    """Return the contents of a string or keyword, None for nil, and EDN text for anything else."""
+    return None if value is None else str(value) if isinstance(value, str) else edn_text(value)
+
+
+def plain_error(value: Any) -> str | None:
+    """Like ``plain_text``, but convert ``[:code "detail"]`` to ``code: detail``."""
+    if type(value) is list and len(value) == 2 and isinstance(value[0], Keyword):
+        code, detail = value
+        if type(detail) is str:
+            return f"{code}: {detail}"
+    return plain_text(value)
+
+
+def set_order(value: Any) -> tuple[bool, float, str]:
     """Sort integers by value, followed by all other values by their text."""
-    if type(value) is int and abs(value) < _LONG_LIMIT:
+    if type(value) is int and abs(value) < LONG_LIMIT:
         return (False, value, "")
     return (True, 0, repr(value))
 

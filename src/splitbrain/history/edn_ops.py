@@ -30,12 +30,12 @@ so it is not used once the op has been modified.
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import islice
 from typing import Any, Final, cast
 
 import msgspec
 
-from splitbrain.env.nesting import check_json_depth
 from splitbrain.history.edn_data import (
     EdnError,
     EdnList,
@@ -45,12 +45,13 @@ from splitbrain.history.edn_data import (
     Tagged,
     edn_text,
     plain,
+    plain_error,
+    plain_text,
     quoted,
 )
+from splitbrain.history.edn_lines import MARK as MARK
+from splitbrain.history.edn_lines import LineParser, entry_pattern
 from splitbrain.history.op import NEMESIS, Op, OpType
-
-MARK: Final = "edn"
-"""The ``ext`` entry that holds the original text, if the op would be written differently."""
 
 _NAME: Final = re.compile(r"[A-Za-z][\w*+!?<>=.-]*(?:/[A-Za-z][\w*+!?<>=.-]*)?", re.ASCII)
 _DIGITS: Final = re.compile(r"-?[1-9]\d{0,17}|0", re.ASCII)
@@ -61,6 +62,8 @@ OWN: Final = frozenset(
     | {"independent", MARK}
 )
 """Reserved field names, which cannot be used as extra keys."""
+_set_field: Final = msgspec.structs.force_setattr
+_BATCH: Final = 1000
 _ENCODE: Final = msgspec.json.Encoder(order="deterministic").encode
 """Used for comparisons, because it distinguishes 1, 1.0 and true, which are equal in Python."""
 
@@ -75,8 +78,25 @@ def line_of_op(op: Op) -> str:
     {:index 3, :type :info, :process :nemesis, :f :start-kill, :value {:id "k1"}}
     """
     text = _original_text(op)
+    return _line(op, text, quick_op(text, op.index) if text else None)
+
+
+def lines_of_ops(ops: Iterable[Op]) -> Iterator[str]:
+    """Apply ``line_of_op`` to many ops, which is faster if they have original texts."""
+    remaining, parser = iter(ops), LineParser()
+    while batch := list(islice(remaining, _BATCH)):
+        texts = list(map(_original_text, batch))
+        simple_ops = iter(parser.ops([text for text in texts if text]))
+        for op, text in zip(batch, texts, strict=True):
+            simple_op = None
+            if text and (simple_op := next(simple_ops)):
+                simple_op = placed(simple_op, text, op.index, keep_text=True)
+            yield _line(op, text, simple_op)
+
+
+def _line(op: Op, text: str | None, simple_op: Op | None) -> str:
     if text is not None:
-        new_op = _parse_again(op, text)
+        new_op = _parse_again(op, text, simple_op)
         if new_op is not None and _ENCODE(new_op) == _ENCODE(_with_text(op, text)):
             return text
     return _map_text(fields_of_op(op))
@@ -93,9 +113,12 @@ def _original_text(op: Op) -> str | None:
     return (f"#{tag} " if tag else "") + _map_text({k: v for k, v in fields.items() if v})
 
 
-def _parse_again(op: Op, text: str) -> Op | None:
-    """Parse the text into an op, with the index and process of ``op``, and a key if it has one."""
-    new_op = quick_op(text, op.index)
+def _parse_again(op: Op, text: str, new_op: Op | None) -> Op | None:
+    """Parse the text into an op, with the index and process of ``op``, and a key if it has one.
+
+    Args:
+        new_op: the result of the fast path for the text.
+    """
     if new_op is None:
         try:
             (value,) = Reader.of(text).values()
@@ -169,13 +192,11 @@ def value_text(value: Any, *, txn: bool = False) -> str:
     >>> value_text([["append", "x", 1]], txn=True)
     '[[:append "x" 1]]'
     """
-    if txn and (type(value) is list or type(value) is tuple):
-        return "[" + " ".join([_micro_text(micro) for micro in value]) + "]"
-    if isinstance(value, Mapping):
+    if type(value) is list or type(value) is tuple:
+        return "[" + " ".join(map(_micro_text if txn else value_text, value)) + "]"
+    if type(value) not in (int, str) and isinstance(value, Mapping):
         pairs = [f"{_key_text(key)} {value_text(item)}" for key, item in value.items()]
         return "{" + ", ".join(pairs) + "}"
-    if type(value) is list or type(value) is tuple:
-        return "[" + " ".join([value_text(item) for item in value]) + "]"
     return edn_text(value)
 
 
@@ -206,31 +227,50 @@ def reindexed(op: Op, index: int) -> Op:
     if op.index == index:
         return op
     moved = msgspec.structs.replace(op, index=index)
-    return _parse_again(moved, line_of_op(op)) or moved
+    text = line_of_op(op)
+    if MARK not in (op.ext or ()):
+        return _with_text(moved, text)
+    return _parse_again(moved, text, quick_op(text, index)) or moved
 
 
-def split_key(op: Op) -> Op | None:
+def split_key(op: Op, line: str | None = None) -> Op | None:
     """Split an op's ``[key value]`` value into its key and value fields.
 
     A cas may also have ``[key old new]``. Return None if the value has neither form.
+
+    Args:
+        line: the result of ``line_of_op``, if it is known.
     """
-    if op.key is not None or type(op.value) is not list:
+    if op.key is not None or not is_pair(op):
         return None
-    return _split_value(op, line_of_op(op))
+    return _split_value(op, line or line_of_op(op))
+
+
+def is_pair(op: Op) -> bool:
+    """Return whether the plain value has one of the forms that ``split_key`` accepts."""
+    value = op.value
+    if type(value) is not list or not (len(value) == 2 or (len(value) == 3 and op.f == "cas")):
+        return False
+    return value[0] is not None
+
+
+def move_key(op: Op) -> None:
+    """Split a value for which ``is_pair`` holds, by modifying the op."""
+    value = op.value
+    _set_field(op, "key", value[0])
+    _set_field(op, "value", value[1] if len(value) == 2 else value[1:])
 
 
 def _split_value(op: Op, text: str) -> Op | None:
-    value = op.value
-    if type(value) is not list or len(value) not in (2, 3) or value[0] is None:
-        return None
-    if len(value) == 3 and op.f != "cas":
+    if not is_pair(op):
         return None
     if "#" in text:  # the value may be a set, or have a tag
         (parsed,) = Reader.of(text).values()
         if type(_fields(parsed).get("value")) not in (list, EdnList):
             return None
-    inner = value[1] if len(value) == 2 else value[1:]
-    return _with_text(msgspec.structs.replace(op, key=value[0], value=inner), text)
+    split = _with_text(op, text)
+    move_key(split)
+    return split
 
 
 # --- reading ------------------------------------------------------------------------------------
@@ -304,11 +344,11 @@ def op_of_value(
         time_ns=time_ns,
         process=process,
         type="info" if process == NEMESIS else cast(OpType, str(kind)),
-        f="nil" if fields["f"] is None else str(_text(fields["f"])),
+        f="nil" if fields["f"] is None else str(plain_text(fields["f"])),
         key=key,
         value=plain_value,
-        node=_text(fields.get("node")),
-        error=_error(fields.get("error")),
+        node=plain_text(fields.get("node")),
+        error=plain_error(fields.get("error")),
         ext=_ext(map_, fields, was_tuple),
     )
     entries = {edn_text(name): edn_text(item) for name, item in map_.pairs}
@@ -391,154 +431,36 @@ def _ext(map_: EdnMap, fields: Mapping[str, Any], was_tuple: bool) -> dict[str, 
     return ext if ext or "ext" in fields else None
 
 
-def _text(value: Any) -> str | None:
-    return None if value is None else str(value) if isinstance(value, str) else edn_text(value)
+# --- the original text of ops from the fast path --------------------------------------------------
+
+_PRINTED_DIFFERENTLY: Final = re.compile(r"[^#]\{|[0-9][.eE]|-0|[0-9]{19}")
+"""Matches the maps and numbers that ``edn_text`` might change, and some harmless strings."""
 
 
-def _error(value: Any) -> str | None:
-    if type(value) is list and len(value) == 2 and isinstance(value[0], Keyword):
-        code, detail = value
-        if type(detail) is str:
-            return f"{code}: {detail}"
-    return _text(value)
+def placed(op: Op, line: str, index: int, *, keep_text: bool) -> Op:
+    """Give a new op from ``LineParser`` its index and, if wanted, what ``op_of_value`` would keep."""
+    _set_field(op, "index", index)
+    if not keep_text:
+        return op
+    tag, _, rest = line.strip(" \t,\n").partition("{")
+    op, text = unmarked(op), "{" + rest
+    entries = dict(entry_pattern().findall(text))
+    if not tag and entries.get(":index") == str(index) and entries == fields_of_op(op):
+        return op
+    if _PRINTED_DIFFERENTLY.search(text) or text.count(",") >= len(entries):
+        (value,) = Reader.of(line).values()
+        return op_of_value(value, op.index, 1)
+    return _with_text(op, f"{tag.rstrip()} {text}" if tag else text)
 
 
-# --- fast path -----------------------------------------------------------------------------------
-# Parsing token by token takes about 150 microseconds per line. Nearly all lines of a long history
-# are simple enough for two regular expressions, which produce the same op in a tenth of the time.
-
-LINE: Final = re.compile(r'\{[^{}"\\;#()\n]*(?:"[^"\\\n]*"[^{}"\\;#()\n]*)*\}')
-"""Matches a map that contains no maps, sets, lists, tags, comments or escapes."""
-
-_FIELD: Final = re.compile(
-    r""" :([A-Za-z][A-Za-z0-9_-]*)[ ]
-         ( 0 | -?[1-9][0-9]{0,17} | nil | true | false | :[A-Za-z][A-Za-z0-9_-]*
-         | "[^"\\\x00-\x1f\x7f]*" | \[[A-Za-z0-9_:\-\[\]\ "]*\] ) (?:,[ ]|\}$) """,
-    re.VERBOSE,
-)
-_NONCANONICAL_NUMBER: Final = re.compile(r"-0|[0-9]{19}")
-"""Matches numbers in a vector that would be written back differently."""
-_KEYWORD: Final = re.compile(r":([A-Za-z][A-Za-z0-9_-]*)")
-_LITERALS: Final[dict[str, Any]] = {"nil": None, "true": True, "false": False}
-_UNCOMMON_FIELDS: Final = OWN - {"index", "time", "type", "process", "f", "value"}
-_DECODE: Final = msgspec.json.Decoder().decode
-_UNPARSED: Final = object()
+def quick_ops(texts: Sequence[str], start: int, *, keep_text: bool = True) -> list[Op | None]:
+    """Parse consecutive maps with the fast path, with None for those that it cannot parse."""
+    pairs = zip(LineParser().ops(texts), texts, strict=True)
+    return [
+        op and placed(op, text, index, keep_text=keep_text)
+        for index, (op, text) in enumerate(pairs, start)
+    ]
 
 
 def quick_op(text: str, index: int) -> Op | None:
-    """Parse the text of a simple map in canonical form. Return None for any other text."""
-    fields = _field_texts(text)
-    if fields is None:
-        return None
-    same_index = fields.pop("index", "") == str(index)
-    kind = fields.pop("type", "")[1:]
-    time_ns = _natural_number(fields.pop("time")) if "time" in fields else -1
-    process = fields.pop("process", "")
-    number = NEMESIS if process == ":nemesis" else _natural_number(process)
-    f, literal = fields.pop("f", ""), fields.pop("value", None)
-    if (
-        kind not in _TYPES
-        or f[:1] != ":"
-        or literal is None
-        or number is None
-        or time_ns is None
-    ):
-        return None
-    value = _parse_literal(literal)
-    is_canonical = None if value is _UNPARSED else _is_canonical(literal, value, f)
-    if is_canonical is None or (number == NEMESIS and kind != "info"):
-        return None
-    op = Op(
-        index=index,
-        time_ns=time_ns,
-        process=number,
-        type=cast(OpType, kind),
-        f=f[1:],
-        value=value,
-        ext=None if is_canonical and same_index else {MARK: text},
-    )
-    return _with_other_fields(op, fields) if fields else op
-
-
-def quick_original_index(text: str) -> int:
-    """Return the :index in a text that ``quick_op`` accepted, or -1."""
-    index = _parse_literal((_field_texts(text) or {}).get("index", "nil"))
-    return index if type(index) is int else -1
-
-
-def _field_texts(text: str) -> dict[str, str] | None:
-    pairs = _FIELD.findall(text)
-    if "{" + ", ".join([f":{name} {literal}" for name, literal in pairs]) + "}" != text:
-        return None
-    fields = dict(pairs)
-    return fields if len(fields) == len(pairs) else None
-
-
-def _natural_number(text: str) -> int | None:
-    return int(text) if text.isdigit() else None
-
-
-def _parse_literal(text: str) -> Any:
-    if text[0] == "[":
-        return _parse_vector(text)
-    if text in _LITERALS:
-        return _LITERALS[text]
-    if text[0] == '"':
-        return text[1:-1]
-    return text[1:] if text[0] == ":" else int(text)
-
-
-def _parse_vector(text: str) -> Any:
-    """Parse a vector as JSON, which rejects unbalanced brackets and all but simple tokens."""
-    if _NONCANONICAL_NUMBER.search(text):
-        return _UNPARSED
-    json_text = '"'.join(_KEYWORD.split(text)) if ":" in text else text
-    try:
-        check_json_depth(json_text)  # the slow path reports excessive nesting
-        return _DECODE(json_text.replace(" ", ",").replace("nil", "null"))
-    except msgspec.DecodeError:
-        return _UNPARSED
-
-
-def _is_canonical(text: str, value: Any, f: str) -> bool | None:
-    """Return whether the value would be written as this text, or None if that is costly to determine.
-
-    Only the functions of micro-operations are written as keywords.
-    """
-    if text[0] != "[":
-        return text[0] != ":"
-    if '"' in text:
-        return value_text(value, txn=f == ":txn") == text or None
-    if f != ":txn":
-        return ":" not in text
-    functions = [
-        1 for micro in value if type(micro) is list and micro and type(micro[0]) is str
-    ]
-    return text.count(":") == len(functions)
-
-
-def _with_other_fields(op: Op, fields: dict[str, str]) -> Op | None:
-    """Add the error, node, key and extra fields to an op."""
-    error, node = fields.pop("error", None), fields.pop("node", None)
-    key, value = None, op.value
-    if "independent" in fields:
-        if fields.pop("independent") != "true" or op.process == NEMESIS:
-            return None
-        if op.f == "txn" or type(value) is not list or len(value) != 2 or value[0] is None:
-            return None
-        key, value = value
-    if (error is not None and error[0] != ":") or (node is not None and node[0] != '"'):
-        return None
-    if not _UNCOMMON_FIELDS.isdisjoint(fields) or any(
-        text[0] in ":[" for text in fields.values()
-    ):
-        return None
-    ext = {**{name: _parse_literal(text) for name, text in fields.items()}, **(op.ext or {})}
-    return msgspec.structs.replace(
-        op,
-        key=key,
-        value=value,
-        node=None if node is None else node[1:-1],
-        error=None if error is None else error[1:],
-        ext=ext or None,
-    )
+    return quick_ops([text], index)[0]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -27,6 +27,31 @@ def renumbered(op: Op, index: int) -> Op:
     return msgspec.structs.replace(op, index=index)
 
 
+class Remarks(msgspec.Struct, frozen=True, kw_only=True):
+    """What a reader inferred from a file or left out of its events, which the verdict states.
+
+    Attributes:
+        model, options: the model and its options, if the records imply them.
+        used: the fields that the reader used, although they remain in ``ext``.
+        unused: the parts of the file that belong to no event, each with a count.
+        skipped: for each description such as "watches were not checked", the count before it.
+    """
+
+    model: str | None = None
+    options: Mapping[str, Any] = {}
+    assumed: tuple[str, ...] = ()
+    used: tuple[str, ...] = ()
+    unused: Mapping[str, int] = {}
+    skipped: Mapping[str, int] = {}
+
+    def export_notes(self) -> tuple[str, ...]:
+        """Return the remarks for a command that converts the file."""
+        omitted = [f"{name} was not exported" for name in self.unused]
+        if self.skipped:
+            omitted.append("only the reads and writes of single keys were exported")
+        return (*(f"assumed: {text}" for text in self.assumed), *omitted)
+
+
 class FileEvents(msgspec.Struct, frozen=True, kw_only=True):
     """The events of a file, in file order.
 
@@ -46,6 +71,7 @@ class FileEvents(msgspec.Struct, frozen=True, kw_only=True):
     indexes: Sequence[int] | None = None
     renumber: Callable[[Op, int], Op] = renumbered
     notes: tuple[str, ...] = ()
+    remarks: Remarks = Remarks()
 
     def malformed(self, position: int, problem: str) -> MalformedFile:
         """Return an error that identifies the event at ``position``."""
@@ -82,6 +108,7 @@ class OrderedEvents(msgspec.Struct, frozen=True, eq=False):
     notes: tuple[str, ...] = ()
     clocks_set_back: str = ""
     untimed: Order | None = None
+    remarks: Remarks = Remarks()
 
     @property
     def history(self) -> History:
@@ -223,6 +250,7 @@ def with_invocations(source: FileEvents) -> FileEvents:
         ops=[msgspec.structs.replace(op, index=index) for index, (op, _) in enumerate(events)],
         line_at=lambda i: source.line_at(events[i][1]),
         notes=(*source.notes, f"{source.path}: {_ASSUMED}"),
+        remarks=source.remarks,
     )
 
 

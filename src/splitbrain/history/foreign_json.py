@@ -15,7 +15,7 @@ import io
 import json
 import os
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, cast
 
@@ -23,15 +23,19 @@ import msgspec
 
 from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_ops import is_transaction
+from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.file_events import (
     NO_PROCESS,
     FileEvents,
     ProcessNames,
+    Remarks,
     with_invocations,
     with_processes,
 )
+from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.history import Mispaired
 from splitbrain.history.op import NEMESIS, Op, OpType
+from splitbrain.history.renaming import FieldFinder, matching_name, renamed_event, word_of
 from splitbrain.history.text import text_of
 
 Fields = Mapping[str, Any]
@@ -44,6 +48,7 @@ _BLANK: Final = re.compile(r"(?:[\s,\ufeff]+|(?:#|//|;|```)[^\n]*)*")
 _LEADING_BLANK: Final = re.compile(rb"(?:\s+|(?:#|//|;|```)[^\n]*)*")
 _HISTORY_FIELDS: Final = ("history", "operations", "ops", "events")
 _TYPES: Final = ("invoke", "ok", "fail", "info")
+_MICRO_KEYWORDS: Final = (":r", ":w", ":append", ":read", ":write", ":send", ":poll")
 OWN_FIELDS: Final = frozenset({*Op.__struct_fields__, "time"})
 """The standard fields. Any other field goes into the op's ``ext``, as in EDN."""
 
@@ -54,19 +59,35 @@ def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
     Raises:
         MalformedFile: a value is not an operation. The error includes the line number.
     """
+    unused: dict[str, int] = {}
+    return gather_entries(entries(data, path, unused), path, unused=unused)
+
+
+def gather_entries(
+    values: Iterable[Entry],
+    path: str | os.PathLike[str],
+    fields: FieldMap = NO_FIELDS,
+    unused: Mapping[str, int] = {},
+) -> FileEvents:
+    """Convert decoded records to events. ``unused`` holds the parts of the file outside them."""
     ops: list[Op] = []
     lines: list[int | None] = []
     names = ProcessNames()
+    finder = FieldFinder(fields) if fields.renames else None
     time_field, times = None, []
-    for line, value in entries(data, path):
+    for line, record in values:
+        prefix = "" if line is not None else f"operation {len(ops) + 1}: "
+        try:
+            value = renamed_event(record, finder) if finder and type(record) is dict else record
+        except ValueError as error:
+            raise MalformedFile(path, line, f"{prefix}{error}") from None
         if not ops and isinstance(value, dict):
             time_field = find_time_field(value)
         if time_field is not None and isinstance(value, dict):
             times.append(value.pop(time_field, None))
         try:
-            ops.append(_op(value, names))
+            ops.append(op_of_record(value, names))
         except ValueError as error:
-            prefix = "" if line is not None else f"operation {len(ops) + 1}: "
             raise MalformedFile(path, line, f"{prefix}not an operation: {error}") from None
         lines.append(line)
     try:
@@ -75,17 +96,29 @@ def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
         raise MalformedFile(path, lines[error.position], error.problem) from error
     notes = names.assign_numbers(ops)
     if time_field is not None:
-        notes += set_times(ops, time_field, times)
+        label = ",".join(fields.sources.get("time", ())) or None
+        try:
+            notes += set_times(ops, time_field, times, label)
+        except ValueError as error:
+            problem = (
+                f"cannot use --field time={label}, because {error}. Give each event a time"
+            )
+            raise MalformedFile(path, None, problem) from None
+    remarks = Remarks(unused=unused)
     return with_invocations(
-        FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes)
+        FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes, remarks=remarks)
     )
 
 
 # --- values of a file ---------------------------------------------------------------------------
 
 
-def entries(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
+def entries(
+    data: bytes, path: str | os.PathLike[str], unused: dict[str, int] | None = None
+) -> Iterator[Entry]:
     """Yield each value in a file with its line number, which is None for array elements.
+
+    If the values are in a member of an object, its other members are added to ``unused``.
 
     Raises:
         MalformedFile: the file is not valid JSON. The error includes the line number.
@@ -97,7 +130,7 @@ def entries(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
         except (msgspec.DecodeError, UnicodeDecodeError):
             pass
         else:
-            operations = _operations_in(document, path)
+            operations = _operations_in(document, path, {} if unused is None else unused)
             first_line = data.count(b"\n", 0, start) + 1
             line = first_line if len(operations) == 1 and operations[0] is document else None
             return ((line, value) for value in operations)
@@ -109,20 +142,38 @@ def value_start(data: bytes) -> int:
     return cast(re.Match[bytes], _LEADING_BLANK.match(data)).end()
 
 
-def _operations_in(document: Any, path: str | os.PathLike[str]) -> list[Any]:
+def _operations_in(
+    document: Any, path: str | os.PathLike[str], unused: dict[str, int]
+) -> list[Any]:
     """Return the operations in a file that consists of a single JSON value."""
     if isinstance(document, list):
         return document
-    if not isinstance(document, dict) or document.keys() & {"process", "type", "f"}:
+    if not isinstance(document, dict) or document.keys() & {"process", "f", "Input"}:
         return [document]
-    for name in _HISTORY_FIELDS:
-        if isinstance(document.get(name), list):
-            return cast(list[Any], document[name])
+    lists = [name for name, value in document.items() if isinstance(value, list)]
+    if (name := matching_name(lists, _HISTORY_FIELDS)) is not None:
+        for other in lists:
+            if other != name and _has_same_records(document[name], document[other]):
+                problem = f'both "{name}" and "{other}" contain operations. Put all in "{name}"'
+                raise MalformedFile(path, None, problem)
+        unused |= {other: 1 for other in document if other != name}
+        return cast(list[Any], document[name])
+    if "type" in document:
+        return [document]
     problem = (
         "the file is a single object without a list of operations (fields: "
         f"{', '.join(list(document)[:5]) or 'none'})"
     )
     raise MalformedFile(path, None, f'{problem}. Put the operations in a field named "history"')
+
+
+def _has_same_records(operations: Sequence[Any], others: Sequence[Any]) -> bool:
+    """Return whether another list starts with a record that has most fields of an operation."""
+    if not others or not isinstance(others[0], dict):
+        return False
+    if not operations or not isinstance(operations[0], dict):
+        return others[0].keys() >= {"type", "f"}
+    return 3 * len(operations[0].keys() & others[0].keys()) >= 2 * len(operations[0])
 
 
 def _entries_by_line(data: bytes, path: str | os.PathLike[str]) -> Iterator[Entry]:
@@ -172,7 +223,7 @@ def _multiline_entries(data: bytes, line: int, path: str | os.PathLike[str]) -> 
 # --- an operation -------------------------------------------------------------------------------
 
 
-def _op(value: Any, names: ProcessNames) -> Op:
+def op_of_record(value: Any, names: ProcessNames) -> Op:
     """Convert a decoded JSON object to an op.
 
     Raises:
@@ -180,16 +231,21 @@ def _op(value: Any, names: ProcessNames) -> Op:
     """
     if not isinstance(value, dict):
         raise ValueError("the entry is not a JSON object with the fields process, type and f")
+    if type(value.get("value")) is list:
+        value["value"] = without_colons(value["value"])
     process, name = _process(value, names)
     kind = str(_required_field(value, "type")).strip().removeprefix(":").lower()
     if kind not in _TYPES:
         raise ValueError(
-            f"invalid value {value['type']!r} for field type: expected invoke, ok, fail or info"
+            f"invalid value {value['type']!r} for field type: expected invoke, ok, fail or "
+            "info. To translate it, add an option such as "
+            f"--field type:invoke={word_of(value['type'])[:40]}"
         )
     f = "txn" if _is_omitted(value, "f") else _required_field(value, "f")
     if not isinstance(f, str) or not f.strip():
         raise ValueError(
-            f"invalid value {f!r} for field f: expected a function name such as read"
+            f"invalid value {f!r} for field f: expected a function name such as read. "
+            f"To translate it, add an option such as --field f:read={word_of(f)[:40]}"
         )
     ext = value.get("ext")
     if ext is not None and not isinstance(ext, dict):
@@ -221,8 +277,35 @@ def _is_omitted(fields: Fields, name: str) -> bool:
 def _required_field(fields: Fields, name: str) -> Any:
     value = fields.get(name)
     if value is None:
-        raise ValueError(f"missing required field `{name}`")
+        raise ValueError(f"missing required field `{name}`{_suggestion(fields, name)}")
     return value
+
+
+def _suggestion(fields: Fields, name: str) -> str:
+    """Suggest the option that takes a required field from one of the record's other fields."""
+    others = [other for other in fields if other not in OWN_FIELDS]
+    words = {"type": _TYPES, "f": (*READS, *WITH_ARGUMENT, *WITHOUT_VALUE)}.get(name, ())
+    fitting = [other for other in others if other.lower() == name] or [
+        other
+        for other in others
+        if word_of(fields[other]).lower() in words or (not words and type(fields[other]) is int)
+    ]
+    if len(fitting) == 1:
+        return f'. If it is in the field "{fitting[0]}", add --field {name}={fitting[0]}'
+    if not others:
+        return ""
+    return f". If it is in another field ({', '.join(others[:8])}), add --field {name}=FIELD"
+
+
+def without_colons(value: Any) -> Any:
+    """Return a transaction with functions such as ``":w"`` as ``"w"``, and other values as they are."""
+    if type(value) is not list or not value or not all(map(_is_keyword_micro, value)):
+        return value
+    return [[micro[0][1:], *micro[1:]] for micro in value]
+
+
+def _is_keyword_micro(micro: Any) -> bool:
+    return type(micro) is list and bool(micro) and micro[0] in _MICRO_KEYWORDS
 
 
 def _process(fields: Fields, names: ProcessNames) -> tuple[int, str | None]:
@@ -305,7 +388,9 @@ def find_time_field(event: Mapping[str, Any]) -> str | None:
     return next((name for name in event if _TIME_FIELD.fullmatch(name)), None)
 
 
-def set_times(ops: Sequence[Op], name: str, values: Sequence[Any]) -> tuple[str, ...]:
+def set_times(
+    ops: Sequence[Op], name: str, values: Sequence[Any], label: str | None = None
+) -> tuple[str, ...]:
     """Set the times of the ops in place, from the values of the named field, and return notes.
 
         {"time_ms": 12, ...}   {"timestamp": 1734757805.25, ...}
@@ -313,21 +398,30 @@ def set_times(ops: Sequence[Op], name: str, values: Sequence[Any]) -> tuple[str,
 
     The unit is inferred from the field name, or from the magnitude of Unix timestamps. If it cannot
     be inferred, the order of the events is still correct, and a note is added. If some events have
-    no time, all times are ignored, also with a note.
+    no time, all times are ignored, also with a note. ``label`` is the field in ``--field time``,
+    if that option was given.
+
+    Raises:
+        ValueError: the user named the field, but its times cannot be used.
     """
     try:
-        times, unit = _times_and_unit(name, values)
+        times, unit = times_and_unit(name, values)
     except ValueError as error:
+        if label is not None:
+            raise
+        for op, value in zip(ops, values, strict=True):
+            if value is not None:  # it remains an unused field, which the verdict accounts for
+                msgspec.structs.force_setattr(op, "ext", {**(op.ext or {}), name: value})
         return (f'the times in field "{name}" are ignored, because {error}',)
     start_ns = min(times)
     if start_ns >= _EPOCH_RANGE_NS[0]:  # op times are relative to the start of the test
         times = [time_ns - start_ns for time_ns in times]
     for op, time_ns in zip(ops, times, strict=True):
         msgspec.structs.force_setattr(op, "time_ns", time_ns)
-    return () if unit is None else (f'times are read from field "{name}", {unit}',)
+    return () if unit is None else (f'times are read from field "{label or name}", {unit}',)
 
 
-def _times_and_unit(name: str, values: Sequence[Any]) -> tuple[Sequence[int], str | None]:
+def times_and_unit(name: str, values: Sequence[Any]) -> tuple[Sequence[int], str | None]:
     """Return the times, and a note about their unit if the field name does not specify it.
 
     Raises:
@@ -382,3 +476,11 @@ def _date_times(values: Sequence[str]) -> Sequence[int]:
         seconds = int(date.timestamp())
         times.append(seconds * 10**9 + int((match[2] or "0")[:9].ljust(9, "0")))
     return times
+
+
+def date_ns(text: str) -> int | None:
+    """Return a date or a string of digits as a number, or None for any other text."""
+    try:
+        return _date_times([text])[0] if _DATE.fullmatch(text) else _integer(text)
+    except ValueError:
+        return None

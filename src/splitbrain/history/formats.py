@@ -7,18 +7,24 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
+from itertools import islice
+from pathlib import Path
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.env.nesting import reject_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
-from splitbrain.history.edn import gather_edn
+from splitbrain.history import mapped_files
+from splitbrain.history.edn import gather_edn, gather_edn_blocks
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import order_events
+from splitbrain.history.excerpt import Unsplittable
+from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
-from splitbrain.history.foreign_json import find_time_field, set_times
+from splitbrain.history.foreign_json import find_time_field, set_times, without_colons
 from splitbrain.history.history import History
 from splitbrain.history.independent import DETECTED, detect_tuples, split_tuples
 from splitbrain.history.jepsen_store import with_poll_results
@@ -30,12 +36,17 @@ from splitbrain.history.jepsen_text import (
     is_event,
     is_log_line,
 )
-from splitbrain.history.jsonl import gather
-from splitbrain.history.op import Op
+from splitbrain.history.jsonl import gather, gather_blocks
+from splitbrain.history.op import NEMESIS, Op
+from splitbrain.history.operation_records import is_operation_record
+from splitbrain.history.renaming import omits_value
 from splitbrain.history.text import head_of, plain_file
 
 PLUME: Final = "plume"
+OPERATIONS: Final = "operations"
+ETCD_REPORT: Final = "etcd-report"
 JEPSEN: Final = ("edn", "jepsen-log", "etcd-log")
+_SAMPLED_EVENTS: Final = 100
 _PLUME_LINE: Final = re.compile(r"[rw]\s*\(", re.IGNORECASE)
 _KV_LINE: Final = re.compile(r"\{:process\b.*:f :(?:get|put|append)\b.*:key ")
 _KEYED_READ: Final = re.compile(r":invoke\s+:read\s+\[")
@@ -44,14 +55,25 @@ _JSON: Final = re.compile(r'[\[\s]*\{\s*["\']|\[\s*\]')
 
 def gather_kv_text(path: str | os.PathLike[str]) -> FileEvents:
     """Read an EDN history of get, put and append on string values, which are initially ""."""
-    source = gather_edn(path)
-    return msgspec.structs.replace(source, ops=[unmarked(op) for op in source.ops])
+    source = gather_edn(path, keep_text=False)
+    ops = [op if omits_value(op) and op.f != "get" else unmarked(op) for op in source.ops]
+    return msgspec.structs.replace(source, ops=ops)
 
 
 def _gather_plume(path: str | os.PathLike[str]) -> FileEvents:
     from splitbrain.history.plume import gather_plume  # loads numpy
 
     return gather_plume(path)
+
+
+def _gather_operations(path: str | os.PathLike[str]) -> FileEvents:
+    return mapped_files.gather_json(path, NO_FIELDS, has_operations=True)
+
+
+def _gather_etcd_report(path: str | os.PathLike[str]) -> FileEvents:
+    from splitbrain.history.etcd_report import gather_etcd_report
+
+    return gather_etcd_report(path)
 
 
 _Format = tuple[Callable[[str | os.PathLike[str]], FileEvents], str | None, Mapping[str, Any]]
@@ -62,6 +84,8 @@ _FORMAT_TABLE: Final[Mapping[str, _Format]] = {
     "etcd-log": (gather_etcd_log, "cas-register", {}),
     "kv-text": (gather_kv_text, "kv", {"initial": ""}),
     PLUME: (_gather_plume, "rw-register", {"level": "strong-session-serializable"}),
+    OPERATIONS: (_gather_operations, None, {}),
+    ETCD_REPORT: (_gather_etcd_report, "kv", {}),
 }
 """For each format: its reader, the model that it implies, and the options for that model."""
 FORMATS: Final = tuple(_FORMAT_TABLE)
@@ -78,6 +102,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
         notes: messages to show with the verdict, for example about a dropped last line.
         settled: all possible orders of the events. ``history`` is the first of them.
         is_validated: whether the reader has ruled out what ``find_contradictions`` rejects.
+        file: the file that was read, or None for events in memory.
     """
 
     history: History
@@ -87,6 +112,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
     settled: OrderedEvents
     is_validated: bool = False
+    file: str | os.PathLike[str] | None = None
 
     @property
     def by_time(self) -> History | None:
@@ -106,6 +132,8 @@ def detect_format(path: str | os.PathLike[str]) -> str:
     Raises:
         MalformedFile: the file cannot be read, or its format is not recognized.
     """
+    if is_history_directory(path):
+        return ETCD_REPORT
     with plain_file(path) as file:
         lines = head_of(file).split("\n")
     significant = [line for line in map(str.strip, lines) if line and not COMMENT.match(line)]
@@ -117,7 +145,7 @@ def detect_format(path: str | os.PathLike[str]) -> str:
     if is_event(first) or is_log_line(first):
         return "jepsen-log"
     if not first or _JSON.match("\n".join(significant[:3])):
-        return "jsonl"
+        return _json_format(mapped_files.first_record("\n".join(significant)))
     if _KV_LINE.match(first) and ":index" not in first:
         return "kv-text"
     if first.startswith(("{", "[", "(", "#")):
@@ -130,6 +158,14 @@ def detect_format(path: str | os.PathLike[str]) -> str:
         "cannot detect the format of this history. Specify it with --format "
         f"{'|'.join(FORMATS)}",
     )
+
+
+def _json_format(record: Any) -> str:
+    if not is_operation_record(record):
+        return "jsonl"
+    request = record.get("Input")
+    is_etcd = isinstance(request, dict) and "Type" in request and {"Txn", "Range"} & {*request}
+    return ETCD_REPORT if is_etcd else OPERATIONS
 
 
 def _is_other_log(line: str) -> bool:
@@ -145,6 +181,8 @@ def read(
     *,
     independent: bool | None = None,
     model: str | None = None,
+    fields: FieldMap = NO_FIELDS,
+    keep_text: bool = True,
 ) -> Recorded:
     """Read a history file, which may be a pipe or gzip-compressed.
 
@@ -153,6 +191,8 @@ def read(
         independent: whether values are ``[key value]`` pairs. If None, this is detected from the
             invocations of reads.
         model: the model that will check the history, for which there may be a faster reader.
+        fields: the values of ``--field``.
+        keep_text: whether the events of an EDN file must be able to restore their maps exactly.
 
     Raises:
         UnknownName: the format does not exist.
@@ -162,15 +202,20 @@ def read(
         format_ = detect_format(file) if format == "auto" else format
         if format_ not in _FORMAT_TABLE:
             raise UnknownName("format", format_, FORMATS)
-        if (format_, model) == ("jsonl", "list-append") and not independent:
+        is_unchanged = not independent and not fields.renames
+        if format_ in ("jsonl", "edn") and model == "list-append" and is_unchanged:
             from splitbrain.history.append_table import read_appends  # loads numpy
 
-            if (table := read_appends(file)) is not None:
+            if (table := read_appends(file, format_, keep_text=keep_text)) is not None:
                 settled = OrderedEvents((Order(table),))
                 return Recorded(
-                    history=table, format=format_, settled=settled, is_validated=True
+                    history=table,
+                    format=format_,
+                    options=implied_options(format_),
+                    settled=settled,
+                    is_validated=True,
                 )
-        source = _gather(file, format_, independent)
+        source = _gather(file, format_, independent, fields, keep_text=keep_text)
         if format_ == PLUME:
             from splitbrain.history.plume import without_real_time
 
@@ -180,20 +225,63 @@ def read(
     _, model, options = _FORMAT_TABLE[format_]
     return Recorded(
         history=settled.history,
-        format=format_,
-        model=model,
-        options=options,
+        format=OPERATIONS if "call" in fields.sources else format_,
+        file=path,
+        model=model or source.remarks.model,
+        options={**options, **source.remarks.options},
         notes=settled.notes,
-        settled=settled,
+        settled=msgspec.structs.replace(settled, remarks=source.remarks),
         is_validated=format_ == PLUME,
     )
 
 
+def read_blocks(
+    path: str | os.PathLike[str], format_: str, fields: FieldMap = NO_FIELDS
+) -> Iterator[FileEvents]:
+    """Read a long file a block at a time, with the errors of its format's block reader.
+
+    Raises:
+        Unsplittable: the format has no such reader.
+    """
+    readers = {"jsonl": gather_blocks, "edn": gather_edn_blocks}
+    if format_ not in readers:
+        raise Unsplittable(f"it is in the {format_} format")
+    blocks = map(_with_plain_functions, readers[format_](path))
+    return mapped_files.renamed_blocks(blocks, fields) if fields.renames else blocks
+
+
+def from_events(
+    name: str | os.PathLike[str],
+    ops: Sequence[Op],
+    *,
+    independent: bool | None = None,
+    fields: FieldMap = NO_FIELDS,
+) -> Recorded:
+    """Like ``read``, but for events in memory, which it may modify. ``name`` is for messages."""
+    source = FileEvents(path=name, ops=ops, line_at=lambda _: None)
+    source = mapped_files.renamed(source, fields) if fields.renames else source
+    source = _with_plain_functions(source)
+    if independent or (independent is None and detect_tuples(source)):
+        source = split_tuples(source, recognised=independent is None)
+    settled = order_events(source)
+    return Recorded(history=settled.history, format="jsonl", settled=settled)
+
+
+def is_history_directory(path: str | os.PathLike[str]) -> bool:
+    """Return whether a directory holds one history in several files, which ``read`` accepts."""
+    return any(Path(path).glob("client-*/operations.json"))
+
+
 def line_of(
-    path: str | os.PathLike[str], format_: str, op: Op, *, independent: bool | None = None
+    path: str | os.PathLike[str],
+    format_: str,
+    op: Op,
+    *,
+    independent: bool | None = None,
+    fields: FieldMap = NO_FIELDS,
 ) -> int | None:
     """Return the line of an event in its file (see ``plain_file``), or None if it is unknown."""
-    source, target = _gather(path, format_, independent), _without_index(op)
+    source, target = _gather(path, format_, independent, fields), _without_index(op)
     # The file may contain identical events, so try the one at position ``op.index`` first.
     for position in sorted(range(len(source.ops)), key=lambda position: position != op.index):
         event = source.ops[position]
@@ -206,15 +294,23 @@ def _without_index(op: Op) -> Op:
     return msgspec.structs.replace(op, index=-1, ext=None)
 
 
-def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None) -> FileEvents:
+def _gather(
+    path: str | os.PathLike[str],
+    format_: str,
+    independent: bool | None,
+    fields: FieldMap,
+    *,
+    keep_text: bool = False,
+) -> FileEvents:
     """Return the events in file order, with keys split from their values."""
-    gather_events, model, _ = _FORMAT_TABLE[format_]
+    model = _FORMAT_TABLE[format_][1]
     if independent and model is not None:
         raise RequestError(
             f"{path}: --independent is not supported for the {format_} format. Remove the "
             "option"
         )
-    source = _with_times(with_poll_results(gather_events(path)))
+    source = _gather_mapped(path, format_, fields, keep_text=keep_text)
+    source = _with_plain_functions(_with_times(source))
     if model is not None or independent is False:
         return source
     if independent is None:
@@ -223,6 +319,37 @@ def _gather(path: str | os.PathLike[str], format_: str, independent: bool | None
         note = f"{path}: {DETECTED}"
         source = msgspec.structs.replace(source, notes=(*source.notes, note))
     return split_tuples(source, recognised=independent is None)
+
+
+def _gather_mapped(
+    path: str | os.PathLike[str], format_: str, fields: FieldMap, *, keep_text: bool
+) -> FileEvents:
+    gather_events = _FORMAT_TABLE[format_][0]
+    if format_ == "edn":
+        gather_events = partial(gather_edn, keep_text=keep_text)
+    elif format_ == "jepsen-log":
+        gather_events = partial(gather_jepsen_text, keep_text=keep_text)
+    if not fields.renames:
+        return with_poll_results(gather_events(path))
+    if format_ in (PLUME, ETCD_REPORT):
+        raise RequestError(
+            f"{path}: --field is not supported for the {format_} format. Remove the option"
+        )
+    is_json = format_ == "jsonl" or (format_ == OPERATIONS and detect_format(path) != "edn")
+    if is_json:
+        return mapped_files.gather_json(path, fields, has_operations=format_ == OPERATIONS)
+    if format_ in ("edn", OPERATIONS) and mapped_files.needs_records(fields):
+        return mapped_files.gather_edn_records(path, fields)
+    return mapped_files.renamed(with_poll_results(gather_events(path)), fields)
+
+
+def _with_plain_functions(source: FileEvents) -> FileEvents:
+    """Remove the colons from micro-operations such as ``":w"``, if the first events have them."""
+    values = (op.value for op in islice(source.ops, _SAMPLED_EVENTS) if op.process != NEMESIS)
+    if all(without_colons(value) is value for value in values):
+        return source
+    ops = [msgspec.structs.replace(op, value=without_colons(op.value)) for op in source.ops]
+    return msgspec.structs.replace(source, ops=ops)
 
 
 def _with_times(source: FileEvents) -> FileEvents:
@@ -234,4 +361,7 @@ def _with_times(source: FileEvents) -> FileEvents:
     if name is None:
         return source
     notes = set_times(ops, name, [(op.ext or {}).get(name) for op in ops])
-    return msgspec.structs.replace(source, notes=source.notes + notes)
+    remarks = source.remarks
+    if ops[0].time_ns != -1:
+        remarks = msgspec.structs.replace(remarks, used=(name,))
+    return msgspec.structs.replace(source, notes=source.notes + notes, remarks=remarks)

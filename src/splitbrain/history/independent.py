@@ -15,12 +15,21 @@ both forms is rejected.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final
 
 import msgspec
 
-from splitbrain.history.edn_ops import split_key, value_text
+from splitbrain.history.edn_ops import (
+    MARK,
+    is_pair,
+    lines_of_ops,
+    move_key,
+    reindexed,
+    split_key,
+    value_text,
+)
 from splitbrain.history.file_events import FileEvents
 from splitbrain.history.op import NEMESIS, Op
 
@@ -40,7 +49,7 @@ _KEYED_REQUESTS: Final = (
 
 
 def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
-    """Return the events with their keys split from their values.
+    """Split the keys from the values, modifying the events, which only the reader has seen.
 
     Args:
         recognised: whether the tuples were detected automatically rather than declared by the user.
@@ -48,21 +57,23 @@ def split_tuples(source: FileEvents, *, recognised: bool = False) -> FileEvents:
     Raises:
         MalformedFile: the value of a client operation is not ``[key value]``.
     """
-    keeps_text = source.indexes is not None  # only EDN keeps the original text
-    ops = []
-    for position, op in enumerate(source.ops):
-        if op.process == NEMESIS or op.key is not None or "independent" in (op.ext or {}):
-            ops.append(op)
+    keeps_text = source.renumber is reindexed  # only EDN can keep the original text
+    ops = source.ops if isinstance(source.ops, list) else list(source.ops)
+    lines = lines_of_ops(ops) if keeps_text else repeat(None, len(ops))
+    for position, (op, line) in enumerate(zip(ops, lines, strict=True)):
+        ext = op.ext or ()
+        if op.process == NEMESIS or op.key is not None or "independent" in ext:
             continue
-        split = split_key(op)
-        if split is not None:
-            ops.append(split if keeps_text else msgspec.structs.replace(split, ext=op.ext))
+        if keeps_text and (split := split_key(op, line)):
+            ops[position] = split
+        elif not keeps_text and is_pair(op) and (MARK not in ext or split_key(op)):
+            move_key(op)  # only the text shows whether the value is a set, which is not a pair
         elif (
             op.f not in (_KEYED_REQUESTS if op.type == "invoke" else _KEYED_FUNCTIONS)
             or op.type in ("fail", "info")
             or (op.type == "ok" and op.value is None)
         ):
-            ops.append(op)  # a completion inherits the key of its invocation
+            continue  # a completion inherits the key of its invocation
         else:
             remedy = (
                 "although reads elsewhere in the file are invoked with such pairs"
@@ -90,23 +101,27 @@ def detect_tuples(source: FileEvents) -> bool:
     first = next(filter(_is_keyless_invocation, ops), None)
     if first is not None and first.f == "txn":  # a transaction's value is never ambiguous
         return _is_tuple(first.f, first.value) is True
-    vectors = [
+    vectors = (
         i for i, op in enumerate(ops) if type(op.value) is list and _is_keyless_invocation(op)
-    ]
-    tuple_position = next((i for i in vectors if _is_tuple(ops[i].f, ops[i].value)), None)
-    if tuple_position is None and not (vectors and _repeats_keys(ops)):
-        return False
-    invocations = (i for i, op in enumerate(ops) if _is_keyless_invocation(op))
-    plain_position = next(
-        (i for i in invocations if _is_tuple(ops[i].f, ops[i].value) is False), None
     )
+    tuple_position = next((i for i in vectors if _is_tuple(ops[i].f, ops[i].value)), None)
+    if tuple_position is None and not _repeats_keys(ops):
+        return False
+    plain_positions = (
+        i
+        for i, op in enumerate(ops)
+        if op.type == "invoke"
+        and _is_tuple(op.f, op.value) is False
+        and _is_keyless_invocation(op)
+    )
+    plain_position = next(plain_positions, None)
     if plain_position is None or tuple_position is None:
         return plain_position is None
-    with_key, plain = ops[tuple_position], ops[plain_position]
+    keyed, plain = ops[tuple_position], ops[plain_position]
     raise source.malformed(
         max(tuple_position, plain_position),
-        f"the history mixes values that are [key value] pairs ({with_key.f} "
-        f"{value_text(with_key.value)}) with values that are not ({plain.f} "
+        f"the history mixes values that are [key value] pairs ({keyed.f} "
+        f"{value_text(keyed.value)}) with values that are not ({plain.f} "
         f"{value_text(plain.value)}). Add the key to every value, or use --no-independent to "
         "stop treating values as pairs",
     )

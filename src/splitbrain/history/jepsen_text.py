@@ -23,15 +23,15 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Collection, Iterator, Sequence
-from itertools import zip_longest
+from itertools import islice, zip_longest
 from typing import Any, Final, cast
 
 import msgspec
 
 from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_data import EdnError, EdnMap, Keyword, Reader
-from splitbrain.history.edn_ops import op_of_value, quick_op, value_text
-from splitbrain.history.file_events import FileEvents, ProcessNames
+from splitbrain.history.edn_ops import op_of_value, quick_ops, value_text
+from splitbrain.history.file_events import FileEvents, ProcessNames, Remarks
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.text import read_text
 
@@ -49,6 +49,7 @@ _LOG_LINE: Final = re.compile(
 )
 _LOGGED_EVENT: Final = re.compile(r"\sjepsen\.(?:util|print)(?::| -)?\s+(.*)")
 _COLOR: Final = re.compile(r"\x1b\[[\d;]*m")
+_BATCH: Final = 1000
 _HEAD: Final = 1 << 16
 
 
@@ -61,7 +62,7 @@ def is_log_line(line: str) -> bool:
     return _LOG_LINE.match(_COLOR.sub("", line)) is not None
 
 
-def gather_jepsen_text(path: str | os.PathLike[str]) -> FileEvents:
+def gather_jepsen_text(path: str | os.PathLike[str], *, keep_text: bool = True) -> FileEvents:
     """Read the operations in a history.txt or jepsen.log.
 
     Raises:
@@ -70,14 +71,23 @@ def gather_jepsen_text(path: str | os.PathLike[str]) -> FileEvents:
     ops: list[Op] = []
     lines: list[int] = []
     names = ProcessNames()
-    for line, fields in _events(read_text(path), path):
+    stray_lines: list[int] = []
+    events = _events(read_text(path), path, stray_lines)
+    for line, fields, simple_op in _with_simple_ops(events, keep_text):
         try:
-            ops.append(_op(fields, len(ops), line, names))
+            ops.append(simple_op or _op(fields, len(ops), line, names))
         except EdnError as error:
             raise MalformedFile(path, line, f"not an operation: {error.problem}") from None
         lines.append(line)
     notes = names.assign_numbers(ops)
-    return FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes)
+    unused = {f"text from line {stray_lines[0]}": len(stray_lines)} if stray_lines else {}
+    return FileEvents(
+        path=path,
+        ops=ops,
+        line_at=lines.__getitem__,
+        notes=notes,
+        remarks=Remarks(unused=unused),
+    )
 
 
 def client_values(
@@ -116,7 +126,7 @@ def gather_etcd_log(path: str | os.PathLike[str]) -> FileEvents:
         if line.strip() and not COMMENT.match(line) and not ETCD_LINE.fullmatch(line.strip()):
             problem = "not an event: expected 'INFO  jepsen.util - PROCESS :type :f VALUE'"
             raise MalformedFile(path, number, problem)
-    source = gather_jepsen_text(path)
+    source = gather_jepsen_text(path, keep_text=False)
     ops = [_etcd_op(op, source, position) for position, op in enumerate(source.ops)]
     return msgspec.structs.replace(source, ops=ops)
 
@@ -132,14 +142,17 @@ def _etcd_op(op: Op, source: FileEvents, position: int) -> Op:
 
 
 def _events(
-    text: str, path: str | os.PathLike[str]
+    text: str, path: str | os.PathLike[str], stray_lines: list[int] | None = None
 ) -> Iterator[tuple[int, tuple[str, str, str, str]]]:
-    """Yield the line number and fields of each operation: process, type, function and the rest."""
+    """Yield the line number and fields of each operation: process, type, function and the rest.
+
+    The lines of a history.txt that cannot continue an error are added to ``stray_lines``.
+    """
     if "\x1b" in text:
         text = _COLOR.sub("", text)
     all_lines = text.split("\n")
     is_log = any(map(is_log_line, text[:_HEAD].split("\n"))) and _is_log(all_lines)
-    has_events = False
+    has_events = may_continue = False
     for number, line in enumerate(all_lines, start=1):
         logged_event = _LOGGED_EVENT.search(line) if is_log else None
         if is_log and logged_event is None:
@@ -147,7 +160,7 @@ def _events(
         event = line if logged_event is None else logged_event[1]
         match = _EVENT.fullmatch(event)
         if match is not None:
-            has_events = True
+            has_events, may_continue = True, match[2] in (":fail", ":info")
             yield number, cast(tuple[str, str, str, str], match.groups())
         elif _EVENT_START.match(event) or not (
             has_events or is_log or _is_blank(event) or is_log_line(event)
@@ -156,6 +169,8 @@ def _events(
                 "not an operation: expected PROCESS, :type, :f and VALUE, separated by tabs"
             )
             raise MalformedFile(path, number, problem)
+        elif stray_lines is not None and not (may_continue or is_log or _is_blank(event)):
+            stray_lines.append(number)
 
 
 def _is_log(lines: Sequence[str]) -> bool:
@@ -170,13 +185,31 @@ def _is_blank(line: str) -> bool:
     return not line.strip() or line.lstrip().startswith((";", "#", "//", "```"))
 
 
-def _op(fields: tuple[str, str, str, str], index: int, line: int, names: ProcessNames) -> Op:
+def _with_simple_ops(
+    events: Iterator[tuple[int, tuple[str, str, str, str]]], keep_text: bool
+) -> Iterator[tuple[int, tuple[str, str, str, str], Op | None]]:
+    """Add the op of each event that the fast path for EDN can convert."""
+    start = 0
+    while batch := list(islice(events, _BATCH)):
+        texts = [_map_text(fields, index) for index, (_, fields) in enumerate(batch, start)]
+        for (line, fields), op in zip(
+            batch, quick_ops(texts, start, keep_text=keep_text), strict=True
+        ):
+            yield line, fields, op
+        start += len(batch)
+
+
+def _map_text(fields: tuple[str, str, str, str], index: int) -> str:
     process, kind, f, rest = fields
     value, _, error = rest.rstrip().partition("\t")
+    if error[:1] not in ":[":
+        return ""  # any other error is not EDN
     error_field = f", :error {error}" if error else ""
-    text = f"{{:index {index}, :process {process}, :type {kind}, :f {f}, :value {value}{error_field}}}"
-    simple_op = quick_op(text, index)
-    return simple_op or op_of_value(_map_of_fields(fields, index), index, line, names.number)
+    return f"{{:index {index}, :process {process}, :type {kind}, :f {f}, :value {value}{error_field}}}"
+
+
+def _op(fields: tuple[str, str, str, str], index: int, line: int, names: ProcessNames) -> Op:
+    return op_of_value(_map_of_fields(fields, index), index, line, names.number)
 
 
 def _map_of_fields(fields: tuple[str, str, str, str], index: int) -> EdnMap:

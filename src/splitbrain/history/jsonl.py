@@ -39,7 +39,7 @@ from splitbrain.history.op import Op, OpType
 from splitbrain.history.text import read_utf8, utf8_of
 
 
-class _HistoryObject(msgspec.Struct):
+class _HistoryObject(msgspec.Struct, forbid_unknown_fields=True):
     history: msgspec.Raw
 
 
@@ -214,14 +214,18 @@ def _gather_data(data: bytes, path: str | os.PathLike[str], line_at: LineAt) -> 
             return FileEvents(path=path, ops=ops, line_at=lambda _: None, notes=notes)
         ops, notes = _read_blocks(io.BytesIO(data), path)
         return FileEvents(path=path, ops=ops, line_at=line_at, notes=notes)
+    reject_too_deep(data, path)
+    torn_bytes = torn_length(data)
+    source = gather_foreign(data[: len(data) - torn_bytes], path)
+    notes = torn_line_notes(path, data.count(b"\n") + 1, torn_bytes)
+    return msgspec.structs.replace(source, notes=notes + source.notes)
+
+
+def reject_too_deep(data: bytes, path: str | os.PathLike[str]) -> None:
     if _is_too_deep(data):
         lines = enumerate(data.split(b"\n"), start=1)
         line = next((number for number, text in lines if _is_too_deep(text)), None)
         raise MalformedFile(path, line, str(NestedTooDeeply()))
-    torn_bytes = _torn_length(data)
-    source = gather_foreign(data[: len(data) - torn_bytes], path)
-    notes = _torn_line_notes(path, data.count(b"\n") + 1, torn_bytes)
-    return msgspec.structs.replace(source, notes=notes + source.notes)
 
 
 def _is_too_deep(data: bytes) -> bool:
@@ -272,12 +276,12 @@ def _event_blocks(
     file: BinaryIO | io.FileIO, path: str | os.PathLike[str], size: int = _BLOCK
 ) -> Iterator[FileEvents]:
     for block in line_blocks(file, size):
-        if block.endswith(b"\n") or not (torn_bytes := _torn_length(block)):
+        if block.endswith(b"\n") or not (torn_bytes := torn_length(block)):
             yield FileEvents(path=path, ops=ops_of_lines(block), line_at=lambda _: None)
         else:
             file.seek(0)
             line = 1 + sum(earlier.count(b"\n") for earlier in line_blocks(file))
-            notes = _torn_line_notes(path, line, torn_bytes)
+            notes = torn_line_notes(path, line, torn_bytes)
             yield FileEvents(path=path, ops=[], line_at=lambda _: None, notes=notes)
 
 
@@ -316,7 +320,7 @@ def _set_renamed_times(ops: list[Op], blocks: Iterable[bytes]) -> tuple[str, ...
     return () if name is None else set_times(ops, name, values)
 
 
-def _torn_line_notes(
+def torn_line_notes(
     path: str | os.PathLike[str], line: int, torn_bytes: int
 ) -> tuple[str, ...]:
     note = f"{path}:{line}: ignored an incomplete last line "
@@ -327,7 +331,7 @@ def _torn_line_notes(
     )
 
 
-def _torn_length(data: bytes) -> int:
+def torn_length(data: bytes) -> int:
     """Return the length of the truncated line at the end of the data, or 0."""
     last_line = data[data.rfind(b"\n") + 1 :]
     text = last_line.rstrip(b"\0 ")  # a file system may leave zeros after a power loss
@@ -364,7 +368,8 @@ def ops_of_lines(lines: bytes) -> list[Op]:
     try:
         events = _USUAL_DECODER.decode_lines(lines)
     except msgspec.DecodeError:
-        return _unusual_ops(lines)
+        # Small blocks, because these lines are also decoded as dicts, which need far more memory.
+        return [op for block in line_blocks(io.BytesIO(lines)) for op in _unusual_ops(block)]
     intern = dict[Any, Any]().setdefault
     return [
         Op(
@@ -396,12 +401,17 @@ def _unusual_ops(lines: bytes) -> list[Op]:
 
 
 def _add_extra_fields(ops: list[Op], events: list[dict[str, Any]]) -> None:
-    """Put the nonstandard fields of the events, except their times, into the ``ext`` of the ops."""
+    """Put the nonstandard fields of the events, except their times, into the ``ext`` of the ops.
+
+    Ops with the same fields share one dict, because a dict is larger than the rest of an op.
+    """
+    shared: dict[str, dict[str, Any]] = {}
     own = {*OWN_FIELDS, find_time_field(events[0])}
     for op, event in zip(ops, events, strict=True):
         if not own.issuperset(event):
             extra = {name: value for name, value in event.items() if name not in own}
-            msgspec.structs.force_setattr(op, "ext", {**extra, **(op.ext or {})})
+            extra |= op.ext or {}
+            msgspec.structs.force_setattr(op, "ext", shared.setdefault(repr(extra), extra))
 
 
 def _set_times(ops: list[Op], times: list[_TimeField]) -> None:

@@ -12,23 +12,27 @@ from pathlib import Path
 import msgspec
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.edn import gather_edn_blocks
 from splitbrain.history.edn_data import EdnError
 from splitbrain.history.event_order import is_file_order
 from splitbrain.history.excerpt import Unsplittable
+from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.file_events import FileEvents
+from splitbrain.history.foreign_json import find_time_field
+from splitbrain.history.formats import read_blocks
 from splitbrain.history.independent import DETECTED, detect_tuples, split_tuples
-from splitbrain.history.jsonl import gather_blocks
 from splitbrain.history.op import Op
 
 LONG_BYTES = 48_000_000
-"""A larger history is checked in parts. This is about 200,000 operations or 100,000 transactions."""
+"""A run with a larger history is checked in parts. This is about 200,000 operations."""
 
-_READERS = {"jsonl": gather_blocks, "edn": gather_edn_blocks}
+
+def size_of(path: str | os.PathLike[str]) -> int:
+    """Return the size of a history file, or 0 if it is missing or is a directory."""
+    return Path(path).stat().st_size if Path(path).is_file() else 0
 
 
 def is_long(path: str | os.PathLike[str]) -> bool:
-    return Path(path).is_file() and Path(path).stat().st_size > LONG_BYTES
+    return size_of(path) > LONG_BYTES
 
 
 class Blocks:
@@ -43,10 +47,9 @@ class Blocks:
         path: str | os.PathLike[str],
         format_: str = "jsonl",
         independent: bool | None = False,
+        fields: FieldMap = NO_FIELDS,
     ) -> None:
-        if format_ not in _READERS:
-            raise Unsplittable(f"it is in the {format_} format")
-        self._source, self._independent = _READERS[format_](path), independent
+        self._source, self._independent = read_blocks(path, format_, fields), independent
         self.notes: tuple[str, ...] = ()
 
     def __iter__(self) -> Iterator[Sequence[Op]]:
@@ -58,6 +61,9 @@ class Blocks:
                 self.notes += block.notes
                 if not block.ops:
                     continue
+                first = block.ops[0]
+                if first.time_ns == -1 and find_time_field(first.ext or {}):
+                    raise Unsplittable("its times are not in the field time or time_ns")
                 indexes = [*indexes[-1:], *(block.indexes or [op.index for op in block.ops])]
                 times = times[-1:] + [op.time_ns for op in block.ops]
                 if not is_file_order(indexes, times):

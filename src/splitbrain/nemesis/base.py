@@ -100,6 +100,11 @@ class FaultInjector:
     parameter_ranges: ClassVar[Mapping[str, tuple[float, float]]] = {}
     options_type: ClassVar[type[Options]] = Options
 
+    # Read only from bundled faults; see ``parameters``
+    optional_parameters: ClassVar[tuple[str, ...] | None] = None
+    recorded_parameters: ClassVar[tuple[str, ...]] = ()
+    parameter_choices: ClassVar[Mapping[str, tuple[str, ...]]] = {}
+
     # Interaction with other faults
     harm: ClassVar[Harm] = Harm.NONE
     first_alone: ClassVar[bool] = False

@@ -81,6 +81,7 @@ class _SingleCallFault(FaultInjector):
     """A fault that has no effect other than ``strike_call``."""
 
     scheduled_only = True
+    optional_parameters = ("after_ms", "ending")
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from splitbrain.checkers.unhandled import error_class, is_mistake
+from splitbrain.checkers.unhandled import exception_class, is_mistake
 from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
 from splitbrain.contracts.testbed import UNCAUGHT
 from splitbrain.history.op import Op
@@ -30,26 +30,22 @@ def leaves(result: Result) -> list[tuple[str, Result]]:
 
 
 def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
-    """Return all anomalies, most informative first, each with its innermost checker."""
-    by_identity: dict[tuple[str, str, tuple[int, ...]], ReportedAnomaly] = {}
+    """Return all anomalies, most harmful first, each with its innermost checker."""
+    by_identity: dict[tuple[str, str, str, tuple[int, ...]], ReportedAnomaly] = {}
     for name, inner in sorted(_all_results(result), key=lambda item: bool(item[1].checkers)):
         for anomaly in inner.anomalies:
-            identity = (anomaly.kind, anomaly.explanation, tuple(anomaly.ops))
+            identity = (
+                anomaly.kind,
+                anomaly.explanation,
+                repr(anomaly.key),
+                tuple(anomaly.ops),
+            )
             by_identity.setdefault(identity, ReportedAnomaly(name, anomaly))
     checkers = {id(finding.anomaly): finding.checker for finding in by_identity.values()}
     ordered = sort_anomalies(
         (finding.anomaly for finding in by_identity.values()), result.checkers
     )
     return tuple(ReportedAnomaly(checkers[id(anomaly)], anomaly) for anomaly in ordered)
-
-
-def count_found(result: Result) -> int:
-    """Count all anomalies, including those that a checker counted but did not list."""
-    counts = [
-        (inner.stats.get("anomalies"), len(inner.anomalies)) for _, inner in leaves(result)
-    ]
-    unlisted = sum(max(0, all_ - listed) for all_, listed in counts if isinstance(all_, int))
-    return len(findings(result)) + unlisted
 
 
 def failing_operation(anomaly: Anomaly, ops: Mapping[int, Op]) -> tuple[Op, Op] | None:
@@ -105,7 +101,7 @@ def uncaught_exceptions(
     in_operations = [
         (op.time_ns, f"{op.error} in the operation {op.f}")
         for op in history
-        if op.error and is_mistake(error_class(op.error) or "")
+        if op.error and is_mistake(exception_class(op) or "")
     ]
     return [text for _, text in sorted([*in_operations, *background_exceptions(events)])]
 

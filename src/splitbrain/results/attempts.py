@@ -6,6 +6,7 @@ Besides its history, an attempt has an event of the kind ``call`` for each call 
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -46,6 +47,7 @@ _FAULT_TEXTS: Final = {
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
 _WIDTH: Final = 200
+_CALL_LINE: Final = re.compile(r"  (([A-Z]: )?\S+ -> \S+  |and [\d,]+ more calls?$)")
 
 
 def call_result(call: Event) -> str:
@@ -101,7 +103,7 @@ def with_article(noun: str) -> str:
 def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
     if faults := [call["fault"] for call in calls if call["fault"]]:
         is_startup = all(call.get("startup") for call in calls if call["fault"])
-        return f"after {faults_text(faults)}{DURING_STARTUP * is_startup}"
+        return f"after {faults_text(faults)}{DURING_STARTUP if is_startup else ''}"
     if is_invalid and any(call["actor"] for call in calls):
         return "in a race"
     return "without any fault"
@@ -116,7 +118,7 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     struck = [call for call in calls if call["fault"]]
     if not struck:
         raced = [call for call in calls if call["actor"]]
-        return raced or [call for call in calls if call["writes"]]
+        return raced or [call for call in calls if call["writes"] and not call.get("startup")]
     calls.sort(key=_effective_ns)
     first = next(n for n, call in enumerate(calls) if call["fault"])
     later = [call for call in calls[first:] if call["fault"] or not call["idle"]]
@@ -130,6 +132,11 @@ def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
     is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
     return int(call["time_ns"] if is_delayed else call["replied_ns"] or call["time_ns"])
+
+
+def is_call_line(line: str) -> bool:
+    """Whether a line of a verdict's evidence belongs to its list of calls."""
+    return _CALL_LINE.match(line) is not None
 
 
 def _call_lines(calls: Sequence[Event]) -> list[str]:

@@ -28,12 +28,14 @@ import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.checkers.witness_keys import records_lost_witness
 from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats
 from splitbrain.history.edn import write_lines
 from splitbrain.history.edn_ops import MARK
 from splitbrain.history.excerpt import Unsplittable
+from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.history import freeze
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
@@ -72,6 +74,7 @@ def export(
     format: str,  # noqa: A002  # named after --format
     source: str = "auto",
     independent: bool | None = None,
+    fields: FieldMap = NO_FIELDS,
     key: str | None = None,
     whole: bool = False,
 ) -> Exported:
@@ -84,6 +87,7 @@ def export(
         source: the format of a history file, as in ``check --format``.
         independent: whether the file's values are ``[key value]`` pairs. None detects this from its
             reads.
+        fields: the values of ``--field``.
         key: export only the operations on this key, given as JSON or plain text. In EDN, their
             values are written without the key.
         whole: include the harness's internal operations in EDN.
@@ -96,11 +100,16 @@ def export(
     if format not in FORMATS:
         raise UnknownName("format", format, FORMATS)
     file, source = _source(path, source)
-    if is_run(file.parent) and path.is_dir() and is_long(file) and not independent:
+    if (
+        is_run(file.parent)
+        and path.is_dir()
+        and is_long(file)
+        and not (independent or fields.renames)
+    ):
         return _export_long_run(file, to, format, key, whole=whole)
-    recorded = formats.read(file, source, independent=independent)
+    recorded = formats.read(file, source, independent=independent, fields=fields)
     ops: Sequence[Op] = recorded.history
-    notes = recorded.notes
+    notes = (*recorded.notes, *recorded.settled.remarks.export_notes())
     if key is not None:
         ops = of_key(recorded.history, key, plain=format == "edn")
         notes += (
@@ -173,7 +182,7 @@ def _source(path: Path, source: str) -> tuple[Path, str]:
     """The history file and its format."""
     if not path.exists():
         raise RequestError(f"{path}: no such file or directory")
-    if not path.is_dir():
+    if not path.is_dir() or formats.is_history_directory(path):
         return path, source
     path = path if is_run(path) else latest_test(path)
     if is_sweep(path):
@@ -213,14 +222,14 @@ def _replace(path: Path, ops: Iterable[Op], format_: str) -> None:
 
 
 def for_jepsen(history: Iterable[Op]) -> Iterator[Op]:
-    """Drop the harness's internal operations, and give each completion a key and a value."""
+    """Drop internal operations other than evidence, and give each completion a key and a value."""
     invocations: dict[int, Op] = {}
     for op in history:
         if op.type == "invoke":
             invocations[op.process] = op
         elif op.process in invocations:
             op = _with_invocation_value(op, invocations.pop(op.process))
-        if op.f not in HARNESS:
+        if op.f not in HARNESS or records_lost_witness(op):
             yield op
 
 

@@ -1,24 +1,27 @@
-"""The lines of a hunt's summary that list what it tried, left out and could not decide."""
+"""The lines of a hunt's summary: what it found, did not reach, could not decide, and tried."""
 
 from __future__ import annotations
 
 import textwrap
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from splitbrain.checkers import outside_files
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
-from splitbrain.results.hunts import HuntOutput, by_reason
-from splitbrain.results.text import plural
+from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
+from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput
+from splitbrain.results.text import and_list, plural
 
 _WIDTH = 100
 _LABEL_WIDTH = 11
 _CRASH_POINTS_MAX = 12
 
 OVERLOADED = "failed on an overloaded machine"
+PREFIXED = "failed on a shared cluster, and was repeated on a new one"
 BROKE_ONCE = "an error that did not recur"
 TOO_SLOW = "the program used too much CPU time"
 WORKER_LOST = "its worker was lost"
+CLIENT_CRASHED = "a native library in the client crashed"
 MISPLACED_DATA = "the data was not in the data directory"
 _REASONS = {
     **UNKNOWN_REASONS,
@@ -28,10 +31,16 @@ _REASONS = {
         "that affect this system with `--nemesis`",
     ),
     OVERLOADED: UnknownReason("", "lower `--jobs`, or stop other work on this machine"),
+    PREFIXED: UnknownReason(
+        "",
+        "if no finding followed, check that the client keeps keys with different prefixes apart, "
+        "and hunt with only this workload",
+    ),
     BROKE_ONCE: UnknownReason(
         "",
         "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
     ),
+    CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),
     MISPLACED_DATA: UnknownReason("", outside_files.ADVICE),
     TOO_SLOW: UnknownReason("", "lower `--rate`, or raise `--option sim-watchdog-s`"),
     WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
@@ -60,8 +69,47 @@ def undecided_lines(reason: str, runs: int, command: str) -> Iterator[str]:
         yield f"{'  example':{_LABEL_WIDTH}}{command}"
 
 
+def finding_lines(groups: Sequence[Sequence[Finding]]) -> Iterator[str]:
+    """Yield the headline and the report of each group of findings, in the given order."""
+    for number, (finding, *others) in enumerate(groups, 1):
+        workloads = dict.fromkeys(other.cause.workload for other in others)
+        also = f" (also in {', '.join(workloads)})" if workloads else ""
+        headline = finding.sentence.removeprefix("INVALID: ").partition("\n")[0]
+        yield from _rows(f"finding {number}", [f"{finding.title}{also}: {headline}"])
+        if finding.directory:
+            yield f"{'  report':{_LABEL_WIDTH}}{finding.directory}/report.html"
+
+
+def unreached_lines(hunt: HuntOutput) -> Iterator[str]:
+    """Yield what applies to the system but was not tested, and may therefore hide a bug."""
+    unreached = []
+    for kind, reasons in hunt.left_out.items():
+        if names := [name for name, reason in reasons.items() if reason == NOT_REACHED]:
+            unreached.append(f"{kind if names[1:] else kind[:-1]} {', '.join(names)}")
+    if unreached:
+        yield from _rows("untried", unreached)
+        yield from _rows("  advice", [f"these were {NOT_REACHED}; raise --minutes"])
+    skipped = _skipped_workloads(hunt).items()
+    yield from _rows("skipped", (f"workload {name}: {reason}" for name, reason in skipped))
+
+
+def _skipped_workloads(hunt: HuntOutput) -> dict[str, str]:
+    """Return the workloads that the hunt tried and then stopped using, with the reasons."""
+    tried = hunt.tried.get("workloads", {})
+    reasons = hunt.left_out.get("workloads", {})
+    return {name: reason for name, reason in reasons.items() if name in tried}
+
+
+def client_crash_lines(hunt: HuntOutput) -> Iterator[str]:
+    """Yield the crashes. The advice is omitted if it follows with the undecided runs."""
+    crashes = hunt.client_crashes.items()
+    yield from _rows("warning", (f"in {plural(runs, 'run')}, {text}" for text, runs in crashes))
+    if crashes and CLIENT_CRASHED not in hunt.undecided:
+        yield from _rows("  advice", [CLIENT_PROGRAM_ADVICE])
+
+
 def tried_lines(hunt: HuntOutput) -> Iterator[str]:
-    """Yield the lines. The page and the JSON have all crash points, and the complete reasons."""
+    """Yield the lines. The page and the JSON have all crash points, and the reasons for omissions."""
     yield from _rows("workloads", [_counts(hunt.tried.get("workloads", {}), "run")])
     faults = [_counts(hunt.tried.get("faults", {}), "run")]
     if hunt.faults:
@@ -86,12 +134,18 @@ def tried_lines(hunt: HuntOutput) -> Iterator[str]:
             len(points) > _CRASH_POINTS_MAX
         )
         yield from _rows("crashes", [f"{plural(len(points), 'crash point')}: {names}"])
-    omissions = (
-        f"{kind if names[1:] else kind[:-1]} {', '.join(names)}: {reason.partition('. ')[0]}"
+    if omitted := _inapplicable_counts(hunt):
+        yield f"{'left out':{_LABEL_WIDTH}}{and_list(omitted)} (not applicable; see the page)"
+
+
+def _inapplicable_counts(hunt: HuntOutput) -> list[str]:
+    counts = {
+        kind: sum(reason != NOT_REACHED for reason in reasons.values())
         for kind, reasons in hunt.left_out.items()
-        for reason, names in by_reason(reasons).items()
-    )
-    yield from _rows("left out", omissions)
+    }
+    if skipped := _skipped_workloads(hunt):
+        counts["workloads"] -= len(skipped)
+    return [plural(count, kind[:-1]) for kind, count in counts.items() if count]
 
 
 def _counts(counts: Mapping[str, int], unit: str) -> str:

@@ -9,6 +9,7 @@ from typing import Literal
 
 import msgspec
 
+from splitbrain.checkers import kinds as anomaly_kinds
 from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.provenance import Build
@@ -58,9 +59,9 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         cause: what the failures have in common.
-        spec: the spec that reproduces the first failure.
-        kinds: the kinds of all anomalies in that run.
-        sentence: the first line of the verdict.
+        spec: the spec that reproduces the failure.
+        kinds: the kinds of all anomalies in that run. The others may be separate findings.
+        sentence: the first line of the verdict, for this finding's kind of anomaly.
         details: the remaining lines of the verdict: the evidence and the totals.
         digest: the SHA-256 of the run's history.
         runs: the number of runs that failed with this cause.
@@ -76,6 +77,9 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         first_seen: the date on which it was found.
         last_seen: the date on which it was last run.
         gone: the date on which its run stopped failing, or empty if it still fails.
+        kind_id: the kind of anomaly, which is the same for all names that checkers have for it. It
+            is empty for other failures, and for the findings of earlier versions.
+        confirmation: whether repeating only some plays of the failed run reproduced the failure.
     """
 
     cause: Cause
@@ -96,11 +100,30 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     first_seen: str = ""
     last_seen: str = ""
     gone: str = ""
+    kind_id: str = ""
+    confirmation: str = ""
+
+    @property
+    def identity(self) -> str:
+        """``kind_id``, or else the closest value that the cause provides."""
+        return self.kind_id or anomaly_kinds.kind_id(self.cause.kind)
+
+    @property
+    def kind(self) -> str:
+        """The checker's name for the anomaly, unless that name usually means another kind."""
+        is_usual = self.identity == anomaly_kinds.kind_id(self.cause.kind)
+        return self.cause.kind if is_usual else self.identity
+
+    @property
+    def title(self) -> str:
+        return str(msgspec.structs.replace(self.cause, kind=self.kind))
 
     @property
     def key(self) -> str:
         """Identifies the finding in the hunt directory."""
-        return finding_key(self.cause, self.spec)
+        spec, cause = self.spec, self.cause
+        parts = (spec.system, *spec.bugs, cause.workload, self.identity, cause.detail)
+        return "/".join(filter(None, parts))
 
     @property
     def short_command(self) -> str:
@@ -118,12 +141,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return tuple(
             sorted({*(name.removeprefix("start-") for name in starts), *random_faults})
         )
-
-
-def finding_key(cause: Cause, spec: TestSpec) -> str:
-    """The key under which all failures of one system with one cause are grouped."""
-    parts = (spec.system, *spec.bugs, cause.workload, cause.checker, cause.kind, cause.detail)
-    return "/".join(filter(None, parts))
 
 
 class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
@@ -223,11 +240,11 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         undecided: the number of undecided runs, by reason.
         places: the number of runs that reached each coverage point.
         never_reached: the coverage points that no hunt in this directory has reached.
-        findings: failures grouped by cause, including those of earlier hunts that were rerun.
+        findings: failures grouped by cause, starting with the most harmful. They include those of
+            earlier hunts that were rerun.
         directory: the directory in which hunts store their state.
         substrate: where the nodes ran.
-        faults: the number of faults that were injected into real nodes or a simulated Python
-            program; 0 for other simulations.
+        faults: the number of faults that were injected.
         behaviors: always empty; kept for compatibility.
         nondeterminism: how two runs of a simulated Python program with the same seed differed;
             usually empty.
@@ -238,6 +255,8 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         sequences: the plays and the crash points of each fault sequence that was played.
         left_out: for `workloads`, `faults` and `sequences`, the reason why each was not tried.
         recorded_by: the version of splitbrain that ran the hunt; null or absent before 0.2.0.
+        client_crashes: the number of runs in which a native library in a client crashed, by the
+            description of the crash.
     """
 
     exit: int
@@ -261,6 +280,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     sequences: Mapping[str, SequenceTally] = {}
     left_out: Mapping[str, Mapping[str, str]] = {}
     recorded_by: Build | None = None
+    client_crashes: Mapping[str, int] = {}
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

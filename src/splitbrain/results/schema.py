@@ -32,6 +32,7 @@ import msgspec.inspect
 
 from splitbrain.checkers.verdict import Anomaly, Observation, Result, Verdict
 from splitbrain.contracts.documents import describe
+from splitbrain.results.anomaly_kinds import KindRecord
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
@@ -57,6 +58,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
         seconds: the length of the run on its substrate's clock, or the wall-clock time of the
             check.
         anomalies: the anomalies of all checkers.
+        kinds: the kinds of anomaly with their counts, starting with the most harmful one.
         checkers: the result of each checker, by name.
         faults: for each kind of fault, how often it was injected, proven effective and masked.
         overlap: for ``run``, the fraction of the time in which two or more faults were active.
@@ -86,6 +88,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     anomalies: tuple[Anomaly, ...]
     checkers: Mapping[str, Result]
     faults: Mapping[str, Any]
+    kinds: tuple[KindRecord, ...] | msgspec.UnsetType = msgspec.UNSET
     details: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     overlap: float | msgspec.UnsetType = msgspec.UNSET
     server: str | msgspec.UnsetType = msgspec.UNSET

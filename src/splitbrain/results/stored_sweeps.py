@@ -6,6 +6,7 @@ import shlex
 from collections import Counter
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 import msgspec
 
@@ -18,6 +19,7 @@ from splitbrain.results.attempts import WORKLOAD, attempt_text
 from splitbrain.results.runs import StoredRun, is_at_work, is_run, read_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.sweeps import (
+    DEPTHS,
     SWEEP_FILE,
     AttemptRecord,
     SweepRecord,
@@ -25,25 +27,51 @@ from splitbrain.results.sweeps import (
 )
 from splitbrain.results.text import plural, visible
 
+NOT_RUN: Final = "not run"
+BEYOND: Final = "beyond depth"
+UNDECIDED: Final = "undecided"
+
 
 class Trial(msgspec.Struct, frozen=True):
-    """All attempts with the same faults and order, including retries and confirmations."""
+    """All attempts with the same faults and order, including retries and confirmations.
+
+    Attributes:
+        is_beyond: whether it has not run, because it lies beyond the depth of the sweep.
+    """
 
     attempts: list[AttemptRecord]
+    is_beyond: bool = False
 
     @property
     def decisive(self) -> AttemptRecord:
         """The last attempt, apart from those that confirm it."""
-        tries = (it for it in reversed(self.attempts) if it.purpose != "confirmation")
+        tries = (each for each in reversed(self.attempts) if each.purpose != "confirmation")
         return next(tries, self.attempts[-1])
 
     @property
+    def depth(self) -> str:
+        return self.attempts[0].depth
+
+    @property
+    def has_run(self) -> bool:
+        return self.decisive.result is not None
+
+    @property
     def status(self) -> str:
-        """An attempt's result, ``not run``, or ``unconfirmed`` if a failure did not recur."""
-        repeated = [it.result for it in self.attempts if it.purpose == "confirmation"]
+        """The result of the decisive attempt, or else why there is none.
+
+        A failure that did not recur is ``unconfirmed``. A parallel attempt that has not passed is
+        ``undecided`` until it has been repeated alone.
+        """
+        decisive = self.decisive
+        if decisive.result is None:
+            return BEYOND if self.is_beyond else NOT_RUN
+        if decisive.is_parallel and decisive.result != "passed":
+            return UNDECIDED
+        repeated = [each.result for each in self.attempts if each.purpose == "confirmation"]
         if repeated and "failed" not in repeated:
             return "unconfirmed"
-        return self.decisive.result or "not run"
+        return decisive.result
 
 
 def trials_of(record: SweepRecord) -> list[Trial]:
@@ -51,8 +79,9 @@ def trials_of(record: SweepRecord) -> list[Trial]:
     trials: dict[tuple[str, ...], Trial] = {}
     for attempt in record.attempts:
         trials.setdefault(steps_of(attempt), Trial([])).attempts.append(attempt)
+    deeper = DEPTHS[DEPTHS.index(record.depth) + 1 :]
     for attempt in record.remaining:
-        trials.setdefault(steps_of(attempt), Trial([attempt]))
+        trials.setdefault(steps_of(attempt), Trial([attempt], attempt.depth in deeper))
     return list(trials.values())
 
 
@@ -64,7 +93,7 @@ def steps_of(attempt: AttemptRecord) -> tuple[str, ...]:
 
 def fault_counts(record: SweepRecord) -> Mapping[str, Mapping[str, int]]:
     """Count the faults of the attempts that passed or failed, as the verdict of a run does."""
-    decided = (it for it in record.attempts if it.result in ("passed", "failed"))
+    decided = (each for each in record.attempts if each.result in ("passed", "failed"))
     counts = Counter(fault.fault for attempt in decided for fault in attempt.faults)
     return {
         name: {"applied": n, "effective": n, "masked": 0, "no_effect": 0}

@@ -1,12 +1,14 @@
 """The results of a sweep as JUnit XML.
 
-The test case ``verdict`` fails unless the sweep is valid, and is the only one that can fail. Each
-planned fault or order is a further case, which is skipped unless it has passed.
+The test case ``verdict`` fails unless the sweep is valid or a dry run, and is the only one that can
+fail. Each planned fault or order is a further case, which is skipped unless it has passed. Those
+beyond the sweep's depth share one skipped case for each depth.
 """
 
 from __future__ import annotations
 
 import xml.etree.ElementTree as ET
+from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
@@ -16,7 +18,7 @@ from splitbrain.results.junit import count_attributes, document, outcome_counts,
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.stored_sweeps import steps_of, trials_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
-from splitbrain.results.text import visible
+from splitbrain.results.text import plural, visible
 
 
 def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
@@ -37,17 +39,23 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
     failure = result_element(
         "failure", record.sentence, record.reason or FAILED_CHECK, text.splitlines()[1:]
     )
+    if record.reason == "dry-run":
+        failure = result_element("skipped", record.sentence)
     verdict = add_case("verdict", 0, None if record.verdict == VALID else failure)
     ET.SubElement(verdict, "system-out").text = visible(text)
-    for trial in trials_of(record):
+    trials = trials_of(record)
+    for trial in trials:
         attempt, status = trial.decisive, trial.status
-        if attempt.faults or attempt.order:
+        if (attempt.faults or attempt.order) and not trial.is_beyond:
             reason = f"{status}: {attempt.text}" if attempt.text else status
             add_case(
                 ", then ".join(steps_of(attempt)),
                 sum(each.seconds for each in trial.attempts),
                 None if status == "passed" else result_element("skipped", reason),
             )
+    for depth, count in Counter(trial.depth for trial in trials if trial.is_beyond).items():
+        reason = f"{plural(count, 'attempt')} beyond the sweep's depth, {record.depth}"
+        add_case(f"depth {depth}", 0, result_element("skipped", reason))
     for element in (root, suite):
         element.attrib.update(count_attributes(outcome_counts(outcomes), record.seconds))
     with suppress(OSError):  # writing the file then fails with a clear message

@@ -4,6 +4,7 @@ store/sweep/<time>/
     sweep.json     a ``SweepRecord``, rewritten while the sweep runs
     report.html    the verdict, the failing attempt and the table of calls against faults
     logs/          one log per node, for all attempts
+    copies/<n>/    the logs of a parallel copy of the application
     runs/<n>/      attempt n, as a run directory
 """
 
@@ -23,6 +24,9 @@ SWEEP_FILE: Final = "sweep.json"
 
 Purpose = Literal["recording", "sweep", "retry", "confirmation"]
 AttemptResult = Literal["passed", "failed", "missed", "error"]
+Depth = Literal["writes", "calls", "full"]
+DEPTHS: Final[tuple[Depth, ...]] = ("writes", "calls", "full")
+"""Each depth includes the attempts of the previous one."""
 
 
 class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -76,8 +80,10 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     Attributes:
         number: the name of its directory in ``runs``, or 0 if it has not run.
-        purpose: a ``recording`` has no faults. A ``retry`` follows a miss or an error, and a
-            ``confirmation`` follows a failure.
+        purpose: a ``recording`` has no faults. A ``retry`` follows a miss, an error or a parallel
+            attempt that has failed. A ``confirmation`` follows any other failure.
+        depth: the shallowest depth that includes it, or "" for a recording and in older sweeps.
+        is_parallel: whether it ran beside other attempts. It then counts only if it has passed.
         faults: its faults, in order.
         order: for a race, the request that continues at each of the first choices, such as ``ABB``.
         result: ``missed`` means that a fault's call did not occur, or that the order was impossible.
@@ -88,6 +94,8 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
 
     number: int = 0
     purpose: Purpose
+    depth: Depth | Literal[""] = ""
+    is_parallel: bool = False
     faults: tuple[PlannedFault, ...] = ()
     order: str = ""
     result: AttemptResult | None = None
@@ -106,9 +114,12 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         details: the remaining lines.
         services: the names of the services.
         faults: the faults that the sweep injects, which are the columns of its table.
+        depth: which attempts the sweep makes.
+        jobs: the most attempts that ran at once.
+        estimate: the lines with the projected cost, as printed after the recordings.
         calls: the rows of that table.
         attempts: the attempts that have run, in order.
-        remaining: the attempts that were planned, but have not run.
+        remaining: the attempts that were planned, but have not run, including those beyond ``depth``.
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
         command: that command without the flags that select an attempt. Older sweeps have none.
@@ -125,6 +136,9 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     details: tuple[str, ...] = ()
     services: tuple[str, ...] = ()
     faults: tuple[str, ...] = ()
+    depth: Depth = "full"
+    jobs: int = 1
+    estimate: tuple[str, ...] = ()
     calls: tuple[SweptCall, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     remaining: tuple[AttemptRecord, ...] = ()

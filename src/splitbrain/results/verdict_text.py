@@ -4,8 +4,11 @@
       3.070 s  process 6 wrote 103, and the write was acknowledged
       4.136 s  process 0 read 85; no read ever returned 103
       fault    n2 was partitioned from the other nodes when it was the leader
+      kinds    lost write: 4; the writes were acknowledged
+               stale read: 2; the writes were acknowledged
     6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
+The headline and the evidence describe the most harmful kind of anomaly, and ``kinds`` lists them all.
 A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
 that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
 was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.  A run
@@ -42,12 +45,20 @@ from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.plays import CUT_SHORT, NOT_STARTED, PlayRecord
 from splitbrain.checkers.result_text import key_prefix
+from splitbrain.checkers.saturation import saturation_lines
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
+from splitbrain.checkers.witness_keys import NOT_WRITTEN
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.anomalies import count_found, failing_operation, findings, leaves, pick
+from splitbrain.results.anomalies import failing_operation, findings, leaves, pick
+from splitbrain.results.anomaly_kinds import (
+    AnomalyKind,
+    kinds_of,
+    unclassified_count,
+    write_outcome_of,
+)
 from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import faults_in, plays_of, suspect_of
@@ -85,6 +96,8 @@ KEY_MAX: Final = 40
 """The maximum number of characters of a key."""
 NAMES_MAX: Final = 10
 """The maximum number of keys in a list of keys."""
+KINDS_MAX: Final = 12
+"""The maximum number of lines for the kinds of anomaly.  The last one names all remaining kinds."""
 FAULTS_MAX: Final = 3
 """The maximum number of triggers, and of other active faults, that are listed."""
 AFTERMATH_NS = 5_000_000_000
@@ -142,6 +155,8 @@ def verdict_text(
     spec: TestSpec | None = None,
     faults: Sequence[ScheduledFault] = (),
     events: Sequence[Mapping[str, Any]] = (),
+    *,
+    lead: AnomalyKind | None = None,
 ) -> VerdictText:
     """Return the verdict as a headline, evidence and totals.
 
@@ -151,14 +166,19 @@ def verdict_text(
         spec: the spec of a run, or None for a history file.
         faults: the fault schedule, used if the history has no nemesis operations.
         events: the events of a run, which show the leaders.
+        lead: the kind of anomaly to describe, instead of the most harmful one.
     """
-    anomalies = _anomalies_of(result)
+    kinds = kinds_of(result) if result.verdict == INVALID else ()
+    lead = lead or next(iter(kinds), None)
+    anomalies = _anomalies_of(result, lead)
     title, lines = _opening(result, anomalies, history)
-    if anomalies:
+    if lead is not None:
         nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
         hints = _hints(result)
         lines += _anomaly_lines(anomalies[0], history, hints)
+        if len(lead.writes) > 1:  # otherwise the list of kinds states the outcome
+            lines += _write_lines(anomalies[0])
         lines += _level_lines(result, anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         lines += _context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
@@ -167,12 +187,14 @@ def verdict_text(
             lines += race_lines(spec, events, max(times_ns, default=0))
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
+        lines += _kinds_lines(kinds, unclassified_count(result))
         if spec is None:  # a run has a report that lists every key
             lines += _other_keys_lines(result, anomalies)
         if " logged a failure at " in anomalies[0].explanation:
             lines.append(
                 ("hint", "if this line is harmless, exempt it with the option expected-log")
             )
+        lines += _option_lines(result, anomalies[0], spec)
         lines += _undecided_lines(result)
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:
@@ -186,12 +208,14 @@ def verdict_text(
         lines += _played_lines(result)
         lines += [("advice", advice_for(result, spec))]
     lines += _skipped_lines(spec, history)
+    lines += _unused_lines(result)
     lines += _outside_lines(result)
+    lines += saturation_lines(history)
     return VerdictText(
         verdict=result.verdict,
         headline=title,
         evidence=_printable(lines),
-        totals=_totals(result, anomalies, history, spec),
+        totals=_totals(result, kinds, history, spec),
     )
 
 
@@ -207,6 +231,7 @@ def anomaly_text(
     """Return one anomaly as a headline and evidence, including the faults around it."""
     title, lines = _anomaly_headline(anomaly, history)
     lines += _anomaly_lines(anomaly, history)
+    lines += _write_lines(anomaly)
     lines += _context_lines(anomaly, history, bands, plays, nodes, aftermath_ns)
     lines += _traceback_lines([anomaly], history)
     return VerdictText(verdict=INVALID, headline=title, evidence=_printable(lines))
@@ -232,8 +257,12 @@ def headline(
     return _opening(result, _anomalies_of(result), history)[0]
 
 
-def _anomalies_of(result: Result) -> list[Anomaly]:
-    return [found.anomaly for found in findings(result)] if result.verdict == INVALID else []
+def _anomalies_of(result: Result, lead: AnomalyKind | None = None) -> list[Anomaly]:
+    """Return the anomalies of an invalid result, starting with the example of ``lead``."""
+    anomalies = [found.anomaly for found in findings(result) if result.verdict == INVALID]
+    if lead is None or anomalies[:1] == [lead.example]:
+        return anomalies
+    return [lead.example, *(anomaly for anomaly in anomalies if anomaly != lead.example)]
 
 
 def _opening(
@@ -248,6 +277,26 @@ def _opening(
         return _unknown_opening(result)
     title, rest = _take_headline(_clauses(result.summary), "a checker rejected the history")
     return title, _labeled("details", rest)
+
+
+def _option_lines(result: Result, anomaly: Anomaly, spec: TestSpec | None) -> list[Line]:
+    """Name the option for a system that never promised what the anomaly violates."""
+    if anomaly.kind == "lost-witness":
+        text = "if the system may lose or reuse keys, run with --option check-durability=false"
+        return [("hint", text)]
+    convergence = result.checkers.get("convergence")
+    if (
+        spec
+        and convergence
+        and anomaly.kind == "divergence"
+        and "settle_s" in convergence.stats
+    ):
+        settle_s = convergence.stats["settle_s"]
+        text = (
+            f"if replicas may lag by more than {settle_s:g} s, raise --option converge-seconds"
+        )
+        return [("hint", text)]
+    return []
 
 
 def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
@@ -266,16 +315,28 @@ def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
     return [("skipped", text)] if names else []
 
 
+def _unused_lines(result: Result) -> list[Line]:
+    """Name the fields of a history file that the check did not use."""
+    unused = result.stats.get("unused_fields")
+    if not isinstance(unused, Mapping) or not unused:
+        return []
+    names = [f"{shorten(str(name), KEY_MAX)} ({times:,})" for name, times in unused.items()]
+    return [("unused", f"{'field' if len(names) == 1 else 'fields'} {_name_list(names)}")]
+
+
 def _totals(
-    result: Result, anomalies: Sequence[Anomaly], history: Sequence[Op], spec: TestSpec | None
+    result: Result, kinds: Sequence[AnomalyKind], history: Sequence[Op], spec: TestSpec | None
 ) -> str:
     counts = []
-    if anomalies:
-        found = count_found(result)
+    if kinds:
+        found = sum(kind.count for kind in kinds) + unclassified_count(result)
         text = plural(found, "anomaly", "anomalies")
+        anomalies = [anomaly for kind in kinds for _, anomaly in kind.examples]
         keys = _keys_of(anomalies)
-        if len(keys) > 1:
-            is_complete = found == len(anomalies) and all(a.key is not None for a in anomalies)
+        if 1 < len(keys) <= found:
+            is_complete = _lists_all(result, anomalies) and all(
+                anomaly.key is not None for anomaly in anomalies
+            )
             text += f" on {'' if is_complete else 'at least '}{plural(len(keys), 'key')}"
         counts.append(text)
     if len(history):
@@ -505,11 +566,74 @@ def _traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> lis
     return []
 
 
+def _lists_all(result: Result, anomalies: Sequence[Anomaly]) -> bool:
+    return not unclassified_count(result) and not any(each.omitted for each in anomalies)
+
+
+_WRITE_TEXTS: Final = {
+    "acknowledged": ("the write was acknowledged", "the writes were acknowledged"),
+    "failed": ("the write failed", "the writes failed"),
+    "unknown": (
+        "the outcome of the write is unknown",
+        "the outcomes of the writes are unknown",
+    ),
+}
+"""How to state each outcome for one write, and for several."""
+_MIXED_WRITE_TEXTS: Final = {
+    "acknowledged": "were acknowledged",
+    "failed": "failed",
+    "unknown": "have an unknown outcome",
+}
+_STATED_OUTCOMES: Final = {
+    "acknowledged": re.compile(r"\bwas acknowledged"),
+    "failed": re.compile(r"\b(but|;) the \w+ failed"),
+    "unknown": re.compile(r"\boutcome is unknown"),
+}
+"""The phrases with which a checker's own evidence states each outcome."""
+
+
+def _write_lines(anomaly: Anomaly) -> list[Line]:
+    """State the outcome of the write in question, unless the evidence already does."""
+    outcome = write_outcome_of(anomaly)
+    if outcome not in _WRITE_TEXTS:
+        return []
+    is_stated = any(_STATED_OUTCOMES[outcome].search(step.text) for step in anomaly.steps)
+    return [] if is_stated else [("write", _WRITE_TEXTS[outcome][0])]
+
+
+def _kinds_lines(kinds: Sequence[AnomalyKind], unclassified: int) -> list[Line]:
+    """List each kind with its count, the outcomes of its writes, and its other names."""
+    listed = kinds if len(kinds) <= KINDS_MAX else kinds[: KINDS_MAX - 1]
+    texts = [_kind_text(kind) for kind in listed]
+    if rest := kinds[len(listed) :]:
+        names = ", ".join(
+            f"{shorten(kind.title, KEY_MAX)}: {count(kind.count)}" for kind in rest
+        )
+        texts.append(f"{plural(len(rest), 'more kind')} ({names})")
+    if unclassified:
+        texts.append(
+            f"{count(unclassified)} more, which a checker counted but did not classify"
+        )
+    return _labeled("kinds", texts, len(texts))
+
+
+def _kind_text(kind: AnomalyKind) -> str:
+    clauses = [f"{shorten(kind.title, HEADLINE_MAX)}: {count(kind.count)}"]
+    if len(kind.writes) == 1:
+        clauses.append(_WRITE_TEXTS[kind.writes[0]][kind.count > 1])
+    elif kind.writes:
+        first, *others = (_MIXED_WRITE_TEXTS[outcome] for outcome in kind.writes)
+        clauses.append(and_list([f"some writes {first}", *(f"some {text}" for text in others)]))
+    if names := [f"{title_of(name)}: {count(kind.count_of(name))}" for name in kind.names[1:]]:
+        clauses.append(f"also reported as {_name_list(names)}")
+    return "; ".join(clauses)
+
+
 def _other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]:
     names = [_short_key(key) for key in _keys_of(anomalies).values()][1:]
     if anomalies[0].key is None or not names:
         return []
-    has_more = count_found(result) > len(anomalies) and len(names) > NAMES_MAX
+    has_more = not _lists_all(result, anomalies) and len(names) > NAMES_MAX
     noun = _split_object(anomalies[0])[0] + "s" * (len(names) > 1)
     return [("also", f"anomalies on {noun} {_name_list(names, has_more=has_more)}")]
 
@@ -863,13 +987,34 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     if decider.summary.startswith(NO_WRITE):
         return (
             "schedule the fault later, or run longer; if the server opens its port before it is "
-            "ready, define serves in its plugin"
+            "ready, define is_ready in its plugin"
         )
+    if decider.summary.startswith(NOT_WRITTEN):
+        return (
+            "if the server opens its port before it is ready, define is_ready in its plugin; or "
+            "wait longer for it with --option recovery-seconds"
+        )
+    if spec is not None and (advice := _read_share_advice(decider, spec)):
+        return advice
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
     if spec is not None and 0 < spec.time_limit_s < math.inf:
         seconds = _longer_time_limit_s(spec, needs_faults=decider.reason == "no-effect")
         advice = advice.replace("with `--time-limit`", f"(try --time-limit {seconds})")
     return advice.replace("`", "")
+
+
+def _read_share_advice(decider: Result, spec: TestSpec) -> str:
+    """Return the advice for a run whose options rule out all reads or all writes, or ""."""
+    if decider.reason != "vacuous":
+        return ""
+    from splitbrain.workloads.keys import ReadShare  # the check of a file needs no workloads
+
+    share = ReadShare.given(spec).read_share
+    if share not in (0, 1):
+        return ""
+    if share == 0 and not decider.summary.startswith("no read"):
+        return ""
+    return "set --option read-share between 0 and 1, so that the test both reads and writes"
 
 
 def _sequence_advice(decider: Result, spec: TestSpec) -> str:

@@ -2,12 +2,14 @@
 
 Indexes and timestamps may contradict each other, a clock may have been set back, and events may
 have equal timestamps. Each possible order is checked, and the verdict is unknown unless all orders
-agree. If the verdict depends on what a read of nil means, a note says so.
+agree. If the verdict depends on what a read of nil means, a note says so. If it depends on what
+an error or an unused field means (see ``readings``), the file is refused.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from itertools import chain
 from typing import Any, Final, get_args
 
 import msgspec
@@ -16,6 +18,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import RequestError
+from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.file_events import Order, OrderedEvents
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
@@ -27,6 +30,13 @@ from splitbrain.runner.evaluation import (
     enforced,
     evaluate_history,
     make_checker,
+)
+from splitbrain.runner.field_audit import FieldAudit
+from splitbrain.runner.readings import (
+    Reading,
+    initial_readings,
+    stricter_readings,
+    weaker_readings,
 )
 
 _READS: Final = ("read", "get")
@@ -49,8 +59,11 @@ class _ModelCheck(msgspec.Struct, frozen=True):
     given: Mapping[str, Any]
     catalog: Catalog
     budget: Budget
+    reading: Reading | None = None
 
     def __call__(self, history: History) -> Result:
+        if self.reading is not None:
+            history = self.reading.apply(history)
         return evaluate_history(
             history, self.catalog, self.budget, model=self.model, **self.given
         )
@@ -60,6 +73,8 @@ class _ModelCheck(msgspec.Struct, frozen=True):
         checker = make_checker(self.catalog, self.model, self.given)
         if not isinstance(checker, LinearizableChecker):
             return UNKNOWN, None
+        if self.reading is not None:
+            history = self.reading.apply(history)
         with enforced(self.budget, 1.0):
             return checker.decide_instants(history, self.budget)
 
@@ -84,8 +99,46 @@ def make_model_check(
 def check_recorded(
     recorded: Recorded, model: str, options: CheckOptions, catalog: Catalog, budget: Budget
 ) -> CheckedHistory:
-    """Check a file's events. Add a note if the verdict depends on what a read of nil means."""
+    """Check a file's events, and account for their fields.
+
+    Raises:
+        Contradiction: a write has no value, or a field might stand for a missing one.
+    """
     model_check = make_model_check(model, recorded.options, options, catalog, budget)
+    remarks = recorded.settled.remarks
+    audit = FieldAudit(recorded.file, recorded.format, model, options, catalog, remarks.used)
+    history = recorded.history
+    with enforced(budget):
+        audit.add(history.with_extra_fields() if recorded.is_validated else history)
+        audit.reject_stand_ins()
+    outcome = _check_nil_reads(recorded, model_check, options)
+    result = audit.conclude(outcome.result, remarks)
+    readings: Iterable[Reading] = ()
+    if result.verdict == VALID:
+        readings = stricter_readings(recorded, options.fields)
+    elif result.verdict == INVALID:
+        readings = weaker_readings(
+            recorded, options.fields, audit.unused, has_keys=audit.has_keys
+        )
+    if result.verdict != UNKNOWN and "initial" not in model_check.given:
+        readings = chain(initial_readings(recorded), readings)
+    for reading in chain(audit.outcome_readings(), readings):
+        if applicable_options(catalog, model, reading.options) != reading.options:
+            continue
+        given = {**model_check.given, **reading.options}
+        other_check = msgspec.structs.replace(model_check, reading=reading, given=given)
+        if _check_all_orders(recorded.settled, other_check).result.verdict != result.verdict:
+            raise Contradiction(reading.op, reading.problem)
+    notes = outcome.notes
+    if result.verdict != VALID:  # only a valid verdict lists its assumptions
+        notes += tuple(f"assumed: {text}" for text in remarks.assumed)
+    return msgspec.structs.replace(outcome, result=result, notes=notes)
+
+
+def _check_nil_reads(
+    recorded: Recorded, model_check: _ModelCheck, options: CheckOptions
+) -> CheckedHistory:
+    """Check a file's events. Add a note if the verdict depends on what a read of nil means."""
     outcome = _check_all_orders(recorded.settled, model_check)
     assumes_wildcard = (
         options.nil_reads is None and model_check.given.get("nil_reads") == "wildcard"
@@ -176,7 +229,9 @@ def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
     if verdict == VALID:
         return outcome
     if verdict == INVALID:
-        history = order.history.by_key()[key]
+        history = order.history
+        if model_check.reading is None:  # a reading may have other keys
+            history = history.by_key()[key]
         return CheckedHistory(model_check(history), order.history)
     return _undecided(
         outcome,

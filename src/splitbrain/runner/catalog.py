@@ -35,6 +35,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import STANDARD_NAMES, Option
 from splitbrain.contracts.shared_options import NO_CHECK, RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.witness_keys import WitnessPlan
 from splitbrain.errors import (
     PluginError,
     RequestError,
@@ -385,11 +386,23 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
             f"workload {spec.workload!r} has a checker named {reserved_names[0]!r}, but that "
             "name is reserved for a built-in checker; rename your checker"
         )
+    if spec.workload in catalog.plugin_workloads and not _may_inherit_witness_keys(workload):
+        workload = msgspec.structs.replace(workload, witness_keys=None)
     checks = Table[Factory]("CHECKS", "workloads")
     for check in dict.fromkeys(RunOptions.of(spec).check):
         if check != NO_CHECK and check in checks:
             workload = checks[check](workload, spec)
     return workload
+
+
+def _may_inherit_witness_keys(workload: Workload) -> bool:
+    plan = workload.witness_keys
+    if not isinstance(plan, WitnessPlan):
+        return True
+    if workload.generator is not plan.generator and not plan.is_requested:
+        return False
+    kept = (workload.checkers.get(name) is checker for name, checker in plan.checkers.items())
+    return workload.client is plan.client and all(kept)
 
 
 _NEWER_SYSTEM_OPTIONS = frozenset(
@@ -401,6 +414,7 @@ _NEWER_SYSTEM_OPTIONS = frozenset(
 
 def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
     """Create the spec's system, using the client program if the spec names one."""
+    from splitbrain.contracts.instrumented import as_visible_in
     from splitbrain.runner.old_plugins import current_system
     from splitbrain.systems.client_program.client_adapter import with_client_program
     from splitbrain.systems.declaration_errors import check_declaration
@@ -420,7 +434,8 @@ def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
         made = ComposeSystem(made, spec)
     system = current_system(made)
     check_declaration(type(system))
-    return with_client_program(system, catalog.scoped(spec))
+    spec = catalog.scoped(spec)
+    return with_client_program(as_visible_in(system, spec), spec)
 
 
 def _make_service(

@@ -23,7 +23,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.isolation.appends import NoTransactions
-from splitbrain.checkers.isolation.levels import level_of, strongest
+from splitbrain.checkers.isolation.levels import UnsupportedLevel, level_of, strongest
 from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
 from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.observations import unchecked
@@ -42,17 +42,22 @@ from splitbrain.errors import (
 )
 from splitbrain.history import formats, streaming
 from splitbrain.history.contradictions import Contradiction, find_contradictions
-from splitbrain.history.event_order import order_events
-from splitbrain.history.excerpt import Unsplittable, operation_count
-from splitbrain.history.file_events import FileEvents
+from splitbrain.history.excerpt import operation_count
+from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
-from splitbrain.history.independent import detect_tuples, split_tuples
 from splitbrain.history.jepsen_store import find_test, latest_test
 from splitbrain.history.jsonl import encode_op
 from splitbrain.history.op import Op
 from splitbrain.history.text import plain_file
-from splitbrain.results.runs import is_run, read_run, read_spec, with_overview, write_result
+from splitbrain.results.runs import (
+    StoredRun,
+    is_run,
+    read_run,
+    read_spec,
+    with_overview,
+    write_result,
+)
 from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
 from splitbrain.results.stored_sweeps import (
     attempt_result,
@@ -72,8 +77,14 @@ from splitbrain.runner.ambiguity import (
 )
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.check_options import CheckOptions, flag_of, parse_arguments
-from splitbrain.runner.evaluation import enforced, evaluate_run, over_budget
+from splitbrain.runner.evaluation import (
+    enforced,
+    evaluate_run,
+    over_budget,
+    with_witness_record,
+)
 from splitbrain.runner.plume_levels import check_with_sessions
+from splitbrain.runner.ways import Way, choose_ways, try_ways
 
 T = TypeVar("T")
 
@@ -129,8 +140,8 @@ def check(
         model: the name of a model, or a model class or object such as a ``SequentialObject``.
         load: a plugin file, or a list of them.
         **arguments: the command's other flags, spelled with underscores, such as ``txn``,
-            ``level``, ``initial``, ``budget_seconds`` and ``report``. ``budget_mb`` limits how much
-            the memory use of this process may grow.
+            ``level``, ``initial``, ``fields`` (such as ``{"value": "v"}``), ``budget_seconds`` and
+            ``report``. ``budget_mb`` limits how much the memory use of this process may grow.
 
     Raises:
         RequestError: an argument is invalid, or the history is malformed.
@@ -188,7 +199,7 @@ def check_path(
         raise RequestError(f"{path}: no such file or directory")
     began = time.monotonic() if began is None else began
     with reject_deep_nesting(path):
-        if not path.is_dir():
+        if not path.is_dir() or formats.is_history_directory(path):
             return _check_file(path, options, catalog, began)
         path = path if is_run(path) else latest_test(path)
         if is_sweep(path) or is_attempt(path):
@@ -264,19 +275,15 @@ def _processes(options: CheckOptions) -> int:
 
 def _growth(file: str | os.PathLike[str]) -> float:
     """Return the factor by which the default time limit grows for a long history."""
-    return Path(file).stat().st_size / streaming.LONG_BYTES if streaming.is_long(file) else 1.0
-
-
-def _whole_notes(path: Path, reason: Unsplittable) -> tuple[str, ...]:
-    return (f"{path}: this long history cannot be checked in parts, because {reason}",)
+    return max(1.0, streaming.size_of(file) / streaming.LONG_BYTES)
 
 
 def _unread_result(
-    path: Path, history: Path, options: CheckOptions, resource: str, notes: tuple[str, ...]
+    path: Path, history: Path, options: CheckOptions, resource: str, notes: Sequence[str]
 ) -> Checked:
-    """Return the result for a history that could not be read within the budget."""
+    """Return the result for a history whose check did not get far within the budget."""
     size = history.stat().st_size / 1e6
-    activity = "checking" if streaming.is_long(history) and not notes else "reading"
+    activity = "checking" if streaming.is_long(history) else "reading"
     result = Result(
         verdict=UNKNOWN,
         summary=f"the checker ran out of {resource} while {activity} {history.name} ({size:,.0f} MB)",
@@ -290,7 +297,7 @@ def _unread_result(
         sentence=text.sentence,
         details=text.details,
         operations=0,
-        notes=notes,
+        notes=tuple(notes),
     )
 
 
@@ -308,8 +315,14 @@ def _write_report(
 
 
 def _history_of_run(path: Path, options: CheckOptions) -> Path:
-    if options.independent or options.format not in ("auto", "jsonl"):
-        given = "--independent" if options.independent else f"--format {options.format}"
+    given = None
+    if options.independent:
+        given = "--independent"
+    elif options.format not in ("auto", "jsonl"):
+        given = f"--format {options.format}"
+    elif options.fields != NO_FIELDS:
+        given = "--field"
+    if given is not None:
         raise RequestError(
             f"{path}: {given} applies only to history files, but this is a run directory; "
             "remove the option"
@@ -323,38 +336,74 @@ def _history_of_run(path: Path, options: CheckOptions) -> Path:
     return file
 
 
+class _CheckedRun(msgspec.Struct, frozen=True):
+    """The result for a run, whose history may be an excerpt."""
+
+    result: Result
+    run: StoredRun
+    notes: tuple[str, ...] = ()
+
+
+def _evaluate_stored_run(
+    path: Path,
+    file: Path,
+    checkers: tuple[Parts, dict[str, Any]],
+    options: CheckOptions,
+    budget: Budget,
+    notes: list[str],
+) -> _CheckedRun:
+    """Run the workload's checkers on a stored run. ``notes`` is as in ``try_ways``."""
+    parts, checker_options = checkers
+
+    def whole() -> _CheckedRun:
+        with enforced(budget):
+            run = read_run(path)
+        return _CheckedRun(evaluate_run(parts, run.history, budget, **checker_options), run)
+
+    def in_parts() -> _CheckedRun:
+        from splitbrain.runner.long_history import splitting_of
+
+        splitting = splitting_of(parts, checker_options, options.budget_seconds)
+        checked = splitting.check(streaming.Blocks(file), budget)
+        # The excerpt gets a new budget, because the parts may have used up the time.
+        result = evaluate_run(
+            parts, checked.excerpt, Budget(), checked.results, **checker_options
+        )
+        return _CheckedRun(result, read_run(path, checked.excerpt), checked.notes)
+
+    # The transactions of a run can be of any kind, so the most expensive one is assumed.
+    model = "predicate" if parts.workload.vocabulary == "txn" else None
+    ways = choose_ways(file, budget.bytes_max, model=model)
+    return try_ways(path, ways, budget, notes, whole=whole, in_parts=in_parts)
+
+
 def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float) -> Checked:
     file, spec = _history_of_run(path, options), read_spec(path / "spec.json")
     default_s = _BUDGET_S if options.model is not None else RunOptions.of(spec).check_seconds
     budget = _budget(options, began, default_s * _growth(file))
-    checked, whole_notes = None, tuple[str, ...]()
+    way_notes: list[str] = []
     try:
-        if options.model is None and streaming.is_long(file):
-            from splitbrain.runner.long_history import splitting_of
-
+        if options.model is None:
             checkers = _run_checkers(path, spec, options, catalog)
-            try:
-                splitting = splitting_of(*checkers, options.budget_seconds)
-                checked = splitting.check(streaming.Blocks(file), budget)
-                budget = Budget()  # for the excerpt, even if the parts used up the time
-            except Unsplittable as reason:
-                whole_notes = _whole_notes(path, reason)
-        with enforced(budget):
-            run = read_run(path, checked.excerpt if checked else None)
+            checked = _evaluate_stored_run(path, file, checkers, options, budget, way_notes)
+        else:
+            with enforced(budget):
+                run = read_run(path)
     except BudgetExhausted as spent:
-        return _unread_result(path, file, options, str(spent), whole_notes)
-    notes = (*run.notes, *(checked.notes if checked else whole_notes))
+        return _unread_result(path, file, options, str(spent), way_notes)
     if options.model is not None:
         try:
             result = make_model_check(options.model, {}, options, catalog, budget)(run.history)
         except BadOperation as error:
             raise _located(error, file, "jsonl", independent=False) from error
-        notes += _result_notes(result, _file_model(options.model, catalog))
+        result = with_witness_record(result, run.history, options.model)
+        notes = (*run.notes, *_result_notes(result, _file_model(options.model, catalog)))
     else:
-        parts, checker_options = _run_checkers(path, run.spec, options, catalog)
-        decided = checked.results if checked else {}
-        result = evaluate_run(parts, run.history, budget, decided, **checker_options)
-        result = complete_result(result, parts.spec, run.history, run.events, parts.system)
+        parts, run = checkers[0], checked.run
+        notes = (*run.notes, *way_notes, *checked.notes)
+        result = complete_result(
+            checked.result, parts.spec, run.history, run.events, parts.system
+        )
         if options.witness and not _checks_linearizability(parts):
             notes += (
                 f"{path}: --witness has no effect, because the run has no linearizability check",
@@ -509,6 +558,8 @@ def _with_one_level(path: Path, stated: Mapping[str, Any]) -> dict[str, Any]:
     names = stated["level"] if isinstance(stated["level"], list) else [stated["level"]]
     try:
         levels = strongest([level_of(str(name)) for name in names])
+    except UnsupportedLevel as error:
+        raise RequestError(f"{path}: in jepsen.log, {error}, with --level") from None
     except UnknownName:
         levels = ()
     if len(levels) != 1:
@@ -528,36 +579,75 @@ def _check_file(
 ) -> Checked:
     """Check a history file. ``stated`` holds the model options found in the file's directory."""
     budget = _budget(options, began)
-    independent = _independent(options, catalog)
-    notes: tuple[str, ...] = ()
+    notes: list[str] = []
     try:
         with contextlib.ExitStack() as stack:
             with enforced(budget):
                 file = stack.enter_context(plain_file(path))
-            if streaming.is_long(file):
-                from splitbrain.runner.long_history import check_long_file
-
-                budget = _budget(options, began, _BUDGET_S * _growth(file))
-                part_s = options.budget_seconds or _BUDGET_S
-                try:
-                    resolved = msgspec.structs.replace(options, independent=independent)
-                    outcome = check_long_file(file, resolved, stated, catalog, budget, part_s)
-                    return _conclude(path, (), outcome, options, catalog)
-                except Unsplittable as reason:
-                    notes = _whole_notes(path, reason)
-                budget = _budget(options, began if options.budget_seconds else time.monotonic())
-            with enforced(budget):
-                recorded = formats.read(
-                    file, options.format, independent=independent, model=options.model
-                )
-            recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
-            try:
-                outcome = _check_recorded_file(file, recorded, options, catalog, budget)
-            except (BadOperation, NoTransactions, Contradiction) as error:
-                raise _located(error, file, recorded.format, independent) from error
+            budget = _budget(options, began, _BUDGET_S * _growth(file))
+            resolved = msgspec.structs.replace(
+                options, independent=_independent(options, catalog)
+            )
+            ways: Sequence[Way] = ("whole",)
+            if not path.is_dir():
+                if options.format == "auto":
+                    resolved = msgspec.structs.replace(
+                        resolved, format=formats.detect_format(file)
+                    )
+                ways = choose_ways(file, budget.bytes_max, resolved.format, options.model)
+            arguments = (file, resolved, stated, catalog, budget)
+            outcome = try_ways(
+                path,
+                ways,
+                budget,
+                notes,
+                whole=partial(_check_whole_file, *arguments),
+                in_parts=partial(_check_file_in_parts, *arguments),
+            )
     except BudgetExhausted as spent:
         return _unread_result(path, path, options, str(spent), notes)
-    return _conclude(path, notes + recorded.notes, outcome, options, catalog)
+    return _conclude(path, tuple(notes), outcome, options, catalog)
+
+
+def _check_whole_file(
+    file: str | os.PathLike[str],
+    options: CheckOptions,
+    stated: Mapping[str, Any],
+    catalog: Catalog,
+    budget: Budget,
+) -> CheckedHistory:
+    with enforced(budget):
+        recorded = formats.read(
+            file,
+            options.format,
+            independent=options.independent,
+            model=options.model,
+            keep_text=options.report is not None,
+            fields=options.fields,
+        )
+    recorded = msgspec.structs.replace(recorded, options={**recorded.options, **stated})
+    try:
+        outcome = _check_recorded_file(file, recorded, options, catalog, budget)
+    except (BadOperation, NoTransactions, Contradiction) as error:
+        raise _located(
+            error, file, recorded.format, options.independent, options.fields
+        ) from error
+    return msgspec.structs.replace(outcome, notes=(*recorded.notes, *outcome.notes))
+
+
+def _check_file_in_parts(
+    file: str | os.PathLike[str],
+    options: CheckOptions,
+    stated: Mapping[str, Any],
+    catalog: Catalog,
+    budget: Budget,
+) -> CheckedHistory:
+    from splitbrain.runner.long_history import (
+        check_file_in_parts,  # short checks do not need it
+    )
+
+    part_s = options.budget_seconds or _BUDGET_S
+    return check_file_in_parts(file, options, stated, catalog, budget, part_s)
 
 
 @rare_garbage_collection()
@@ -569,12 +659,12 @@ def _check_events(events: Iterable[Op], options: CheckOptions, catalog: Catalog)
             "passed as Python objects; remove the argument"
         )
     budget = _budget(options, time.monotonic())
-    source = FileEvents(path=_IN_MEMORY, ops=_json_copies(events), line_at=lambda _: None)
-    independent = _independent(options, catalog)
-    if independent or (independent is None and detect_tuples(source)):
-        source = split_tuples(source, recognised=independent is None)
-    settled = order_events(source)
-    recorded = Recorded(history=settled.history, format="jsonl", settled=settled)
+    recorded = formats.from_events(
+        _IN_MEMORY,
+        _json_copies(events),
+        independent=_independent(options, catalog),
+        fields=options.fields,
+    )
     try:
         outcome = _check_recorded_file(_IN_MEMORY, recorded, options, catalog, budget)
     except Contradiction as error:
@@ -653,7 +743,8 @@ def _conclude(
     catalog: Catalog,
 ) -> Checked:
     """Write the report, and assemble the verdict's text and notes."""
-    result, history = outcome.result, outcome.history
+    history = outcome.history
+    result = with_witness_record(outcome.result, history, options.model or "model")
     if options.own_process:
         _last_history[:] = history, _last_history
     _write_report(history, result, path, options)
@@ -674,11 +765,12 @@ def _located(
     file: str | os.PathLike[str],
     format_: str,
     independent: bool | None,
+    fields: FieldMap = NO_FIELDS,
 ) -> MalformedFile:
     """Add the event's line to an error, or the event's number if the format has no lines."""
     if error.op is None:
         return MalformedFile(file, None, error.problem)
-    line = formats.line_of(file, format_, error.op, independent=independent)
+    line = formats.line_of(file, format_, error.op, independent=independent, fields=fields)
     prefix = f"event {error.op.index}: " if line is None else ""
     return MalformedFile(file, line, prefix + error.problem)
 

@@ -18,6 +18,7 @@ from msgspec import Meta
 
 from splitbrain.contracts.settings import convert
 from splitbrain.errors import RequestError, UnknownName
+from splitbrain.history.field_map import NO_FIELDS, FieldMap, parse_fields
 
 TxnModel = Literal["list-append", "rw-register", "predicate"]
 NilReads = Literal["value", "wildcard"]
@@ -38,6 +39,7 @@ class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         model: the value of ``--model`` or ``--txn``. None uses the model of the format or the run.
         initial_is_nil: whether None was given explicitly as the initial value.
+        fields: the values of ``--field``.
         promise: the value of ``--guarantee``.
         own_process: whether the process exists only for checking. If so, ``budget_mb`` limits its
             total memory, and otherwise only its growth.
@@ -53,6 +55,7 @@ class CheckOptions(msgspec.Struct, frozen=True, kw_only=True):
     level: str | None = None
     versions: str | None = None
     independent: bool | None = None
+    fields: FieldMap = NO_FIELDS
     budget_seconds: _Positive | None = None
     budget_mb: _Positive = 2048.0
     report: Path | None = None
@@ -83,7 +86,8 @@ def flag_of(option: str) -> str:
     >>> flag_of("nil_reads"), flag_of("promise")
     ('--nil-reads', '--guarantee')
     """
-    return "--guarantee" if option == "promise" else f"--{option.replace('_', '-')}"
+    flags = {"promise": "--guarantee", "fields": "--field"}
+    return flags.get(option, f"--{option.replace('_', '-')}")
 
 
 def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> CheckOptions:
@@ -131,6 +135,8 @@ def _parse_value(name: str, value: Any, type_: Any) -> Any:
             raise RequestError(
                 f"invalid value for 'initial': expected a JSON value ({error})"
             ) from error
+    if name == "fields":
+        return parse_fields(value)
     if name == "report":
         if not isinstance(value, str | os.PathLike) or Path(value).is_dir():
             raise RequestError(

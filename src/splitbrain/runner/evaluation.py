@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.checkers.compose import Except, compose
+from splitbrain.checkers.compose import Except, compose, merge
 from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
@@ -30,11 +30,20 @@ from splitbrain.checkers.node_crash import NodeCrashChecker
 from splitbrain.checkers.observations import (
     observed_too_little,
     require_observed,
+    unchecked,
 )
 from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
+from splitbrain.checkers.witness_keys import (
+    WITNESS_KEYS,
+    NoWitnessKeys,
+    WitnessKeysChecker,
+    has_witness_keys,
+    needs_witness_keys,
+)
+from splitbrain.checkers.write_outcomes import with_write_outcomes
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.env import ticks
 from splitbrain.errors import BadOperation, RequestError, UnknownName
@@ -175,6 +184,10 @@ def evaluate_run(
         checkers.setdefault(
             FINAL_READS, FinalReadsChecker(workload.final_reads, parts.spec.nodes)
         )
+    if has_witness_keys(history):
+        checkers.setdefault(WITNESS_KEYS, WitnessKeysChecker())
+    elif _has_left_out_witness_keys(parts) and needs_witness_keys(history):
+        checkers.setdefault(WITNESS_KEYS, NoWitnessKeys())
     checkers |= {name: _Decided(result) for name, result in decided.items()}
     if budget is None:
         budget = Budget(
@@ -204,6 +217,31 @@ def evaluate_run(
     figures = msgspec.structs.replace(figures, stats={**figures.stats, "lost": lost})
     updated_results = {**result.checkers, "availability": figures}
     return msgspec.structs.replace(result, stats={"lost": lost}, checkers=updated_results)
+
+
+def _has_left_out_witness_keys(parts: Parts) -> bool:
+    """Whether a plugin, a lock service or the user has no witness keys, and no checker states it."""
+    from splitbrain.workloads.durability import DurabilityOptions
+
+    spec, workload = parts.spec, parts.workload
+    if workload.witness_keys is not None or "skipped" in workload.checkers:
+        return False
+    if spec.substrate == "sim" and spec.system == "minitikv":  # its invariants detect a loss
+        return False
+    if spec.workload in parts.catalog.plugin_workloads or workload.vocabulary == "lock":
+        return True
+    return not DurabilityOptions.of(spec).check_durability
+
+
+def with_witness_record(result: Result, history: History, model: str) -> Result:
+    """Add a loss or a shortfall that a run's end marker records to the result of a model."""
+    if not has_witness_keys(history):
+        return result
+    witnesses = compose({WITNESS_KEYS: WitnessKeysChecker()}).check(history, {}, Budget())
+    if witnesses.verdict == VALID and not unchecked(witnesses):
+        return result
+    merged = merge({model: result, **witnesses.checkers})
+    return msgspec.structs.replace(merged, stats=result.stats)
 
 
 def stored_verdict(run: StoredRun, catalog: Catalog) -> Result:
@@ -337,9 +375,10 @@ def _check_within(
 ) -> Result:
     try:
         with enforced(budget, _GRACE_S):
-            return checker.check(history, options, budget)
+            result = checker.check(history, options, budget)
     except BudgetExhausted as spent:
         return over_budget(spent)
+    return with_write_outcomes(result, history)
 
 
 def over_budget(spent: BudgetExhausted) -> Result:

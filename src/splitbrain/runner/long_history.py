@@ -1,10 +1,10 @@
-"""Chooses which long histories are checked in parts, and checks them. See ``checkers.split``."""
+"""Checks a run or a file in parts. ``ways`` decides when, and ``checkers.split`` has the method."""
 
 from __future__ import annotations
 
 import math
 import os
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -13,9 +13,10 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.compose import Except, merge
-from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker, Skipped
+from splitbrain.checkers.early import reads_may_lag
+from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.messages import MessagesChecker
+from splitbrain.checkers.scope import scope_of
 from splitbrain.checkers.split.choice import kind_for
 from splitbrain.checkers.split.keys import KeyCheck
 from splitbrain.checkers.split.parts import SplitCheck
@@ -23,8 +24,9 @@ from splitbrain.checkers.split.rounds import RoundCheck
 from splitbrain.checkers.split.sampler import Sampler
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker
 from splitbrain.checkers.verdict import VALID, Anomaly, Checker, Result
+from splitbrain.checkers.write_outcomes import with_write_outcomes
 from splitbrain.contracts.shared_options import RunOptions
-from splitbrain.errors import BadOperation, RequestError
+from splitbrain.errors import BadOperation, MalformedFile, RequestError
 from splitbrain.history import formats
 from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.excerpt import Excerpt, Unsplittable
@@ -34,6 +36,7 @@ from splitbrain.runner.ambiguity import CheckedHistory, make_model_check, with_n
 from splitbrain.runner.catalog import Catalog, Parts
 from splitbrain.runner.check_options import CheckOptions
 from splitbrain.runner.evaluation import enforced, make_checker, unless_vacuous
+from splitbrain.runner.field_audit import FieldAudit
 
 
 class CheckedParts(msgspec.Struct, frozen=True):
@@ -84,12 +87,12 @@ class Splitting(msgspec.Struct, frozen=True):
             results[next(iter(results))] = replace(check.first_failure, undecided=(rest,))
         if self.has_final_reads:
             results[FINAL_READS] = check.final_reads()
-        return CheckedParts(results, check.sampler.excerpt())
+        return CheckedParts(results, check.sampler.excerpt(), check.notes)
 
     def check(self, blocks: Blocks, budget: Budget | None = None) -> CheckedParts:
         budget = budget or Budget(math.inf)
         checked = self.complete(self.begin(budget), blocks, budget)
-        return replace(checked, notes=blocks.notes)
+        return replace(checked, notes=(*blocks.notes, *checked.notes))
 
 
 def splitting_of(
@@ -104,9 +107,9 @@ def splitting_of(
         for name, checker in workload.checkers.items()
     }
     checkers = {
-        n: it
-        for n, it in checkers.items()
-        if n != REPLICAS and type(it) not in (Skipped, MessagesChecker)
+        name: checker
+        for name, checker in checkers.items()
+        if scope_of(checker).split != "excerpt"
     }
     if parts.spec.topology:
         raise Unsplittable("the figures of its sites need all of it")
@@ -119,7 +122,7 @@ def splitting_of(
     if scope and (kind not in (KeyCheck, RoundCheck) or scope == "every-node"):
         checkers[FINAL_READS], scope = FinalReadsChecker(scope, spec.nodes), ""
         kind = kind_for(checkers, options)
-    options = {**options, "may-lag": workload.durability is not None}
+    options = {**options, "may-lag": reads_may_lag(workload.durability)}
     part_s = part_s or RunOptions.of(spec).check_seconds
     return Splitting(kind, checkers, options, part_s, spec.concurrency, bool(scope))
 
@@ -137,7 +140,7 @@ def is_checked_in_parts(parts: Parts) -> bool:
     )
 
 
-def check_long_file(
+def check_file_in_parts(
     file: str | os.PathLike[str],
     options: CheckOptions,
     stated: Mapping[str, Any],
@@ -145,37 +148,75 @@ def check_long_file(
     budget: Budget,
     part_s: float,
 ) -> CheckedHistory:
-    """Check a history file against a model. The errors are those of ``Splitting.complete``."""
-    format_ = formats.detect_format(file) if options.format == "auto" else options.format
-    blocks = Blocks(file, format_, options.independent)
-    if options.model is None or options.versions:
+    """Check a history file, whose format must be among the options, against a model.
+
+    The errors are those of ``Splitting.complete``.
+    """
+    format_, model = options.format, options.model
+    if model is None or options.versions:
         raise Unsplittable("it has no model whose parts are independent")
     implied = {**formats.implied_options(format_), **stated}
-    given = make_model_check(options.model, implied, options, catalog, budget).given
-    model = options.model
+    given = make_model_check(model, implied, options, catalog, budget).given
 
-    def check(blocks: Blocks, **changes: Any) -> CheckedHistory:
+    def check(**changes: Any) -> tuple[CheckedHistory, _AuditedBlocks]:
         checker = make_checker(catalog, model, {**given, **changes})
         settings = {
             "file": True,
             "structured": getattr(checker, "has_structured_values", False),
+            "exact-results": format_ in formats.JEPSEN,
         }
         kind = kind_for({model: checker}, settings)
-        checked = Splitting(kind, {model: checker}, settings, part_s).check(blocks, budget)
-        result, garbage = (
-            unless_vacuous(checked.results[model], checked.excerpt),
-            UndecodableChecker().check(checked.excerpt, {}, budget),
+        blocks = _AuditedBlocks(
+            file, options, FieldAudit(file, format_, model, options, catalog)
         )
+        checked = Splitting(kind, {model: checker}, settings, part_s).check(blocks, budget)
+        result = unless_vacuous(checked.results[model], checked.excerpt)
+        result = with_write_outcomes(result, checked.excerpt)
+        garbage = UndecodableChecker().check(checked.excerpt, {}, budget)
         if garbage.anomalies:
             result = merge({model: result, UNDECODABLE: garbage})
-        return CheckedHistory(result, checked.excerpt, checked.notes)
+        try:
+            result = blocks.audit.conclude(result)
+            blocks.audit.reject_outcomes()
+        except Contradiction as error:
+            raise MalformedFile(file, None, str(error)) from error
+        return CheckedHistory(result, checked.excerpt, checked.notes), blocks
 
     if options.nil_reads is not None or given.get("nil_reads") != "wildcard":
-        return check(blocks)
-    strict = check(blocks, nil_reads="value")  # if this is valid, one pass is enough
-    if strict.result.verdict == VALID:
+        return check()[0]
+    # An order that explains nil as a value also explains it as a wildcard. One pass is therefore
+    # enough for a valid history, unless it would be vacuous without its reads of nil.
+    strict, blocks = check(nil_reads="value")
+    if strict.result.verdict == VALID and blocks.has_read_value:
         return strict
-    return with_nil_note(check(Blocks(file, format_, options.independent)), strict.result)
+    outcome = check()[0]
+    if outcome.result.verdict == VALID or outcome.result.reason == "vacuous":
+        return with_nil_note(outcome, strict.result)
+    return outcome
+
+
+class _AuditedBlocks(Blocks):
+    """The events of a file, which also pass through the audit of their fields.
+
+    Attributes:
+        has_read_value: whether a read so far has returned something other than nil.
+    """
+
+    def __init__(
+        self, file: str | os.PathLike[str], options: CheckOptions, audit: FieldAudit
+    ) -> None:
+        super().__init__(file, options.format, options.independent, options.fields)
+        self.audit, self.has_read_value = audit, False
+
+    def __iter__(self) -> Iterator[Sequence[Op]]:
+        for ops in super().__iter__():
+            self.audit.add(ops)
+            self.has_read_value = self.has_read_value or any(map(_reads_value, ops))
+            yield ops
+
+
+def _reads_value(op: Op) -> bool:
+    return op.type == "ok" and op.f in ("read", "get") and op.value is not None
 
 
 @rare_garbage_collection()

@@ -44,12 +44,14 @@ Key = TypeVar("Key")
 _BYTES_MAX = 1 << 30
 """A worker that uses more memory than this is replaced after its task."""
 _EXIT_TIMEOUT_S = 5.0
+_CRASH_REPORT_BYTES = 1 << 16
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 """The first and second signal to forward. They differ because identical signals can be coalesced."""
 
 _BOOT = """\
-import importlib, json, sys
-sys.path[:], sys.argv[:], module, connection = json.loads(sys.argv[1])
+import faulthandler, importlib, json, sys
+sys.path[:], sys.argv[:], module, connection, crash_pipe = json.loads(sys.argv[1])
+faulthandler.enable(crash_pipe, all_threads=False)
 importlib.import_module(module).serve(connection)
 """
 
@@ -71,9 +73,15 @@ copyreg.pickle(TestSpec, _reduce_spec)
 
 
 class WorkerExit(msgspec.Struct, frozen=True):
-    """The result of a task whose process died. An example of ``reason`` is ``signal SIGKILL``."""
+    """The result of a task whose process died.
+
+    Attributes:
+        reason: for example, ``signal SIGKILL``.
+        crash_report: what ``faulthandler`` wrote after a fatal signal. See ``native_crash``.
+    """
 
     reason: str
+    crash_report: str = ""
 
 
 class _Status(msgspec.Struct, frozen=True):
@@ -87,12 +95,14 @@ class WorkerProcess:
         self.status: Any = None
         self.signals_sent = 0
         self.connection, child_end = Pipe()
-        with child_end:
-            arguments = [list(map(str, sys.path)), sys.argv, module, child_end.fileno()]
+        self._crash_pipe, crash_end = Pipe(duplex=False)
+        with child_end, crash_end:
+            descriptors = [child_end.fileno(), crash_end.fileno()]
+            arguments = [list(map(str, sys.path)), sys.argv, module, *descriptors]
             self.process = subprocess.Popen(
                 [sys.executable, "-P", "-c", _BOOT, json.dumps(arguments)],
                 stdin=subprocess.DEVNULL,
-                pass_fds=[child_end.fileno()],
+                pass_fds=descriptors,
                 process_group=0,
             )
 
@@ -104,6 +114,13 @@ class WorkerProcess:
         except subprocess.TimeoutExpired:
             self.process.kill()
             return self.process.wait()
+
+    def wait_for_exit(self) -> WorkerExit:
+        """Stop the process, and describe how it ended."""
+        reason = describe_exit(self.stop())
+        with self._crash_pipe as pipe:
+            report = os.read(pipe.fileno(), _CRASH_REPORT_BYTES) if pipe.poll() else b""
+        return WorkerExit(reason, report.decode(errors="replace"))
 
 
 def _stop_all(workers: Collection[WorkerProcess], timeout_s: float) -> None:
@@ -163,7 +180,7 @@ class WorkerPool(Generic[Key]):
             try:
                 value = pickle.loads(worker.connection.recv_bytes())  # noqa: S301 - from our child
             except (EOFError, OSError):
-                value = WorkerExit(describe_exit(worker.stop()))
+                value = worker.wait_for_exit()
             if isinstance(value, _Status):
                 worker.status = value.value
                 continue
@@ -278,7 +295,7 @@ def jobs_here(job_bytes: int = _RUN_BYTES, *, per_core: int = 1) -> int:
     """
     cores = len(os.sched_getaffinity(0)) if is_linux() else os.cpu_count() or 1
     quota = _cgroup_cores(_read_text(_CGROUP / "cpu.max"), cores)
-    return max(1, min(per_core * min(cores, quota), _jobs_in_memory(job_bytes)))
+    return max(1, min(per_core * min(cores, quota), free_memory() // job_bytes))
 
 
 def cpu_usage() -> tuple[float, float]:
@@ -316,16 +333,16 @@ def _cgroup_cores(limit: str, cores: int) -> int:
     return int(quota) // int(period) if quota.isdecimal() else cores
 
 
-def _jobs_in_memory(job_bytes: int) -> int:
-    """Return how many jobs of this size fit in the available memory."""
+def free_memory() -> int:
+    """Return the bytes of memory that are available."""
     if not is_linux():  # macOS has no figure for available memory, so use half of the total
-        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2 // job_bytes
+        return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") // 2
     fields = dict(line.split(":") for line in _read_text(Path("/proc/meminfo")).splitlines())
     free_bytes = int(fields.get("MemAvailable", "1000000000 kB").split()[0]) << 10
     limit, used = _read_text(_CGROUP / "memory.max"), _read_text(_CGROUP / "memory.current")
     if limit.isdecimal() and used.isdecimal():
         free_bytes = min(free_bytes, int(limit) - int(used))
-    return free_bytes // job_bytes
+    return free_bytes
 
 
 def _read_text(path: Path) -> str:

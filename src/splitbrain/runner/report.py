@@ -24,6 +24,7 @@ from splitbrain.history.history import History
 from splitbrain.history.streaming import is_long
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import failing_operation, findings, pick
+from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
@@ -38,7 +39,7 @@ from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.clients import with_retries
 from splitbrain.runner.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.faults import faults_of
-from splitbrain.runner.live_check import LiveCheck
+from splitbrain.runner.follower import Follower
 from splitbrain.runner.specify import rerun_command
 from splitbrain.version import full_version
 
@@ -59,8 +60,8 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     kind = anomalies[0].anomaly.kind
     explanation = parts.system.explain(run.spec, kind, settings)
     explanation = with_retries(explanation, parts.spec, kind)
-    if not explanation:
-        return ""
+    if not explanation or len(run.spec.nodes) == 1:  # a single server is not a leader
+        return explanation
     times = [op.time_ns for op in pick(run.history, anomalies[0].anomaly.ops).values()]
     bands = bands_of(run.history, run.faults)
     terms_by_node = {
@@ -113,7 +114,7 @@ def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
         if run.result is not None and not run.spec.topology:
             with suppress(Unsplittable):
                 return read_run(directory, excerpt_around(file, run.result.evidence))
-        elif checked := LiveCheck(parts, directory).finish():
+        elif checked := Follower(parts, directory).finish():
             result = with_fields(evaluate_run(parts, checked.excerpt, decided=checked.results))
             return msgspec.structs.replace(run, history=checked.excerpt, result=result)
     return read_run(directory)
@@ -180,9 +181,8 @@ def _breakpoint(run: StoredRun, result: Result) -> str:
 
 def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]]:
     """Return the nodes' log lines from around the time of the first anomalies."""
-    indexes = {
-        index for finding in findings(result)[:CARDS_MAX] for index in finding.anomaly.ops
-    }
+    shown = examples_first(kinds_of(result))[:CARDS_MAX]
+    indexes = {index for finding in shown for index in finding.anomaly.ops}
     times_ns = [op.time_ns for op in pick(run.history, indexes).values()]
     return log_lines_around(run.path / "logs", times_ns, started_wall_ns(run.events))
 

@@ -186,7 +186,10 @@ class Request:
     def test(self, seed: int) -> Test:
         """Return the test for a seed, including the options that ``--nemesis all`` randomizes."""
         spec = msgspec.structs.replace(self.spec, seed=seed)
-        if "all" in faults_of(self._settings["nemesis"]):
+        names = faults_of(self._settings["nemesis"])
+        if isinstance(self._settings["faults"], str) and not spec.schedule:
+            names += faults_of(self._settings["faults"])
+        if "all" in names:
             spec = with_draws(spec, self.catalog)
         return resolve(spec, self.catalog)
 

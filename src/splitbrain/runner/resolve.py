@@ -31,6 +31,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
+from splitbrain.contracts.witness_keys import WitnessPlan
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import (
@@ -41,6 +42,8 @@ from splitbrain.errors import (
     Unsupported,
     describe_origin,
 )
+from splitbrain.harness.generator.lift import lift
+from splitbrain.harness.generator.reserved_keys import AvoidingKeys
 from splitbrain.nemesis.base import FaultInjector, FaultSet
 from splitbrain.nemesis.events import DISK_CALL
 from splitbrain.nemesis.faults import ALL
@@ -62,7 +65,11 @@ from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
-from splitbrain.substrates.sim.python.options import PythonOptions
+from splitbrain.substrates.sim.python.options import (
+    REPEATED_WITNESS_READS_VERSION,
+    WITNESS_KEYS_VERSION,
+    PythonOptions,
+)
 from splitbrain.systems.binaries import binaries_of, missing_binaries
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.lifecycle import start_system, validate_system
@@ -184,9 +191,10 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if not_installed is not None:
         raise not_installed
 
+    is_simulated_program = spec.substrate == "sim" and capabilities_of(system).simulates_program
     return Test(
         spec=spec,
-        workload=workload,
+        workload=_avoiding_witness_keys(_for_simulator_version(workload, spec)),
         system=system,
         start_system=start_system,
         substrate=substrate,
@@ -207,9 +215,41 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         served_rest=run_options.served_clients == "rest",
         burst_size=run_options.burst_size,
         checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
-        ends_at_crash=spec.substrate == "sim" and PythonOptions.of(spec).sim_version >= 2,
+        ends_at_crash=is_simulated_program and PythonOptions.of(spec).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
+    )
+
+
+def _for_simulator_version(workload: Workload, spec: TestSpec) -> Workload:
+    """Remove the operations that an older simulation did not have, so that it repeats exactly."""
+    if spec.substrate != "sim":
+        return workload
+    version = PythonOptions.of(spec).sim_version
+    if isinstance(workload.witness_keys, WitnessPlan) and version < WITNESS_KEYS_VERSION:
+        workload = msgspec.structs.replace(workload, witness_keys=None)
+    if (
+        isinstance(workload.witness_keys, WitnessPlan)
+        and version < REPEATED_WITNESS_READS_VERSION
+    ):
+        plan = msgspec.structs.replace(workload.witness_keys, repeats_reads=False)
+        workload = msgspec.structs.replace(workload, witness_keys=plan)
+    if workload.durability is not None and version < workload.durability.sim_version:
+        workload = msgspec.structs.replace(workload, durability=None)
+    return workload
+
+
+def _avoiding_witness_keys(workload: Workload) -> Workload:
+    plan = workload.witness_keys
+    if not isinstance(plan, WitnessPlan) or not plan.reserved or plan.why_not:
+        return workload
+    final_generator = workload.final_generator
+    if final_generator is not None:
+        final_generator = AvoidingKeys(lift(final_generator), plan.reserved)
+    return msgspec.structs.replace(
+        workload,
+        generator=AvoidingKeys(lift(workload.generator), plan.reserved),
+        final_generator=final_generator,
     )
 
 

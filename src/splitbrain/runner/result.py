@@ -12,7 +12,9 @@ import msgspec
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Verdict
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
+from splitbrain.results.anomaly_kinds import AnomalyKind
 from splitbrain.results.runs import StoredRun, read_run
+from splitbrain.results.verdict_text import VerdictText, verdict_text
 from splitbrain.runner.evaluation import EXIT_CODES
 
 
@@ -105,7 +107,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def kinds_in_order(self) -> tuple[str, ...]:
-        """The distinct kinds of anomalies, in the order in which the checkers reported them."""
+        """The distinct kinds of anomalies, starting with the most harmful one."""
         return tuple(dict.fromkeys(anomaly.kind for anomaly in self.anomalies))
 
     @property
@@ -140,6 +142,14 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def events(self) -> tuple[Mapping[str, Any], ...]:
         """The internal events that the nodes reported."""
         return self._recording.events
+
+    def text_of(self, kind: AnomalyKind) -> VerdictText:
+        """Return the verdict with the headline and the evidence of one of its kinds of anomaly."""
+        if self.in_memory is None and self.directory is None:
+            return verdict_text(self.result, spec=self.spec, lead=kind)
+        return verdict_text(
+            self.result, self.history, self.spec, self.faults, self.events, lead=kind
+        )
 
     def portable(self) -> RunResult:
         """Return a small copy for another process, without the in-memory history or plugin objects."""

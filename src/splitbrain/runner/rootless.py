@@ -28,23 +28,25 @@ from collections.abc import Callable
 from functools import partial
 from multiprocessing.connection import Connection, Pipe
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar, cast
 
 import msgspec
 
+from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE, ClientCrash, crash_error
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HarnessError, SplitbrainError, report_unexpected
 from splitbrain.harness.driver import Progress
 from splitbrain.results.runs import read_run
 from splitbrain.runner import fork_safety
-from splitbrain.runner.pool import WorkerProcess
+from splitbrain.runner.pool import WorkerExit, WorkerProcess
 from splitbrain.runner.result import RunResult
 from splitbrain.substrates import user_namespace
 from splitbrain.substrates.heal import heal
 from splitbrain.substrates.tools.child import describe_exit
 
-Task = Callable[..., RunResult]
-"""Runs the test, given ``signals``, ``on_directory``, ``progress`` and ``stop_when``."""
+T = TypeVar("T")
+Task = Callable[..., T]
+"""Runs one or more tests, given ``signals``, ``on_directory``, ``progress`` and ``stop_when``."""
 
 
 class Callbacks(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,8 +58,8 @@ class Callbacks(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _Finished(msgspec.Struct, frozen=True):
-    result: RunResult
-    has_recording: bool
+    result: Any
+    has_recording: bool = False
 
 
 class _Failure(msgspec.Struct, frozen=True):
@@ -92,8 +94,8 @@ class _Failure(msgspec.Struct, frozen=True):
 
 
 def run_in_user_namespace(
-    task: Task, callbacks: Callbacks, signals: Signals, *, forks: bool
-) -> RunResult:
+    task: Task[T], callbacks: Callbacks, signals: Signals, *, forks: bool
+) -> T:
     """Run the task in a child process, and return its result or raise its error.
 
     Args:
@@ -113,35 +115,37 @@ def run_in_user_namespace(
                 asyncio.run(signals.run(caller.supervise))
         finally:
             connection.close()
-            exit_code = wait()
+            child_exit = wait()
     if caller.callback_error is not None:
         raise caller.callback_error
     if isinstance(caller.outcome, _Failure):
         raise caller.outcome.error()
     if caller.outcome is None:
         heal()
-        error = HarnessError(
-            f"the process that ran the test exited unexpectedly ({describe_exit(exit_code)}), so "
-            "no verdict was produced"
+        error = crash_error(child_exit.crash_report) or HarnessError(
+            f"the process that ran the test exited unexpectedly ({child_exit.reason}), so no "
+            "verdict was produced"
         )
+        if isinstance(error, ClientCrash):
+            error.add_note(f"advice: {CLIENT_PROGRAM_ADVICE}")
         if caller.directory is not None:
             error.add_note(f"the partial history was saved in {caller.directory}")
         raise error
     result = caller.outcome.result
     if caller.outcome.has_recording and result.directory is not None:
-        return msgspec.structs.replace(result, in_memory=read_run(result.directory))
-    return result
+        result = msgspec.structs.replace(result, in_memory=read_run(result.directory))
+    return cast("T", result)
 
 
-def _spawn(task: Task) -> tuple[Connection, Callable[[], int]]:
+def _spawn(task: Task[Any]) -> tuple[Connection, Callable[[], WorkerExit]]:
     """Start a new interpreter. Return its connection, and a function that waits for its exit."""
     worker = WorkerProcess(user_namespace.__name__)
     with contextlib.suppress(OSError):  # if the child has died, the caller reports that
         worker.connection.send(partial(_serve, task))
-    return worker.connection, worker.stop
+    return worker.connection, worker.wait_for_exit
 
 
-def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
+def _fork(task: Task[Any]) -> tuple[Connection, Callable[[], WorkerExit]]:
     """Fork this process. Return the child's connection, and a function that waits for its exit."""
     connection, child_end = Pipe()
     with child_end:
@@ -149,7 +153,7 @@ def _fork(task: Task) -> tuple[Connection, Callable[[], int]]:
         if pid == 0:
             connection.close()
             _serve_forked(task, child_end)
-    return connection, partial(fork_safety.wait_for_exit, pid)
+    return connection, lambda: WorkerExit(describe_exit(fork_safety.wait_for_exit(pid)))
 
 
 class _Caller:
@@ -229,7 +233,7 @@ class _Caller:
 # --- in the child -------------------------------------------------------------------------------
 
 
-def _serve_forked(task: Task, caller: Connection) -> NoReturn:
+def _serve_forked(task: Task[Any], caller: Connection) -> NoReturn:
     try:
         os.setpgid(0, 0)  # signals from the terminal must arrive only through the caller
         if len(fork_safety.kernel_threads()) > 1:  # a library has restarted its threads
@@ -243,7 +247,7 @@ def _serve_forked(task: Task, caller: Connection) -> NoReturn:
         os._exit(1)  # never return into the caller's code
 
 
-def _serve(task: Task, caller: Connection) -> NoReturn:
+def _serve(task: Task[Any], caller: Connection) -> NoReturn:
     """Run the task, send its outcome, and exit."""
     stop_reason = ""
 
@@ -269,7 +273,10 @@ def _serve(task: Task, caller: Connection) -> NoReturn:
                 progress=caller.send,
                 stop_when=lambda _state: stop_reason,
             )
-            outcome = _Finished(result.portable(), result.in_memory is not None)
+            if isinstance(result, RunResult):
+                outcome = _Finished(result.portable(), result.in_memory is not None)
+            else:
+                outcome = _Finished(result)
         except BaseException as error:  # noqa: BLE001 - the caller raises it
             outcome = _Failure.of(error)
         fork_safety.flush_files()

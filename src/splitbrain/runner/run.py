@@ -58,13 +58,12 @@ from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts, builtin, load
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.evaluation import evaluate_run
-from splitbrain.runner.live_check import LiveCheck
+from splitbrain.runner.follower import Follower, has_registers, late_checkers_note
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, with_option_names, write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
-from splitbrain.runner.stop_on_anomaly import StopOnAnomaly, has_registers
 from splitbrain.runner.triggers import try_faults
 from splitbrain.substrates import user_namespace
 from splitbrain.substrates.real.testbed import RealSubstrate
@@ -122,6 +121,7 @@ def run(
     on_directory: Callable[[Path], None] | None = None,
     find_triggers: bool = False,
     stop_on_anomaly: bool = False,
+    end_on_anomaly: bool = False,
     report: bool = True,
     stop_when: StopCondition | None = None,
     check_after: tuple[type[BaseException], ...] = (),
@@ -139,6 +139,8 @@ def run(
         find_triggers: repeat an invalid simulation without each of its faults; see ``triggers``.
             The workload and the system are created again for each repetition.
         stop_on_anomaly: stop the run as soon as its history contains a violation.
+        end_on_anomaly: end the main phase of a stored run soon after a violation. The current play
+            finishes, and the final reads always take place, so that no worse anomaly is hidden.
         report: whether a stored run gets its report. If not, the result keeps the recording in
             memory, and ``rewrite_report`` can write the report later.
         stop_when: another condition that stops the run early.
@@ -176,9 +178,10 @@ def run(
             task = partial(run, test, catalog)
         else:
             task = partial(_run_by_names, test.spec, catalog.loaded)
+        task = partial(task, stop_on_anomaly=stop_on_anomaly, end_on_anomaly=end_on_anomaly)
         try:
             return run_in_user_namespace(
-                partial(task, store=store, stop_on_anomaly=stop_on_anomaly, report=report),
+                partial(task, store=store, report=report),
                 Callbacks(on_directory=on_directory, progress=progress, stop_when=stop_when),
                 signals or Signals(),
                 forks=from_python,
@@ -191,7 +194,10 @@ def run(
     try:
         with at_work(directory), signals or Signals() as handler:
             recording = execution.record_on_disk(
-                directory, handler, stop_on_anomaly=stop_on_anomaly
+                directory,
+                handler,
+                stop_on_anomaly=stop_on_anomaly,
+                end_on_anomaly=end_on_anomaly,
             )
             return execution.check(recording, find_triggers=find_triggers, report=report)
     except KeyboardInterrupt as error:
@@ -239,7 +245,7 @@ class _Execution:
         progress: Callable[[Progress], None] | None,
         stop_when: StopCondition | None,
     ) -> None:
-        self._stop_conditions = [stop_when] if stop_when else []
+        self._stop_when = stop_when
         self._stop_reason = ""
         self._test = test
         self._catalog = catalog
@@ -253,7 +259,8 @@ class _Execution:
         self._parts = Parts(
             spec=test.spec, workload=test.workload, system=test.system, catalog=catalog
         )
-        self._live: LiveCheck | None = None
+        self._follower: Follower | None = None
+        self._stops_on_anomaly = self._keeps_final_reads = False
         self._decided: Mapping[str, Result] = {}
 
     def run_in_memory(
@@ -287,30 +294,37 @@ class _Execution:
         )
 
     def record_on_disk(
-        self, directory: Path, signals: Signals, *, stop_on_anomaly: bool
+        self, directory: Path, signals: Signals, *, stop_on_anomaly: bool, end_on_anomaly: bool
     ) -> StoredRun:
         self._directory = directory
-        with closing(LiveCheck(self._parts, directory)) as live:
-            self._live = None if self._test.spec.substrate == "sim" else live
-            with ExitStack() as stack:
-                recorder = stack.enter_context(closing(RunRecorder(directory)))
-                if stop_on_anomaly:
-                    check = StopOnAnomaly(self._test, directory, partial(_note, recorder))
-                    self._stop_conditions.append(stack.enter_context(closing(check)))
+        self._stops_on_anomaly = seeks_violation = stop_on_anomaly or end_on_anomaly
+        self._keeps_final_reads = end_on_anomaly
+        follower = Follower(
+            self._parts,
+            directory,
+            seeks_violation=seeks_violation,
+            finishes_play=end_on_anomaly,
+        )
+        with closing(follower):
+            if seeks_violation or self._test.spec.substrate != "sim":
+                self._follower = follower
+            with closing(RunRecorder(directory)) as recorder:
+                if stop_on_anomaly and (note := late_checkers_note(self._test.workload)):
+                    _note(recorder, 0.0, note)
                 self._record(recorder, signals)
             with (directory / "history.jsonl").open("rb") as file:
                 self._digest = hashlib.file_digest(file, "sha256").hexdigest()
-            return self._read(directory, live)
+            return self._read(directory, follower)
 
     @rare_garbage_collection()
-    def _read(self, directory: Path, live: LiveCheck) -> StoredRun:
-        if (checked := live.finish()) is None:
+    def _read(self, directory: Path, follower: Follower) -> StoredRun:
+        if (checked := follower.finish()) is None:
             return read_run(directory)
         self._decided = checked.results
         return read_run(directory, checked.excerpt)
 
     def read_unfinished(self, directory: Path) -> StoredRun:
-        recording = self._read(directory, LiveCheck(self._parts, directory))
+        recording = self._read(directory, Follower(self._parts, directory))
         self._directory = directory
         self._seconds = recording.history[-1].time_ns / 1e9 if len(recording.history) else 0.0
         return recording
@@ -338,7 +352,7 @@ class _Execution:
 
             async def main(stop: asyncio.Event) -> Progress:
                 progress, cut_short = self._progress, asyncio.Event()
-                if self._stop_conditions or self._live:
+                if self._stop_when or self._follower:
                     progress = partial(self._watch, recorder, stop, cut_short)
                 return await drive(
                     test,
@@ -364,18 +378,35 @@ class _Execution:
     def _watch(
         self, recorder: Recorder, stop: asyncio.Event, cut_short: asyncio.Event, state: Progress
     ) -> None:
-        if self._live is not None:
-            state = self._live.poll(state)
+        if self._follower is not None:
+            state = self._follower.poll(state)
         if self._progress is not None:
             self._progress(state)
-        for condition in self._stop_conditions:
-            if not self._stop_reason and (reason := condition(state)):
-                self._stop_reason = reason
-                _note(recorder, state, reason)
-                needs_reads = isinstance(condition, StopOnAnomaly) and not has_registers(
-                    self._test.workload
-                )
-                (cut_short if needs_reads else stop).set()
+        if self._stop_reason:
+            return
+        if self._stop_when and (reason := self._stop_when(state)):
+            event = stop
+        elif (violation := self._violation(recorder, state)) is None:
+            return
+        elif self._keeps_final_reads:
+            reason, event = f"ending the main phase early: {violation}", cut_short
+        else:
+            reason = f"stopped by --stop-on-anomaly: {violation}"
+            # Other workloads still need their final reads, which confirm the anomaly.
+            event = stop if has_registers(self._test.workload) else cut_short
+        self._stop_reason = reason
+        _note(recorder, state.time_s, reason)
+        event.set()
+
+    def _violation(self, recorder: Recorder, state: Progress) -> str | None:
+        """Describe the violation at which ``--stop-on-anomaly`` stops the run, if there is one."""
+        if self._follower is None or not self._stops_on_anomaly:
+            return None
+        if self._follower.has_crashed:
+            self._stops_on_anomaly = False
+            text = "the check for --stop-on-anomaly crashed; the run continues without it"
+            _note(recorder, state.time_s, text)
+        return self._follower.violation
 
     def check(
         self, recording: StoredRun, *, find_triggers: bool, report: bool = False
@@ -458,8 +489,8 @@ class _Execution:
         )
 
 
-def _note(recorder: Recorder, state: Progress, text: str) -> None:
-    time_ns = round(state.time_s * 1e9)
+def _note(recorder: Recorder, time_s: float, text: str) -> None:
+    time_ns = round(time_s * 1e9)
     recorder.event({"time_ns": time_ns, "node": None, "kind": "harness", "text": text})
 
 

@@ -47,6 +47,7 @@ from splitbrain.history.foreign_json import entries
 from splitbrain.history.op import Op
 from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
+from splitbrain.nemesis.parameters import parameter_problems
 from splitbrain.nemesis.stacks.unused import unused_parameter
 from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS, names_of
 from splitbrain.results.runs import is_run, read_spec
@@ -90,6 +91,11 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
     def faults(self) -> tuple[ScheduledFault, ...]:
         return tuple(entry.fault for entry in self.entries)
 
+    @property
+    def is_recorded(self) -> bool:
+        """Whether the schedule is a file of an earlier run, which must keep opening."""
+        return self.is_stored or self.ready_ns is not None
+
     def malformed(self, position: int, problem: str) -> MalformedFile:
         """Return an error that points to the entry at ``position``."""
         if self.has_lines:
@@ -98,6 +104,7 @@ class Schedule(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _DRILLS = Path(splitbrain.__file__).with_name("drills")
+_FIELDS = (*ScheduledFault.__struct_fields__, "comment", "description", "note")
 
 
 def find_schedule(name: str | Sequence[Any], system: SystemUnderTest) -> Schedule:
@@ -165,6 +172,8 @@ def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
 
 def _faults_of_row(row: Any, number: int) -> Iterator[ScheduledFault]:
     if isinstance(row, Mapping | ScheduledFault):
+        if problem := _field_problem(row):
+            raise ValueError(problem)
         yield msgspec.convert(row, ScheduledFault, from_attributes=True)
         return
     begin, end, name, *rest = row
@@ -243,6 +252,8 @@ def _fault(value: Any, path: Path, line: int | None, number: int) -> ScheduledFa
     except msgspec.ValidationError as error:
         problem = f"not a scheduled fault{label}: {error}"
         raise MalformedFile(path, line, problem) from error
+    if field_problem := _field_problem(value):
+        raise MalformedFile(path, line, f"not a scheduled fault{label}: {field_problem}")
     if not fault.f.startswith(("start-", "stop-", "heal-")) or fault.time_ns < 0:
         problem = (
             f"not a scheduled fault{label}: got f={fault.f!r} and time_ns={fault.time_ns}, but f "
@@ -256,6 +267,16 @@ def _fault(value: Any, path: Path, line: int | None, number: int) -> ScheduledFa
         )
         raise MalformedFile(path, line, problem)
     return fault
+
+
+def _field_problem(fields: object) -> str | None:
+    """Return an error message if an entry has a field that would be ignored."""
+    if not isinstance(fields, Mapping):
+        return None
+    for name in map(str, fields):
+        if name not in _FIELDS and not name.startswith(("_", "#")):
+            return str(UnknownName("field", name, ScheduledFault.__struct_fields__))
+    return None
 
 
 # --- validating a schedule against a test -------------------------------------------------------
@@ -291,7 +312,7 @@ def fit_schedule(
         script_ready_ns: when the run that recorded the test's scripted operations became ready.
 
     Raises:
-        MalformedFile: a fault, node, shape or action is unknown, or a numeric parameter is invalid.
+        MalformedFile: a fault, parameter, node, shape or action is unknown, or a value is invalid.
         Unsupported: some faults are not supported. The error lists all of them with their lines.
     """
     spec = test.spec
@@ -436,8 +457,7 @@ class _Checker:
         self._schedule, self._nodes, self._system = schedule, test.spec.nodes, test.system
         spec = msgspec.structs.replace(test.spec, schedule=schedule.faults)
         self._faults = faults_of(spec, test.system, catalog.families)
-        is_recorded = schedule.is_stored or schedule.ready_ns is not None
-        self._services = () if is_recorded else services_of(test.system, spec)
+        self._services = () if schedule.is_recorded else services_of(test.system, spec)
         self._plugin_faults = {
             name for each in catalog.families.values() for name in each.faults
         }
@@ -475,16 +495,19 @@ class _Checker:
             for target in targets:
                 if target not in roles:
                     yield str(UnknownName("node", target, [*nodes, *roles]))
-            yield from self._parameter_problems(name, parameters)
-            if problem := unused_parameter(fault, self._services):
-                yield problem
+            if not self._schedule.is_recorded:
+                for problem in parameter_problems([injector], parameters):
+                    yield f"{name}: {problem}"
+            yield from self._value_problems(name, parameters)
+            if unused := unused_parameter(fault, self._services):
+                yield unused
         if fault.f.startswith("start-"):
             given = (each for each in injector.parameter_ranges if each in parameters)
             numbers = dict.fromkeys((*injector.required_parameters, *given))
             yield from _number_problems(name, parameters, numbers)
             yield from _range_problems(name, parameters, injector.parameter_ranges)
 
-    def _parameter_problems(self, name: str, parameters: Mapping[str, Any]) -> Iterator[str]:
+    def _value_problems(self, name: str, parameters: Mapping[str, Any]) -> Iterator[str]:
         if name == "partition":
             yield from self._partition_problems(parameters)
             return
@@ -526,6 +549,8 @@ class _Checker:
         if name not in self._plugin_faults:
             kinds |= _kinds_of_parameters(fault, nodes)
             names += fault.targets
+        if name == "client-delay" and Fault.CLIENT_LINKS in possible_kinds:
+            kinds.discard(Fault.DELAY)  # the links between nodes need not support it
         if name == "partition" and "cut" not in fault.parameters:
             names.append(str(fault.parameters.get("shape", "")))
         if kind := min(kinds - possible_kinds, default=None):
@@ -542,7 +567,7 @@ class _Checker:
 
 def _unmatched_stops(schedule: Schedule) -> Iterator[tuple[int, str]]:
     """Yield the stops that would end no fault. The schedule of a saved run may have them."""
-    if schedule.is_stored or schedule.ready_ns is not None:
+    if schedule.is_recorded:
         return
     started: dict[str, list[str]] = {}
     for entry in schedule.entries:

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
@@ -60,6 +61,13 @@ class SequenceSupport:
         )
 
     def why_not(self, name: str) -> str:
+        """Return why a hunt or ``--sequence all`` leaves a sequence out, or ""."""
+        is_leaderless = sequence_named(name, self._catalog).leaderless
+        if is_leaderless and capabilities_of(self._system).has_leaders:
+            return "it is meant for systems without a leader"
+        return self.why_impossible(name)
+
+    def why_impossible(self, name: str) -> str:
         """Return why a sequence cannot be played, or ""."""
         sequence = sequence_named(name, self._catalog)
         for need in (*sequence.needs, *sequence.uses):
@@ -128,7 +136,7 @@ def with_sequences(
         replace(spec, nemesis=named), catalog, all_withstood=all_withstood
     )
     for name in names:
-        if name != "all" and (reason := support.why_not(name)):
+        if name != "all" and (reason := support.why_impossible(name)):
             raise Unsupported(f"cannot play the sequence {name}: {reason}")
     if "all" in names:
         reasons = {name: support.why_not(name) for name in catalog.sequences}

@@ -20,7 +20,10 @@ from splitbrain.nemesis.sequences.player import Program
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import Faults
+from splitbrain.substrates.sim.python.options import PythonOptions
 
+_UNNAMED_LEADER_VERSION = 4
+"""The first ``sim-version`` in which sequences name no leader if the system reports none."""
 _NOT_MAINTENANCE = frozenset(
     {"transfer", "restart", "upgrade", "change-members", "resize"}
     | {"add-store", "remove-store", "replace-store"}
@@ -130,6 +133,8 @@ def program_of(
         leader_roles=(*(role for role in roles if role.endswith("-leader")), "leader"),
         sees_disk_calls=sees_disk_calls and any(it.crash_points for it in sequences.values()),
         why_impossible=why_impossible,
+        names_any_leader=spec.substrate == "sim"
+        and PythonOptions.of(spec).sim_version < _UNNAMED_LEADER_VERSION,
     )
 
 

@@ -5,12 +5,13 @@ from __future__ import annotations
 import secrets
 import shlex
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.capabilities import capabilities_of, client_nodes_of
+from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import split_list, standard_options
 from splitbrain.contracts.services import Composite, services_of
@@ -23,6 +24,7 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.runner.catalog import Catalog, make_system, reject_foreign_options, with_variant
+from splitbrain.runner.faults import system_faults
 from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
@@ -91,7 +93,10 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     reject_foreign_options(given_options, system, catalog)
     spec = with_checks(spec, system)
     if values["operations"] is None:
-        spec = _with_simulator_version(spec, system, catalog)
+        spec = with_simulator_version(spec, catalog)
+    if _names_random_faults(values["faults"], system, catalog):
+        given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
+        values["nemesis"], values["faults"] = ",".join(given_names), None
     spec = _with_faults(spec, values, catalog, system)
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -147,14 +152,25 @@ def _with_system(
     return spec, system
 
 
-def _with_simulator_version(
-    spec: TestSpec, system: SystemUnderTest, catalog: Catalog
-) -> TestSpec:
+def with_simulator_version(spec: TestSpec, catalog: Catalog) -> TestSpec:
+    """Make a new simulation use the latest rules, unless it names a version."""
     latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    is_simulated = spec.substrate == "sim" and capabilities_of(system).simulates_program
+    # minitikv's seeds keep their histories. Its invariants detect a loss without witness keys.
+    is_simulated = spec.substrate == "sim" and spec.system != "minitikv"
     if not is_simulated or not catalog.overridden_options.isdisjoint(latest):
         return spec
     return msgspec.structs.replace(spec, options={**latest, **spec.options})
+
+
+def _names_random_faults(source: Any, system: SystemUnderTest, catalog: Catalog) -> bool:
+    """Return whether ``--faults`` lists fault names like ``--nemesis``, instead of a schedule."""
+    if not isinstance(source, str) or Path(source).is_file():
+        return False
+    with suppress(KeyError):
+        instruments_of(system).schedule(source)
+        return False
+    known = {"all", "none", *system_faults(system, foreign=True).nemeses, *catalog.families}
+    return not known.isdisjoint(split_list(source))
 
 
 def _with_faults(

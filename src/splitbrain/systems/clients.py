@@ -86,6 +86,10 @@ def thread_of(session: Any) -> CallThread | None:
     return session._thread if isinstance(session, _InThread) else None
 
 
+_LOG_REQUESTS: Final = ("send", "poll", "commit_offsets", "list_committed_offsets")
+"""The requests of the ``kafka`` workload, whose keys are the names of logs."""
+
+
 class Prefixed:
     """A session that prepends the run's prefix to every key."""
 
@@ -99,7 +103,33 @@ class Prefixed:
         def call(key: str, *arguments: Any, **named: Any) -> Awaitable[Any]:
             return method(f"{self._prefix}{key}", *arguments, **named)
 
-        return call
+        def request(kind: str, /, *arguments: Any, **fields: Any) -> Awaitable[Any]:
+            if kind not in _LOG_REQUESTS:
+                return call(kind, *arguments, **fields)
+            return self._log_request(functools.partial(method, kind, *arguments), fields)
+
+        return request if name == "call" else call
+
+    async def _log_request(
+        self, send: Callable[..., Awaitable[Any]], fields: dict[str, Any]
+    ) -> Any:
+        """Add the prefix to the names of the logs in a request, and remove it from the response."""
+        prefix = self._prefix
+        if "key" in fields:
+            fields["key"] = prefix + fields["key"]
+        if "keys" in fields:
+            fields["keys"] = [prefix + log for log in fields["keys"]]
+        if "offsets" in fields:
+            fields["offsets"] = {prefix + log: at for log, at in fields["offsets"].items()}
+        response = await send(**fields)
+        if not isinstance(response, Mapping):
+            return response
+        by_log = {
+            field: {str(log).removeprefix(prefix): item for log, item in items.items()}
+            for field, items in response.items()
+            if field in ("msgs", "offsets") and isinstance(items, Mapping)
+        }
+        return {**response, **by_log}
 
     async def close(self) -> None:
         close = getattr(self._session, "close", None)

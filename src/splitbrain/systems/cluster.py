@@ -152,6 +152,11 @@ class Cluster(RunningSystem):
             deployment._awaited = "the servers to report their settings"
             await verify_settings(testbed, partial(self._calls.method, "applied_settings"))
 
+    async def create_namespace(self, name: str) -> None:
+        """Replace the namespace of a ready deployment with a new one. The old one is not dropped."""
+        self.deployment.namespace = name
+        await self._retry("create_namespace", _SERVER_ERRORS)
+
     async def _initialize(self) -> None:
         routine = deployment_routines(type(self.deployment)).get("initialize")
         if routine and not routine.unavailable(self._spec):

@@ -15,6 +15,7 @@ from splitbrain.checkers.durability import Access, Balance
 from splitbrain.checkers.read_values import SumValues
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.witness_keys import FIRST_KEY, KEYS_END, Request, WitnessOperations
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
@@ -34,7 +35,8 @@ from splitbrain.workloads.txn_client import (
     steps,
     transactional,
 )
-from splitbrain.workloads.txn_keys import FinalTxns, SlidingTxns
+from splitbrain.workloads.txn_keys import FINAL, FinalTxns, SlidingTxns
+from splitbrain.workloads.witness_keys import with_witness_keys
 
 
 class BankOptions(TxnWorkloadOptions, ReadShare):
@@ -115,7 +117,21 @@ def bank(spec: TestSpec) -> Workload:
         checkers={"bank": checker},
         answers={"overdraft"},
     )
+    workload = with_witness_keys(workload, spec, partial(_witness_operations, options))
     return _with_balance_checks(workload, spec, accounts, opening)
+
+
+def _witness_operations(options: BankOptions, key: int) -> WitnessOperations:
+    """Make one transfer in a separate bank, whose accounts are numbered just below ``KEYS_END``."""
+    number = key if key < FIRST_KEY else KEYS_END // options.accounts - (KEYS_END - key)
+    balances = {str(account): options.opening for account in range(options.accounts)}
+    balances["0"] -= 1
+    balances["1"] += 1
+    return WitnessOperations(
+        Request("transfer", number, {"from": 0, "to": 1, "amount": 1}),
+        Request("read", number, None, FINAL),
+        balances,
+    )
 
 
 def _with_balance_checks(

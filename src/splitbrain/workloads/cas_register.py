@@ -17,6 +17,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.keys import FinalReads, KeyWindow, sliding_keys
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class CasRegisterOptions(KeyWindow):
@@ -45,7 +46,7 @@ def cas_register(spec: TestSpec) -> Workload:
             return "write", stream.randrange(values)
         return "cas", [stream.randrange(values), stream.randrange(values)]
 
-    return Workload(
+    workload = Workload(
         name="cas-register",
         vocabulary="kv",
         generator=sliding_keys(draw, options),
@@ -57,6 +58,8 @@ def cas_register(spec: TestSpec) -> Workload:
         methods=("get", "put", "cas"),
         answers=frozenset({"cas-mismatch"}),
     )
+    witness = write_and_read("write", values - 1, values - 1)
+    return with_witness_keys(workload, spec, witness, window=options)
 
 
 WORKLOADS = {"cas-register": cas_register}

@@ -31,13 +31,14 @@ class DurabilityOptions(Options, owner="workloads"):
     check_durability: bool = option(
         True,
         "Report the loss of an acknowledged write, even if the isolation level allows such a "
-        "loss.",
+        "loss. If this is false, the test also writes no witness keys.",
     )
     catch_up_seconds: float = option(
         10.0,
         "At the end of the test, splitbrain waits for lagging replicas to catch up. If they "
         "make no progress for this many seconds, the acknowledged writes that are still "
-        "missing are reported as lost. A watch has this long to deliver the last write.",
+        "missing are reported as lost. A watch has this long to deliver the last write, "
+        "and a kafka node to return it.",
     )
 
 

@@ -1,15 +1,18 @@
 """The ``kafka`` workload, in which clients append to logs and poll from committed offsets.
 
 Each session is a consumer. It starts after the last committed offset, polls, and commits the offset
-of what it received. At the end, every log is read from the beginning.
+of what it received. At the end, every node reads every log from the beginning. These reads
+are repeated until they reach the last acknowledged offset, or make no progress for
+``catch-up-seconds``.
 """
 
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any, Final, Self
 
+from splitbrain.checkers.durability import Access, DataType, Durability, KeyHistory, Write
 from splitbrain.checkers.log import LogChecker
 from splitbrain.checkers.messages import MessagesChecker
 from splitbrain.contracts.spec import TestSpec
@@ -18,6 +21,7 @@ from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError, Undecodable, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import Rpc, SessionClient
+from splitbrain.workloads.durability import DurabilityOptions
 from splitbrain.workloads.keys import FinalReadsByAll, KeyWindow, ReadShare, sliding_keys
 
 
@@ -100,6 +104,21 @@ async def _read_all(session: Rpc, log: str) -> list[Any]:
     )
 
 
+class _LastOffset(DataType):
+    """A write is the offset of a message, and a read is the last offset that it reached."""
+
+    def missing(self, key: KeyHistory, value: Any) -> Sequence[Write]:
+        return [write for write in key.writes if write.end and write.value > value]
+
+
+def _accesses(op: Op) -> list[Access]:
+    if op.f == "send":
+        return [("w", op.key, op.value[0] if op.type == "ok" else None)]
+    if op.f == "read" and op.type == "ok":
+        return [("r", op.key, max((offset for offset, _ in op.value[1]), default=-1))]
+    return []
+
+
 def kafka(spec: TestSpec) -> Workload:
     """Messages in Kafka-style logs must keep their offsets, and consumers must not skip any.
 
@@ -122,6 +141,13 @@ def kafka(spec: TestSpec) -> Workload:
         client=LogClient,
         checkers={"log": LogChecker(), "messages": MessagesChecker()},
         functions=("send", "poll"),
+        durability=Durability(
+            data_type=_LastOffset(),
+            accesses=_accesses,
+            catch_up_s=DurabilityOptions.of(spec).catch_up_seconds,
+            has_stale_reads=False,  # a lagging node returns fewer messages, but skips none
+            sim_version=3,
+        ),
     )
 
 

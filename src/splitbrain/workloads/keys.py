@@ -62,7 +62,8 @@ class ConvergenceOptions(Options, owner="workloads"):
     converge_seconds: float = option(
         2.0,
         "Seconds that nodes may take to agree after the last change, in workloads that do "
-        "not require linearizability.",
+        "not require linearizability. In the register workload, the default grows to the "
+        "staleness bound, and to catch-up-seconds if that is given.",
     )
 
 

@@ -32,6 +32,7 @@ from splitbrain.workloads.keys import (
     SlidingKeys,
     sliding_keys,
 )
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class KvOptions(KeyWindow, ReadShare, CasOptions):
@@ -104,7 +105,7 @@ def kv(spec: TestSpec) -> Workload:
         prefix = {"write": "w", "cas": "c", "append": "+"}.get(f)
         return f, None if prefix is None else f"{prefix}{unique}"
 
-    return Workload(
+    workload = Workload(
         name="kv",
         vocabulary="kv",
         generator=expect_last_read(sliding_keys(draw, options)),
@@ -115,6 +116,9 @@ def kv(spec: TestSpec) -> Workload:
         functions=("read", "write", "delete", "cas", "append"),
         methods=("get", "put", "delete", "cas"),
         answers=frozenset({"cas-mismatch", CONTENDED}),
+    )
+    return with_witness_keys(
+        workload, spec, write_and_read("write", "w0", "w0"), window=options
     )
 
 

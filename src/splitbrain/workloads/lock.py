@@ -21,6 +21,7 @@ from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.locks import Lock
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject
 from splitbrain.checkers.lock import PAUSED_S, HoldersChecker
+from splitbrain.checkers.scope import splits_by_key
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
@@ -43,6 +44,7 @@ from splitbrain.workloads.txn_client import (
     transactional,
 )
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class LockOptions(TxnWorkloadOptions, TxnWindow):
@@ -160,6 +162,7 @@ class TransactionalLock(Lock):
         action = SequentialObject.action(self, invoke, completion)
         return action if invoke.f == "read" else super().action(invoke, completion)
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         """Treat each key as a separate lock."""
         return history.filter(lambda op: op.f in self.functions).by_key()
@@ -224,6 +227,7 @@ def lock(spec: TestSpec) -> Workload:
         checkers=checkers,
         answers=_ANSWERS,
     )
+    workload = with_witness_keys(workload, spec, write_and_read("acquire", 1, 1))
     if guarantee.reads_are_current or guarantee.timestamps:
         return workload
     return with_durability(workload, spec, _Holder(), _accesses, "lock {}".format)

@@ -22,6 +22,7 @@ from splitbrain.workloads.durability import (
 )
 from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions, steps, transactional
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class GroupOptions(Options, owner="workloads"):
@@ -81,6 +82,8 @@ def long_fork(spec: TestSpec) -> Workload:
         functions=("write", "read"),
         checkers={"long-fork": LongForkChecker(lawful=guarantee.allows("long-fork"))},
     )
+    group = [[0, 1], *([member, None] for member in range(1, size))]
+    workload = with_witness_keys(workload, spec, write_and_read("write", 0, group))
     if not guarantee.needs_durability_check:
         return workload
     name = "group {0[0]}: key {0[1]}".format

@@ -28,6 +28,7 @@ from splitbrain.workloads.txn_client import (
 )
 from splitbrain.workloads.txn_keys import DrawTxn, sliding_txns
 from splitbrain.workloads.txn_micros import MicroOptions, final_reads
+from splitbrain.workloads.witness_keys import micro_operations, with_witness_keys
 
 
 class MixOptions(MicroOptions):
@@ -77,7 +78,7 @@ def mix(spec: TestSpec) -> Workload:
         results = await session.transact(body, txn_opts, foot)
         return [version, results] if version else results
 
-    return transactional(
+    workload = transactional(
         "mix",
         act,
         spec=spec,
@@ -87,6 +88,7 @@ def mix(spec: TestSpec) -> Workload:
         answers={"collected"},
         stale=True,
     )
+    return with_witness_keys(workload, spec, micro_operations, window=options)
 
 
 def _draw(options: MixOptions) -> DrawTxn:

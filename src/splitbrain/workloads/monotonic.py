@@ -29,6 +29,7 @@ from splitbrain.workloads.txn_client import (
     transactional,
 )
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class MonotonicOptions(TxnWorkloadOptions, TxnWindow):
@@ -73,6 +74,7 @@ def monotonic(spec: TestSpec) -> Workload:
         functions=("inc", "read", *(("timestamp",) if spec.timestamps else ())),
         checkers={"monotonic": MonotonicChecker(lawful=guarantee.allows_lost_updates)},
     )
+    workload = with_witness_keys(workload, spec, write_and_read("inc", None, 1))
     if not guarantee.needs_durability_check:
         return workload
     lossy = guarantee.allows_lost_updates

@@ -21,6 +21,7 @@ from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Of
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import PredicateIndexOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.witness_keys import Request, WitnessOperations
 from splitbrain.contracts.workload import ROW_CHANGED, Transactions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
@@ -28,9 +29,10 @@ from splitbrain.history.op import Op
 from splitbrain.workloads.durability import with_durability
 from splitbrain.workloads.keys import hot_key_count
 from splitbrain.workloads.txn_client import ANSWERS, Guarantee, TxnClient, txn_options
-from splitbrain.workloads.txn_keys import FinalTxns
+from splitbrain.workloads.txn_keys import FINAL, FinalTxns
 from splitbrain.workloads.txn_micros import MicroOptions
 from splitbrain.workloads.txn_rounds import in_rounds
+from splitbrain.workloads.witness_keys import with_witness_keys
 
 _VALUES: Final = 10
 """The number of values. A row gets each at most once, which bounds its number of versions."""
@@ -202,6 +204,15 @@ def _groups(op: Op) -> Iterable[int]:
     return {key[0] for _, key, _ in op.value or ()} if op.f == "txn" else ()
 
 
+def _witness_operations(key: int) -> WitnessOperations:
+    """Insert one row into a separate group."""
+    return WitnessOperations(
+        Request("txn", None, [["insert", [key, key], 1]]),
+        Request("txn", None, [["select", [key, "all"], None]], FINAL),
+        [["select", [key, "all"], [[key, 1]]]],
+    )
+
+
 def predicate(spec: TestSpec) -> Workload:
     """Checks for phantoms and predicate write skew (requires transactions with conditions).
 
@@ -254,6 +265,7 @@ def predicate(spec: TestSpec) -> Workload:
         answers=ANSWERS | {ROW_CHANGED},
         methods=("transact_rows",),
     )
+    workload = with_witness_keys(workload, spec, _witness_operations)
     durable = with_durability(workload, spec, _Group(), _accesses, "group {}".format)
     return durable if checks_durability else replace(workload, durability=durable.durability)
 

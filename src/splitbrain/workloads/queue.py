@@ -18,6 +18,7 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.queues import FifoQueue
 from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
+from splitbrain.checkers.scope import splits_by_key
 from splitbrain.checkers.verdict import Checker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Queues, Taken, Txn, Workload
@@ -34,6 +35,7 @@ from splitbrain.workloads.txn_client import (
     transactional,
 )
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class QueueOptions(TxnWorkloadOptions, TxnWindow):
@@ -147,6 +149,7 @@ class _Queue:
 class UndrainedQueue(FifoQueue):
     """Models a queue up to its first drain. Drains are not atomic, so ``QueueChecker`` checks them."""
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         """Treat each key as a separate queue."""
         queues = {}
@@ -188,7 +191,7 @@ def queue(spec: TestSpec) -> Workload:
         if spec.level == "linearizable":
             checkers["model"] = LinearizableChecker(UndrainedQueue())
         window = QueueOptions.of(spec, key_life=_SYSTEM_QUEUE_LIFE)
-        return Workload(
+        workload = Workload(
             name="queue",
             vocabulary="queue",
             generator=sliding_txns(_draw, window),
@@ -199,6 +202,7 @@ def queue(spec: TestSpec) -> Workload:
             functions=_FUNCTIONS,
             answers=frozenset({"empty"}),
         )
+        return _with_witness_queue(workload, spec)
     options, guarantee = QueueOptions.of(spec), Guarantee.of(spec)
     guarantee.reject_lost_updates("queue")
 
@@ -216,7 +220,7 @@ def queue(spec: TestSpec) -> Workload:
     checkers = {"queue": QueueChecker(in_time=in_time)}
     if in_time:
         checkers["model"] = LinearizableChecker(TransactionalQueue())
-    return transactional(
+    workload = transactional(
         "queue",
         steps(options, enqueue=enqueue, dequeue=dequeue, drain=drain),
         spec=spec,
@@ -226,6 +230,13 @@ def queue(spec: TestSpec) -> Workload:
         checkers=checkers,
         answers={"empty"},
     )
+    return _with_witness_queue(workload, spec)
+
+
+def _with_witness_queue(workload: Workload, spec: TestSpec) -> Workload:
+    """Keep an element in a separate queue, because the others may be empty when data is lost."""
+    operations = write_and_read("enqueue", 1, [1], read="drain")
+    return with_witness_keys(workload, spec, operations, reads_consume=True)
 
 
 WORKLOADS = {"queue": queue}

@@ -11,13 +11,14 @@ An option selects the guarantee to check, for systems that are not linearizable:
 ``guarantee=eventual``           A read may return a value of any age.
 
 With the last two, all nodes must also agree within ``converge-seconds`` of the last write and the
-last heal. To check this, every worker reads every key from its node at the end. Acknowledged writes
-must never be lost, whichever guarantee is selected.
+last heal. By default, that is at least the staleness bound and an explicit ``catch-up-seconds``. To
+check this, every worker reads every key from its node at the end. Acknowledged writes must never be
+lost, whichever guarantee is selected.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, Final
 
 import msgspec
 
@@ -30,6 +31,7 @@ from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.durability import DurabilityOptions, single_key, with_durability
 from splitbrain.workloads.keys import (
@@ -41,6 +43,7 @@ from splitbrain.workloads.keys import (
     StalenessOptions,
     sliding_keys,
 )
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class RegisterOptions(
@@ -50,6 +53,11 @@ class RegisterOptions(
 
 
 OPTIONS = RegisterOptions.declarations()
+
+_WITNESS_VALUE: Final = 127
+"""It fits in a signed byte, because a store may support only the small values of a short run."""
+_LONGER_WAIT_VERSION: Final = 3
+"""The first version in which a simulation waits for the lag that its options allow."""
 
 
 def register(spec: TestSpec) -> Workload:
@@ -78,22 +86,31 @@ def register(spec: TestSpec) -> Workload:
     )
     default = "eventual" if spec.level == "eventual" else "linearizable"
     promise = RegisterOptions.given(spec).promise or default
+    witness = write_and_read("write", _WITNESS_VALUE, _WITNESS_VALUE)
     if promise == "linearizable":
-        return workload
+        return with_witness_keys(workload, spec, witness, window=options)
     bound_s = options.staleness_bound if promise == "bounded-staleness" else None
     settle_s = options.converge_seconds
     if default == "eventual" and RegisterOptions.given(spec).converge_seconds is None:
         settle_s = DurabilityOptions.of(spec).catch_up_seconds  # the system promises no bound
+    early_s, final_wait_s = settle_s, 0.0
+    if spec.substrate != "sim" or PythonOptions.of(spec).sim_version >= _LONGER_WAIT_VERSION:
+        if RegisterOptions.given(spec).converge_seconds is None:
+            catch_up_s = DurabilityOptions.given(spec).catch_up_seconds
+            settle_s = max(settle_s, bound_s or 0.0, catch_up_s or 0.0)
+        final_wait_s = settle_s
     workload = msgspec.structs.replace(
         workload,
         final_generator=FinalReadsByAll(wait_ns=int(settle_s * 1e9)),
+        final_wait_s=final_wait_s,
         final_reads="every-node",
         checkers={
             "staleness": StalenessChecker(bound_s=bound_s),
-            "convergence": ConvergenceChecker(settle_s=settle_s),
+            "convergence": ConvergenceChecker(settle_s=settle_s, early_s=early_s),
         },
     )
-    return with_durability(workload, spec, Register(ordered=False), single_key("write"))
+    workload = with_durability(workload, spec, Register(ordered=False), single_key("write"))
+    return with_witness_keys(workload, spec, witness, may_lag=True, window=options)
 
 
 WORKLOADS = {"register": register}

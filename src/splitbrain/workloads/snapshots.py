@@ -28,6 +28,7 @@ from splitbrain.checkers.version_age import VersionAgeChecker
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.witness_keys import FIRST_KEY
 from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
@@ -47,6 +48,7 @@ from splitbrain.workloads.txn_client import (
     txn_options,
 )
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class SnapshotOptions(TxnWorkloadOptions, TxnWindow, StalenessOptions, ReadShare, GroupOptions):
@@ -95,7 +97,7 @@ def snapshot_reads(spec: TestSpec) -> Workload:
             )
         body = write if op.f == "write" else read_twice
         txn_opts = txn_options(options, op)
-        if op.f == "read" and options.read_from == "stale":
+        if op.f == "read" and options.read_from == "stale" and op.key < FIRST_KEY:
             version = await session.safe_timestamp(names)
             txn_opts = TxnOptions(version=version, read_from="stale")
         return await session.transact(body, txn_opts, foot)
@@ -118,6 +120,7 @@ def snapshot_reads(spec: TestSpec) -> Workload:
         },
         stale=True,
     )
+    workload = with_witness_keys(workload, spec, write_and_read("write", 1, [[1] * size] * 2))
     if options.read_from == "stale" or not guarantee.needs_durability_check:
         return workload
 
@@ -236,7 +239,7 @@ def versioned(spec: TestSpec) -> Workload:
             return f, stream.choice(keys), None, unique
         return "write", stream.choice(keys), unique, unique + 1
 
-    return transactional(
+    workload = transactional(
         "versioned",
         act,
         spec=spec,
@@ -247,6 +250,7 @@ def versioned(spec: TestSpec) -> Workload:
         answers={"collected"},
         stale=True,
     )
+    return with_witness_keys(workload, spec, write_and_read("write", 1, 1))
 
 
 WORKLOADS = {"snapshot-reads": snapshot_reads, "versioned": versioned}

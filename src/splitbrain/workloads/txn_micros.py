@@ -43,6 +43,7 @@ from splitbrain.workloads.txn_client import (
     txn_options,
 )
 from splitbrain.workloads.txn_keys import DrawTxn, FinalTxns, TxnWindow, sliding_txns
+from splitbrain.workloads.witness_keys import micro_operations, with_witness_keys
 
 
 class MicroOptions(TxnWorkloadOptions, TxnWindow, ReadShare):
@@ -158,6 +159,8 @@ def _workload(name: str, spec: TestSpec) -> Workload:
     )
     methods = () if name == "txn-kv" else (("whole", "transact"),)
     workload = msgspec.structs.replace(workload, methods=methods)
+    if name != "append":  # no later append can hide a missing element
+        workload = with_witness_keys(workload, spec, micro_operations, window=options)
     data_type = Elements() if name == "append" else Register(ordered=guarantee.orders_writes)
     durable = with_durability(workload, spec, data_type, _accesses)
     if _checks_durability(name, guarantee):

@@ -19,9 +19,11 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError
 from splitbrain.harness.generator.threads import each_thread, reserve
 from splitbrain.history.op import Op
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.durability import DurabilityOptions
 from splitbrain.workloads.keys import KeyCount
 from splitbrain.workloads.watch_client import NO_EVENTS, NO_WRITE_MANY, WatchClient
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class WatchOptions(KeyCount, owner="watch"):
@@ -43,6 +45,8 @@ OPTIONS = WatchOptions.declarations()
 _WRITES_PER_KEY: Final = 6
 _DELETE_SHARE: Final = 0.4
 _MANY_SHARE: Final = 0.3
+_NEW_SESSIONS_VERSION: Final = 3
+"""The first ``sim-version`` in which an interrupted watch resumes with a new session."""
 _STEADY_FACTOR: Final = 20
 _STARTS: Final = ("now", "now", 0, 0, 1, 2, 5, 20, 100, 500)
 """Where a new watch begins: now, or this many known revisions before the next one."""
@@ -170,7 +174,10 @@ def watch(spec: TestSpec) -> Workload:
     # The level is not meant for watches unless the system supports them.
     checker = WatchChecker((spec.vocabulary == "watch" and spec.level) or "ordered")
     writes = Writes(tuple(map(_Key, range(options.keys))), options.keys)
-    return Workload(
+    is_older_simulation = (
+        spec.substrate == "sim" and PythonOptions.of(spec).sim_version < _NEW_SESSIONS_VERSION
+    )
+    workload = Workload(
         name="watch",
         vocabulary="watch",
         generator=reserve(watchers, Watching(options.reconnect_share), writes),
@@ -179,6 +186,7 @@ def watch(spec: TestSpec) -> Workload:
             WatchClient,
             atomic=checker.guarantee == "atomic",
             catch_up_s=catch_up_s,
+            renews_sessions=not is_older_simulation,
         ),
         checkers={"watch": checker},
         functions=("write", "delete", "poll", *["resume"] * (options.reconnect_share > 0)),
@@ -186,6 +194,8 @@ def watch(spec: TestSpec) -> Workload:
         answers=frozenset({"compacted", "write-conflict", NO_EVENTS, NO_WRITE_MANY}),
         wait_s=catch_up_s,
     )
+    witness = write_and_read("write-witness", 1, 1, read="read-witness")
+    return with_witness_keys(workload, spec, witness, may_lag=True)
 
 
 WORKLOADS = {"watch": watch}

@@ -16,6 +16,7 @@ from splitbrain.checkers.earned import BUFFERED
 from splitbrain.checkers.watch.feed import WRITE_FUNCTIONS, Change, changes_of
 from splitbrain.contracts.revisions import REVISION, with_revision
 from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart
+from splitbrain.contracts.witness_keys import NO_WITNESS
 from splitbrain.errors import NOT_REPORTED, Definite, HarnessError, Undetermined
 from splitbrain.history.history import freeze
 from splitbrain.history.op import Op
@@ -137,14 +138,22 @@ class WatchClient(SessionClient):
     Args:
         atomic: whether a batch contains all events of its revisions.
         catch_up_s: the time limit of the ``catch-up`` operation.
+        renews_sessions: whether to replace a session after interrupting its watch. It might
+            otherwise take the response to an abandoned request for that of the next one.
     """
 
     def __init__(
-        self, opener: Callable[[str], Awaitable[Any]], *, atomic: bool, catch_up_s: float
+        self,
+        opener: Callable[[str], Awaitable[Any]],
+        *,
+        atomic: bool,
+        catch_up_s: float,
+        renews_sessions: bool = True,
     ) -> None:
         super().__init__(opener)
         self._atomic = atomic
         self._catch_up_s = catch_up_s
+        self._renews_sessions = renews_sessions
         self._shared = _Shared()
         self._node = ""
         self._stream: _Stream | None = None
@@ -165,8 +174,13 @@ class WatchClient(SessionClient):
     async def invoke(self, op: Op) -> Op:
         if op.f in WRITE_FUNCTIONS:
             return await self._write(op)
+        if op.f in ("write-witness", "read-witness"):
+            return msgspec.structs.replace(op, type="ok", value=await self._witness(op))
         if op.f in ("watch", "resume"):
+            is_interrupted = self._stream is not None
             await self._disconnect()
+            if is_interrupted and self._renews_sessions:
+                await self._drop_session()
         elif op.f not in ("poll", "catch-up"):
             raise HarnessError(f"unknown operation {op.f!r} in the watch workload")
         if op.f == "watch":
@@ -204,12 +218,29 @@ class WatchClient(SessionClient):
             raise Definite(NO_WRITE_MANY, "the client cannot write several keys at once")
         return op.value
 
+    async def _witness(self, op: Op) -> Any:
+        """Write or read a witness key, which no watch covers. It needs the optional method ``get``."""
+        key = f"witness-{op.key}"
+        if op.f == "read-witness":
+            return await self._session.get(key)
+        try:
+            await self._session.get(key)
+        except (AttributeError, NotImplementedError, HarnessError) as error:
+            raise Definite(NO_WITNESS, "the client has no get method") from error
+        await self._session.put(key, op.value)
+        return op.value
+
     # --- watching -----------------------------------------------------------------------------
 
     async def _disconnect(self) -> None:
         stream, self._stream = self._stream, None
         if stream is not None:
             await stream.close()
+
+    async def _drop_session(self) -> None:
+        session, self._session = self._session, None
+        with contextlib.suppress(Exception):
+            await asyncio.wait_for(close_session(session), _CLOSE_S)
 
     async def _poll(self) -> _Entries:
         """Return the next responses of the watch, after resuming it if necessary.
@@ -262,9 +293,7 @@ class WatchClient(SessionClient):
         if isinstance(error, Definite | HarnessError):
             return error
         # Any other exception requires a new session, as it does for other operations.
-        session, self._session = self._session, None
-        with contextlib.suppress(Exception):
-            await asyncio.wait_for(close_session(session), _CLOSE_S)
+        await self._drop_session()
         code = error.code if isinstance(error, Undetermined) else type(error).__name__
         failure = Definite(code, getattr(error, "detail", str(error)))
         failure.__cause__ = error

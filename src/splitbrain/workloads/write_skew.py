@@ -30,6 +30,7 @@ from splitbrain.workloads.txn_client import (
     transactional,
 )
 from splitbrain.workloads.txn_keys import TxnWindow, final_by_key, sliding_txns
+from splitbrain.workloads.witness_keys import with_witness_keys, write_and_read
 
 
 class WriteSkewOptions(TxnWorkloadOptions, TxnWindow):
@@ -91,6 +92,7 @@ def write_skew(spec: TestSpec) -> Workload:
         checkers={"write-skew": WriteSkewChecker(lawful=guarantee.allows("write-skew"))},
         answers={"alone"},
     )
+    workload = with_witness_keys(workload, spec, write_and_read("leave", 0, [False, True]))
     if not guarantee.needs_durability_check:
         return workload
     data_type = Register("on", ordered=guarantee.orders_writes)

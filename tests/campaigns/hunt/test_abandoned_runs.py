@@ -11,6 +11,8 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, execution
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.commands.hunt import Screen
+from splitbrain.results.hunt_text import CLIENT_CRASHED
+from splitbrain.results.runs import read_run
 
 pytestmark = pytest.mark.processes
 
@@ -20,7 +22,7 @@ import asyncio, ctypes, itertools, os, pathlib, sys
 sys.path.insert(0, {example!r})
 import own_service, splitbrain as sb
 
-reads, addresses = itertools.count(), []
+reads, addresses, written = itertools.count(), [], set()
 
 async def ignore_cancellation():
     while True:
@@ -37,10 +39,12 @@ class Client:
     async def put(self, key, value):
         self.admit()
         self.inner.put(key, value)
+        written.add(value)
 
     async def get(self, key):
         self.admit()
-        number = next(reads)
+        # All witness keys have one value, so a second value is from the main phase.
+        number = next(reads) if len(written) > 1 else None
         if number == 20:
             await asyncio.sleep(0.1)
             pathlib.Path(__file__).with_name("blocked").touch()
@@ -67,10 +71,10 @@ def plugin(directory, action="pass", *, lies=True, one_node=False):
     return str(path)
 
 
-def hunt(directory, path, *, until=lambda figures: figures.runs):
+def hunt(directory, path, *, until=lambda figures: figures.runs, time_limit=3.0):
     """Hunt with a time limit that is reached as soon as ``until`` returns true."""
     settings = {"system": "own-service", "load": (path,), "on": "local", "nemesis": "none"}
-    settings |= {"nodes": 2, "concurrency": 2, "rate": 100.0, "time_limit": 3.0}
+    settings |= {"nodes": 2, "concurrency": 2, "rate": 100.0, "time_limit": time_limit}
     catalogs, clock = Catalogs(), [0.0]
 
     class Watcher(Screen):
@@ -107,6 +111,7 @@ def impatient(monkeypatch):
     monkeypatch.setattr(cluster_workers, "_KILL_S", 1.0)
 
 
+@pytest.mark.deep_except("*ctypes*")
 @pytest.mark.parametrize("action", [HOLD_THE_GIL, "await ignore_cancellation()", "os._exit(9)"])
 def test_the_anomaly_of_a_run_that_never_returns_is_found(action, tmp_path):
     path = plugin(tmp_path, action)
@@ -115,6 +120,41 @@ def test_the_anomaly_of_a_run_that_never_returns_is_found(action, tmp_path):
     assert (finding.cause.kind, result.exit_code) == ("garbage-read", 1)
     assert Path(finding.directory, "report.html").exists()
     assert not servers_in(tmp_path)
+
+
+@pytest.mark.deep_except("*False*")
+@pytest.mark.parametrize("lies", [False, True])
+def test_a_crash_in_a_native_driver_is_explained_and_is_not_a_finding(lies, tmp_path, capsys):
+    path = plugin(tmp_path, "ctypes.string_at(0)", lies=lies)
+    result = hunt(tmp_path, path)
+    (crash,) = result.client_crashes
+    assert f"client crashed with SIGSEGV, in get ({path}:" in crash
+    assert [finding.cause.kind for finding in result.findings] == ["garbage-read"] * lies
+    assert list(result.own.undecided) == [CLIENT_CRASHED] * (not lies)
+    err = capsys.readouterr().err
+    assert "--client-program" in err
+    assert "repeating a run alone" not in err
+    assert not servers_in(tmp_path)
+
+
+@pytest.mark.deep
+def test_a_single_run_explains_a_crash_in_a_native_driver(tool):
+    completed = tool.call(
+        *("run", "register", "--load", plugin(tool.directory, "os.abort()", lies=False)),
+        *("--system", "own-service", "--on", "local", "--nodes", 1, "--time-limit", 60),
+    )
+    assert completed.returncode == -signal.SIGABRT
+    assert "client crashed with SIGABRT, in get (" in completed.stderr
+    assert "--client-program" in completed.stderr
+    assert not servers_in(tool.directory)
+
+
+@pytest.mark.deep
+def test_a_run_ends_after_its_anomaly_but_keeps_its_final_reads(tmp_path):
+    (finding,) = hunt(tmp_path, plugin(tmp_path), time_limit=600.0).findings
+    end = read_run(Path(finding.directory)).history[-1].value
+    assert end.get("cut_short")
+    assert not end.get("interrupted")
 
 
 def test_a_hung_run_is_stopped_before_the_time_limit(tmp_path, monkeypatch, capsys):

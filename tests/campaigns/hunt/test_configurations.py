@@ -40,20 +40,6 @@ def test_rerun_command_includes_every_drawn_setting():
         assert msgspec.convert(json.loads(result.stdout), TestSpec) == configuration
 
 
-def test_derived_configuration_keeps_most_settings():
-    origin = draw_configuration(3, CATALOG)
-    changes = []
-    for seed in range(100, 120):
-        near = draw_configuration(seed, CATALOG, near=origin)
-        resolve(near, CATALOG)
-        settings = {**near.options, "nodes": near.nodes, "workload": near.workload}
-        origin_settings = {**origin.options, "nodes": origin.nodes, "workload": origin.workload}
-        changes.append(
-            sum(origin_settings.get(name) != value for name, value in settings.items())
-        )
-    assert 1 <= sorted(changes)[10] <= len(origin.options) / 3
-
-
 def test_faults_wait_only_for_trigger_points_that_other_faults_cause():
     triggered_count = 0
     for seed in range(300):

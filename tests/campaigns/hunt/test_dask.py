@@ -178,6 +178,7 @@ def worker_arguments(address: str) -> list[str]:
     return ["worker", address, *options.split()]
 
 
+@pytest.mark.deep
 def test_worker_with_different_code_is_rejected_even_if_it_joins_later(
     cluster: Cluster, tmp_path: Path
 ) -> None:

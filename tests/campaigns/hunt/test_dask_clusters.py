@@ -107,6 +107,7 @@ def machines(tmp_path):
         yield Machines(tmp_path, stack)
 
 
+@pytest.mark.deep
 def test_failure_comes_back_although_its_first_worker_is_killed(machines):
     first = machines.worker("a")
     hunt = machines.hunt(
@@ -197,11 +198,16 @@ def test_lone_run_gets_the_whole_machine_and_is_shrunk_on_a_worker(machines, mon
             workers.start(task)
         wait_until(lambda: len(poll()) == 3)
         assert (replies[1].valid, replies[1].directory) == (True, None)
-        cause = finding_of(replies[2], stale).cause
+        finding = finding_of(replies[2], stale)
         for number, seconds in ((4, 0.0), (5, 25.0)):
             workers.start(
                 ShrinkConfiguration(
-                    number, replies[2], cause, seconds, "runs", frozenset({"own-service.stale"})
+                    number,
+                    replies[2],
+                    finding,
+                    seconds,
+                    "runs",
+                    frozenset({"own-service.stale"}),
                 )
             )
             wait_until(lambda number=number: number in poll())

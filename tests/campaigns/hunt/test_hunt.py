@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Choice, Steering
+from splitbrain.campaigns.hunt.configurations import Choice
 from splitbrain.campaigns.hunt.execution import Hunt, Request
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, Tally, finding_of
 from splitbrain.campaigns.hunt.records import Records
@@ -143,6 +143,8 @@ def hunt(
     substrate: str = "sim",
     simulates_program: bool = False,
     watcher: Any = None,
+    chooser: Any = None,
+    nemesis: tuple[str, ...] = (),
     **request_fields: Any,
 ) -> Any:
     """Run a hunt in which each run takes one second. The seeds are 1, 2, 3 and so on."""
@@ -152,7 +154,7 @@ def hunt(
     def configuration(choice: Choice) -> TestSpec:
         now_s[0] += choice.seed > 0
         seed = choice.seed and now_s[0]
-        return TestSpec(workload="register", substrate=substrate, seed=seed)
+        return TestSpec(workload="register", substrate=substrate, seed=seed, nemesis=nemesis)
 
     hunt_result = Hunt(
         Request(directory=directory, seconds=seconds, seed=1, **request_fields),
@@ -161,6 +163,7 @@ def hunt(
         reporter=watcher,
         catalogs=Catalogs(),
         stopped=lambda: False,
+        chooser=chooser,
         simulates_program=simulates_program,
         clock=lambda: now_s[0],
     ).run()
@@ -311,7 +314,7 @@ def test_selftest_resumes_from_its_earlier_results(tmp_path: Path) -> None:
 
     def hunt_for(bug: str, request: Request) -> Any:
         hunted_bugs.append(bug)
-        workers = Scripted(causes_by_seed[bug])
+        workers = Scripted(causes_by_seed[bug], repeat_cause=causes_by_seed[bug][1])
         ending = {"first": request.first, "past_errors": request.past_errors}
         return hunt(request.directory, workers, processor_s=10, **ending)[0]
 
@@ -415,22 +418,6 @@ def test_results_of_two_hunts_merge_in_either_order() -> None:
     assert "worlds" in msgspec.to_builtins(total)["places"]["p"], "the key in hunt.json"
 
 
-def test_steering_mixes_fresh_configurations_with_those_near_rare_coverage_points() -> None:
-    rare, common = (TestSpec(workload=name) for name in ("rare", "common"))
-    knowledge = HuntTotals(
-        places={
-            "a": Tally(runs=1, configurations=(rare,)),
-            "b": Tally(runs=99, configurations=(common,)),
-        }
-    )
-    choices = [Steering(7).choose(number, knowledge) for number in range(400)]
-    assert choices == [Steering(7).choose(number, knowledge) for number in range(400)]
-    near_specs = [choice.near for choice in choices if choice.near is not None]
-    assert 150 < len(near_specs) < 250
-    assert near_specs.count(rare) > 0.9 * len(near_specs)
-    assert len({choice.seed for choice in choices}) == 400
-
-
 def failure_of(task: Run) -> Finding | None:
     return finding_of(perform(task, Catalogs()).value, task.spec)
 
@@ -466,6 +453,7 @@ def crash_in_each_third_call(method):
     return lambda *args, **kwargs: method(*args, **kwargs) if next(calls) % 3 else crash()
 
 
+@pytest.mark.deep_except("*-runs", "*forgotten*", "TxnSession-*")
 @pytest.mark.parametrize(
     ("owner", "method", "break_it", "origin", "store"),
     [
@@ -519,8 +507,8 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path, invoke:
             catalogs=Catalogs(),
             stopped=lambda: False,
         ).run()
-    (finding,) = watcher.findings
-    assert (finding.identical, finding.small is not None) == (True, True)
+    assert all(finding.identical for finding in watcher.findings)
+    (finding,) = (finding for finding in watcher.findings if finding.small is not None)
     assert finding.small.operations < 20
     assert (Path(finding.directory) / "report.html").exists()
     assert Path(finding.test).exists()

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.configurations import Target
@@ -70,6 +72,7 @@ def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
     assert result.valid, str(result)
 
 
+@pytest.mark.deep
 def test_a_hunt_reports_a_nondeterministic_program(tmp_path):
     _, output = hunt(tmp_path, "import os; print(os.stat(__file__).st_mtime_ns)")
     assert "own-service is not deterministic" in output
@@ -87,6 +90,7 @@ if os.write(starts, b".") and os.fstat(starts).st_size == 1:
 """
 
 
+@pytest.mark.deep
 def test_a_hunt_continues_after_a_run_that_uses_too_much_cpu_time(tmp_path):
     busy = BUSY_AT_FIRST.format(path=str(tmp_path / "starts"))
     code, output = hunt(tmp_path, busy, "--nodes=3", "--option=sim-watchdog-s=0.5")
@@ -105,6 +109,7 @@ def test_the_history_of_a_run_that_uses_too_much_cpu_time_is_checked(tmp_path):
         "--nemesis=none",
         "--time-limit=3",
         "--rate=50",
+        "--option=check-durability=false",  # witness keys would delay the first stale read
     )
     code, output = hunt(tmp_path, busy, *flags)
     assert code == 1, output

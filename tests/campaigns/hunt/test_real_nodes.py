@@ -53,7 +53,7 @@ def test_draws_vary_every_setting_within_the_fault_model():
 
 def test_faults_leave_a_slow_system_time_to_start():
     target = Target(["register"], {"on": "local", "nemesis": "kill"}, builtin())
-    specs = [target.configuration(Choice(n, None, Hints(startup_s=20))) for n in range(10)]
+    specs = [target.configuration(Choice(n, Hints(startup_s=20))) for n in range(10)]
     assert min(spec.nemesis_interval_s for spec in specs) >= 6
 
 
@@ -111,7 +111,7 @@ def test_a_plugin_is_hunted_with_the_workloads_that_its_client_supports():
     assert {"own-kv", "register"} <= workloads
     assert "append" not in workloads
     hints = Hints(skipped=frozenset(workloads - {"own-kv"}))
-    assert target.configuration(Choice(1, None, hints)).workload == "own-kv"
+    assert target.configuration(Choice(1, hints)).workload == "own-kv"
 
 
 @pytest.mark.parametrize("has_worked", [False, True])
@@ -134,7 +134,11 @@ def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
         found("lost-write", "kv"),
         found("stale-read", "set"),
     ]
-    assert by_cause(findings) == ((findings[0], findings[2]), (findings[1],))
+    assert by_cause(findings) == ((findings[1],), (findings[0], findings[2]))
+    in_plugin = msgspec.structs.replace(
+        found("stale-read", "listing"), spec=msgspec.structs.replace(SPEC, load=("plugin.py",))
+    )
+    assert len(by_cause([*findings, in_plugin])) == 3
     screen = Screen(as_json=False)
     for finding in findings:
         screen.finding(finding)
@@ -172,6 +176,25 @@ def test_a_doubtful_failure_counts_only_if_it_recurs_alone(cause, overloaded, re
     assert (workers.tasks[1].spec.seed, workers.tasks[1].alone) == (1, True)
     assert [finding.cause.kind for finding in result.findings] == [cause.kind] * recurs
     assert result.own.undecided
+
+
+@pytest.mark.parametrize("recurs", [False, True])
+def test_a_failure_with_prefixed_keys_counts_only_if_it_recurs_on_a_new_cluster(
+    recurs, tmp_path
+):
+    class Sharing(Crowded):
+        def start(self, task):
+            super().start(task)
+            self.reply = msgspec.structs.replace(
+                self.reply, has_prefixed_keys=len(self.tasks) == 1
+            )
+
+    workers = Sharing(STALE, overloaded=False, recurs=recurs)
+    result, _ = hunt(tmp_path, workers, seconds=12, substrate="local", shrink=False)
+    assert bool(result.findings) == recurs
+    assert result.own.undecided
+    if not recurs:
+        assert [task.spec.seed == 1 for task in workers.tasks[:5]] == [True] * 4 + [False]
 
 
 def test_another_anomaly_in_a_rerun_is_a_finding_of_its_own(tmp_path):

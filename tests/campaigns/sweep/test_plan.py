@@ -8,6 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Choice, Observed, Schedule, Step
+from splitbrain.campaigns.sweep.gaps import unswept_writes
+from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.plan import Plan
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.attempts import AttemptChecker
@@ -83,6 +85,51 @@ def test_calls_that_the_recordings_lack_get_faults():
         Schedule((Step("dropped-request", late.before),)),
         Schedule((Step("dropped-request", losing.before),), "AB"),
     }
+
+
+@given(
+    calls=st.lists(
+        st.tuples(st.sampled_from(["SELECT", "COMMIT", "CALL"]), st.booleans()), max_size=6
+    ),
+    faults=st.sets(st.sampled_from(sorted(FAULT_SIDES.keys() - ERROR_FAULTS)), min_size=1),
+)
+def test_the_depths_divide_the_attempts_and_every_possible_write_is_in_the_first(calls, faults):
+    test, startup = [], []
+    for number, (verb, is_startup) in enumerate(calls):
+        fields = {"is_startup": True} if is_startup else {}
+        observed = call(f"{verb} {number}", may_write=verb != "SELECT", **fields)
+        (startup if is_startup else test).append(observed)
+
+    def attempts(depth):
+        plan = Plan(SweepSettings.of({"faults": faults, "depth": depth}), (), ())
+        plan.add_recordings([test] * 2)
+        plan.add_startups([startup] * 2)
+        return [plan.pop().steps[0] for _ in range(len(plan))]
+
+    writes, all_calls, full = map(attempts, ["writes", "calls", "full"])
+    assert writes == all_calls[: len(writes)]
+    assert all_calls == full[: len(all_calls)]
+    assert all_calls == [step for step in full if not step.point.is_startup]
+    assert {step.point.name for step in writes} == {
+        each.name for each in test if each.may_write
+    }
+    damaging = faults & {"lost-reply", "kill", "dropped-request"}
+    if damaging and writes:
+        assert len(writes) == len(damaging) * sum(each.may_write for each in test)
+
+
+def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
+    timer = call("COMMIT[timer]")
+    plan = Plan(SweepSettings(), (), ())
+    plan.add_recordings([[]] * 2)
+
+    plan.account(Schedule(), [timer], is_parallel=True)
+    assert {each.steps[0].fault for each in plan.remaining} == {"lost-reply", "dropped-request"}
+    assert not unswept_writes(plan.ledger, IdleCalls(), plan.depth)
+
+    plan.account(Schedule(), [timer])
+    assert len(plan) == len(FAULT_SIDES.keys() - ERROR_FAULTS)
+    assert unswept_writes(plan.ledger, IdleCalls(), plan.depth) == [timer]
 
 
 def struck(observed):

@@ -20,10 +20,10 @@ WORKERS = 6
 """A sweep spends most of its time waiting."""
 
 
-def sweep_all(designs, directory):
+def sweep_all(designs, directory, options):
     shutil.copytree(Path(__file__).with_name("sabotage"), directory / "sabotage")
     count = len(EXPECTED) * len(designs)
-    options = f"-n{min(WORKERS, count)}", "--maxschedchunk=1", "--junitxml=junit.xml"
+    options = *options, f"-n{min(WORKERS, count)}", "--maxschedchunk=1", "--junitxml=junit.xml"
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "sabotage/orders.py", *options],
         cwd=directory,
@@ -43,9 +43,9 @@ def verdict_of(case):
     return "\n".join(problems or verdicts)
 
 
-def require_right_verdicts(designs, directory):
+def require_right_verdicts(designs, directory, *options):
     wrong, missing = [], set()
-    for name, case in sweep_all(designs, directory).items():
+    for name, case in sweep_all(designs, directory, options).items():
         if (skipped := case.find("skipped")) is not None:
             missing.add(skipped.get("message"))
         elif not verdict_of(case).startswith(EXPECTED[name.rpartition(",")[2]]):
@@ -55,6 +55,7 @@ def require_right_verdicts(designs, directory):
         pytest.skip("; ".join(sorted(missing)))
 
 
+@pytest.mark.deep
 def test_only_the_idempotent_twin_is_valid(tmp_path):
     designs = [
         Design("rpc", "", "status", "constant", "indirect", "1"),
@@ -67,3 +68,9 @@ def test_only_the_idempotent_twin_is_valid(tmp_path):
 @pytest.mark.timeout(2400)  # 110 sweeps take about 20 minutes beside other tests
 def test_only_the_idempotent_twin_is_valid_for_each_pair_of_choices(tmp_path):
     require_right_verdicts(covering(seed=1), tmp_path)
+
+
+@pytest.mark.deep
+def test_the_first_depth_gives_the_same_verdicts_with_parallel_attempts(tmp_path):
+    options = "--splitbrain-depth=writes", "--splitbrain-jobs=2"
+    require_right_verdicts(covering(seed=1)[::5], tmp_path, *options)

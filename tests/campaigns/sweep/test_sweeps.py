@@ -1,6 +1,7 @@
 """Sweeps of real servers and programs, through pytest and through the command."""
 
 import json
+import os
 import re
 import shlex
 import shutil
@@ -12,7 +13,7 @@ from xml.etree import ElementTree
 import pytest
 
 from splitbrain.nemesis.call_actions import ERROR_FAULTS
-from splitbrain.substrates.tools.procfs import find_program, read_process
+from splitbrain.substrates.tools.procfs import find_program, processes, read_process
 
 pytestmark = [
     pytest.mark.processes,
@@ -25,7 +26,7 @@ pytestmark = [
 
 @pytest.fixture
 def project(tmp_path):
-    for name in ("scenarios.py", "services.py"):
+    for name in ("scenarios.py", "parallel.py", "services.py"):
         shutil.copy(Path(__file__).with_name(name), tmp_path)
     (tmp_path / "stack.py").write_text(
         'import splitbrain as sb\nSYSTEMS = {"s": sb.Stack({"cache": sb.Service("redis")})}'
@@ -40,9 +41,9 @@ def execute(directory, program, *arguments):
     return done
 
 
-def run_tests(directory, names, *options):
+def run_tests(directory, names, *options, file="scenarios.py"):
     """Return the outcome of each test in the JUnit file, followed by its text."""
-    tests = [f"scenarios.py::test_{name}" for name in names]
+    tests = [f"{file}::test_{name}" for name in names]
     execute(directory, "pytest", *tests, "--junitxml=junit.xml", *options)
     texts = {}
     for case in ElementTree.parse(directory / "junit.xml").iter("testcase"):
@@ -52,14 +53,15 @@ def run_tests(directory, names, *options):
     return texts
 
 
-def require(directory, expected, *options):
-    texts = run_tests(directory, expected, *options)
+def require(directory, expected, *options, **keywords):
+    texts = run_tests(directory, expected, *options, **keywords)
     assert texts.keys() == expected.keys()
     for name, pattern in expected.items():
         assert re.match(pattern, texts[name], re.DOTALL), (name, texts[name])
     return texts
 
 
+@pytest.mark.deep
 def test_each_kind_of_verdict_under_xdist(project):
     expected = {
         "retried_increment": "failure INVALID: the test failed after a lost reply\n.*INCRBY visits",
@@ -67,7 +69,7 @@ def test_each_kind_of_verdict_under_xdist(project):
         "wrong_without_faults": "failure INVALID: the test failed without any fault",
         "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
         "no_call": "failure UNKNOWN: the test's actions caused no call",
-        "no_time": "failure UNKNOWN: the time ran out with 5 attempts left",
+        "no_time": "failure UNKNOWN: the time ran out during the recordings",
         "vanishing_call": "failure UNKNOWN: the fault lost-reply found no call",
         "flaky": "failure UNKNOWN: .* but passed when the attempt was repeated",
         "slow_recovery": "VALID: .*skipped +the faults kill, ",
@@ -87,6 +89,51 @@ def test_each_kind_of_verdict_under_xdist(project):
     require(project, expected, "-n2")
 
 
+@pytest.mark.deep
+def test_load_and_shared_state_do_not_change_the_verdict_of_parallel_attempts(project):
+    expected = {
+        "correct": "VALID: the test passed with 15 faults at 3 calls\n.*2 at once.*growing.log",
+        "bug_that_a_copy_finds": "failure INVALID: .*INCRBY b +the reply was lost.*",
+        "reordered_parameters[a]": "VALID: .*2 at once",
+        "copy_crashes": "VALID: the test passed with 2 faults .*a copy was stopped",
+        "copy_blocks_the_sweep": "VALID: the test passed with 4 faults .*could not run beside",
+        "shared_file": "VALID: .*one at a time, because the copies would share .*errors.log.*state.db",
+    }
+    require(project, expected, "-Werror", file="parallel.py")
+    expected = {
+        "fails_only_in_a_copy": r"VALID: .*attempt \d passed only when repeated alone",
+        "shared_port": r"VALID: .*one at a time, because the copies would share the port \d+",
+    }
+    require(project, expected, "-n2", file="parallel.py")
+    assert not [each for each in processes() if str(project) in working_directory(each.pid)]
+
+
+def working_directory(pid):
+    try:
+        return os.readlink(f"/proc/{pid}/cwd")
+    except OSError:
+        return ""
+
+
+def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
+    expected = {
+        "bug_at_a_read": "VALID: .* at the depth writes\n  depth +writes; calls would add 8 ",
+        "only_reads": "VALID: the test passed with 5 faults at 1 call, at the depth calls",
+    }
+    require(project, expected, "--splitbrain-depth=writes", file="parallel.py")
+
+    done = execute(project, "pytest", "parallel.py", "-k", "bug_at_a_read or interrupted")
+    assert "INVALID: the test failed after a " in done.stdout
+    assert re.search(
+        "UNKNOWN: the sweep was interrupted\n"
+        '  depth +writes is complete and has passed; depth="writes" accepts that.*\nreport  /',
+        done.stdout,
+        re.DOTALL,
+    )
+    assert re.search(r"the plan, by depth\n  writes +2 attempts, about \d+ s\n", done.stderr)
+
+
+@pytest.mark.deep
 def test_races_find_lost_updates_and_pass_with_locks(project):
     expected = {
         "lost_update": "failure INVALID: the test failed in a race\n  A: .*\n  B: ",
@@ -114,6 +161,7 @@ def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(pro
     assert "\n3 attempts (" in done.stdout
 
 
+@pytest.mark.deep
 def test_programs_are_killed_and_paused_at_their_calls(project):
     expected = {
         "lost_order": "failure INVALID: charged_once failed after a kill\n.*LPOP orders +worker-1",
@@ -122,6 +170,7 @@ def test_programs_are_killed_and_paused_at_their_calls(project):
     require(project, expected, "-n2")
 
 
+@pytest.mark.deep
 def test_faults_reach_a_startup_but_not_the_setup_that_follows_it(project):
     expected = {
         "half_seeded": "failure INVALID: the test failed after a kill during startup\n.*SETNX",
@@ -163,6 +212,30 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
     assert struck == ({"lost-reply"} if code else set(record["faults"]) - ERROR_FAULTS)
+
+
+def test_the_command_estimates_its_cost_and_starts_copies(project):
+    client = "redis-cli -e -p {cache.port} -a {cache.password} --no-auth-warning"
+    meeting = """
+        if [ $SPLITBRAIN_ACT = ok ]; then exit; fi
+        if [ "$SPLITBRAIN_COPY" ]; then touch copy.log; fi
+        until [ -f copy.log ]; do sleep 0.1; done
+    """
+    (project / "check.sh").write_text(meeting)
+    arguments = "sweep", "--load=stack.py", f"--act={client} set n 1", "--check=sh check.sh"
+
+    done = execute(project, "splitbrain", *arguments, "--dry-run")
+    assert done.returncode == 0
+    assert re.search(
+        r"writes +3 attempts.*calls +7 attempts.*\n3 attempts", done.stdout, re.DOTALL
+    )
+
+    done = execute(project, "splitbrain", *arguments, "--jobs=2", "--depth=writes", "--json")
+    record = json.loads(done.stdout)["sweep"]
+    assert (record["verdict"], record["depth"], record["jobs"]) == ("valid", "writes", 2)
+    assert {attempt["depth"] for attempt in record["remaining"]} == {"calls"}
+    runs = {path.name for path in project.glob("store/latest/runs/*")}
+    assert runs == {str(attempt["number"]) for attempt in record["attempts"]}
 
 
 def test_heal_stops_the_action_of_a_sweep_that_was_killed(project):

@@ -9,6 +9,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.isolation import appends_columns, components
+from splitbrain.checkers.isolation.appends import gather_appends
 from splitbrain.checkers.isolation.levels import LEVELS
 from splitbrain.history import append_table, formats, plume
 from tests.checkers.isolation.schedules import Txn, history, random_txns
@@ -50,10 +51,17 @@ def damaged(random, events):
 
 @pytest.mark.parametrize("seeds", SEEDS)
 def test_lists(monkeypatch, tmp_path, seeds):
-    path, counts, appends = tmp_path / "file", Counter(), appends_columns._Lists.appends
-    monkeypatch.setattr(
-        appends_columns._Lists, "appends", lambda it: counts.update(["columns"]) or appends(it)
-    )
+    path, counts, appends_of = tmp_path / "file", Counter(), appends_columns._Lists.appends
+
+    def compared_appends(lists):
+        appends, expected = appends_of(lists), gather_appends(lists.table)
+        for name in set(appends.__struct_fields__) - {"transactions", "failed", "operations"}:
+            assert getattr(appends, name) == getattr(expected, name), name
+        counts["columns"] += 1
+        counts["some keys reread"] += lists.is_suspect.any() and not lists.is_suspect.all()
+        return appends
+
+    monkeypatch.setattr(appends_columns._Lists, "appends", compared_appends)
     for seed in seeds:
         random = Random(seed)
         events = json.loads(msgspec.json.encode(list(history(random_txns(random, 5)))))
@@ -61,9 +69,10 @@ def test_lists(monkeypatch, tmp_path, seeds):
         options = {"txn": "list-append", "level": random.choice(LEVELS)}
         fast = outcome(sb.check, path, **options)
         with monkeypatch.context() as patch:
-            patch.setattr(append_table, "read_appends", lambda _: None)
+            patch.setattr(append_table, "read_appends", lambda *_, **__: None)
             assert fast == outcome(sb.check, path, **options), seed
     assert counts["columns"] > len(seeds) / 5
+    assert counts["some keys reread"] > len(seeds) / 50
 
 
 @pytest.mark.parametrize("seeds", SEEDS)

@@ -208,6 +208,40 @@ def test_omitting_what_real_time_explains_keeps_the_verdict(monkeypatch, count):
         assert stronger(whole.stats["ruled_out"]).isdisjoint(pruned.stats["holds"]), seed
 
 
+def test_other_levels_stay_undecided_without_time_for_them(monkeypatch):
+    shortened = 0
+    for seed in range(200):
+        random = Random(seed)
+        history = History(interleave(random_txns(random), random)[0])
+        checker = PredicateChecker(random.choice(LEVELS if seed % 2 else LEVELS[-3:]))
+        monkeypatch.setattr(rows_decision, "EXTRA_SECONDS", math.inf)
+        patient = checker.check(history, {}, Budget())
+        monkeypatch.setattr(rows_decision, "EXTRA_SECONDS", -math.inf)
+        hasty = checker.check(history, {}, Budget())
+        assert hasty.verdict == patient.verdict, seed
+        for level in hasty.stats["holds"]:
+            assert stronger([level]).intersection(patient.stats["holds"]), seed
+        shortened += hasty.stats["holds"] != patient.stats["holds"]
+    assert shortened > 10
+
+
+def test_a_commit_is_inferred_although_an_overlapping_select_missed_it():
+    def event(process, type_, *steps):
+        return Op(process=process, type=type_, f="txn", value=list(steps))
+
+    insert, update = ["insert", [0, 0], 3], ["update", [0, 0], [3, 4]]
+    events = [
+        event(0, "invoke", insert),
+        event(0, "ok", insert),
+        *(event(row, "invoke", ["insert", [1, row], 0]) for row in range(2, 8)),
+        event(1, "invoke", update),
+    ]
+    for value in (4, 3):
+        events.append(event(0, "invoke", ["select", [0, "=", value], None]))
+        events.append(event(0, "ok", ["select", [0, "=", value], []]))
+    assert PredicateChecker().check(History(events), {}, Budget()).verdict == "valid"
+
+
 def version_orders(txns):
     """Return the (writer, value) pairs of each row if the writes can commit in some order."""
     for order in permutations(range(len(txns))):

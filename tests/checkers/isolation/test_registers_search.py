@@ -137,3 +137,10 @@ def test_a_hot_key_does_not_need_quadratic_memory() -> None:
     budget = Budget(megabytes=200)
     result = RwRegisterChecker("strong-session-serializable").check(history(txns), {}, budget)
     assert result.verdict == "valid"
+
+
+def test_the_summary_states_which_limit_was_reached() -> None:
+    events = history(busy_txns(101))
+    checker = RwRegisterChecker("serializable")
+    assert "out of memory" in checker.check(events, {}, Budget(megabytes=0, whole=True)).summary
+    assert "memory" not in checker.check(events, {}, Budget(seconds=0)).summary

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable import checker
+from splitbrain.checkers.linearizable import checker, engines, keys
 from splitbrain.checkers.linearizable.model import Register
 from splitbrain.checkers.linearizable.prepare import calls_of
 from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
@@ -27,7 +27,7 @@ def one_key(key, is_valid):
 
 @pytest.mark.parametrize("engine", ["jit", "wgl"])
 def test_resumed_search_repeats_no_step(engine):
-    model, search = Register("kv"), checker.SEARCHES[engine]
+    model, search = Register("kv"), engines.SEARCHES[engine]
     for seed in range(20):
         calls = calls_of(renumbered(one_key(seed, seed % 2)), model)
         outcome = search(calls, model, Budget(), 2)
@@ -41,7 +41,7 @@ def test_resumed_search_repeats_no_step(engine):
 @pytest.mark.parametrize(("broken", "crashes"), [(None, False), (3, False), (3, True)])
 def test_processes_return_the_same_result(monkeypatch, tmp_path, broken, crashes):
     history = renumbered(op for key in range(6) for op in one_key(key, key != broken))
-    check, decide, parent = checker.LinearizableChecker("kv").check, checker.decide, os.getpid()
+    check, decide, parent = checker.LinearizableChecker("kv").check, keys.decide, os.getpid()
     alone = check(history, {}, Budget())
 
     def recorded(*arguments):
@@ -49,8 +49,9 @@ def test_processes_return_the_same_result(monkeypatch, tmp_path, broken, crashes
         assert not crashes or os.getpid() == parent
         return decide(*arguments)
 
-    monkeypatch.setattr(checker, "decide", recorded)
-    monkeypatch.setattr(checker, "ALONE_SECONDS", -1)
-    monkeypatch.setattr(checker, "HARD_SECONDS", 60)
+    monkeypatch.setattr(keys, "decide", recorded)
+    monkeypatch.setattr(keys, "ALONE_SECONDS", -1)
+    monkeypatch.setattr(keys, "HARD_SECONDS", 60)
     assert check(history, {}, Budget(processes=lambda: 2)) == alone
-    assert len(list(tmp_path.iterdir())) == 2 + crashes
+    assert {int(file.name) for file in tmp_path.iterdir()} - {parent}
+    assert broken is not None or not (tmp_path / str(parent)).exists()

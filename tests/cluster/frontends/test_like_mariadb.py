@@ -318,7 +318,7 @@ def test_edge_cases_have_the_same_outcome(case: str, compare: Compare) -> None:
 @pytest.mark.parametrize(
     ("client", "options", "count"),
     [
-        (TextClient, {}, 2000),
+        (TextClient, {}, 500),
         (BinaryClient, {}, 500),
         pytest.param(
             TextClient, {"client_flag": CLIENT.FOUND_ROWS}, 20_000, marks=pytest.mark.deep

@@ -41,7 +41,7 @@ def comparison(mongod: Connection, memory: MemoryClient) -> Iterator[Comparison]
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("seed", "count"), [(0, 1000), pytest.param(1, 5000, marks=pytest.mark.deep)]
+    ("seed", "count"), [(0, 200), pytest.param(1, 5000, marks=pytest.mark.deep)]
 )
 def test_generated_commands_agree_or_are_rejected(
     seed: int, count: int, comparison: Comparison

@@ -16,6 +16,7 @@ def event_counts(run):
     return Counter(msgspec.json.decode(line)["kind"] for line in lines)
 
 
+@pytest.mark.deep
 @pytest.mark.splitbrain(
     "register",
     seed=1,
@@ -30,6 +31,7 @@ def test_registers_stay_valid_during_region_changes(splitbrain):
     assert min(events["split"], events["merged"], events["conf"], events["snapshot"]) > 0
 
 
+@pytest.mark.deep
 @pytest.mark.splitbrain(
     "append",
     seed=2,
@@ -44,6 +46,7 @@ def test_async_commits_stay_valid_during_garbage_collection(splitbrain):
     assert min(events["split"], events["merged"], events["collected"]) > 0
 
 
+@pytest.mark.deep
 @pytest.mark.splitbrain(
     "snapshot-reads",
     seed=3,

@@ -75,7 +75,7 @@ def test_existing_cluster_is_left_unchanged(tool, tmp_path):
         ctl("user", "grant-role", "root", "root")
         ctl("auth", "enable")
         args = run(
-            "kv", "--endpoints", f"https://root@{address}?cafile={cert}", "--time-limit", 2,
+            "kv", "--endpoints", f"https://root@{address}?cafile={cert}", "--time-limit", 5,
             "--concurrency", 3,
         )  # fmt: skip
         completed = tool.call(*args, ETCD_PASSWORD=PASSWORD)

@@ -39,6 +39,7 @@ def test_promoted_standby_has_every_acknowledged_write(tool: Any) -> None:
     assert tool.labelled() == []
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_asynchronous_switchover_and_maintenance_are_proven_and_lose_nothing(tool: Any) -> None:
     rows = [{"time_ns": 0, "f": f"start-{name}"} for name in ("checkpoint", "vacuum")]

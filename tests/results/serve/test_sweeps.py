@@ -3,7 +3,7 @@
 import pytest
 
 from splitbrain.results.runs import at_work
-from tests.results.sweeps import write_failed_sweep
+from tests.results.sweeps import attempt, write_failed_sweep
 
 from .test_links import client_of, move_and_link
 
@@ -19,7 +19,7 @@ def test_running_sweep_is_one_entry_whose_page_links_to_its_attempts(tmp_path):
         page = client.get(f"/runs/{PATH}")
     assert page.headers["Refresh"] == "10"
     assert f'href="/runs/{PATH}/runs/1"' in page.text
-    assert "200 (lost reply)" in client.get(f"/runs/{PATH}/runs/2").text
+    assert "the reply was lost" in client.get(f"/runs/{PATH}/runs/2").text
     assert not list(sweep.rglob("*.html"))
 
 
@@ -35,3 +35,13 @@ def test_links_out_of_the_results_directory_are_not_followed(tmp_path, name):
         assert response.status_code < 500
         assert "last words" not in response.text
         assert "Sequence diagram" not in response.text
+
+
+def test_a_recording_outside_the_results_directory_is_not_compared(tmp_path):
+    attempts = (attempt(1, "passed", purpose="recording"), attempt(2, "failed", ("kill", 0)))
+    sweep = write_failed_sweep(tmp_path / "store" / PATH, attempts=attempts)
+    client = client_of(tmp_path / "store")
+    paths = (f"/runs/{PATH}", f"/runs/{PATH}/runs/2")
+    assert all("compared with attempt 1" in client.get(path).text for path in paths)
+    move_and_link(sweep / "runs/1/events.jsonl", tmp_path)
+    assert not any("compared with" in client.get(path).text for path in paths)

@@ -223,6 +223,7 @@ def test_each_fault_is_proven_by_the_best_source(reports_time, source, tmp_path)
     assert result.verdict == "valid"
 
 
+@pytest.mark.deep_except("system-call-False", "no-op-True")
 @pytest.mark.parametrize("reports_time", [True, False])
 @pytest.mark.parametrize("cause", ["system-call", "no-op"])
 def test_a_clock_that_does_not_change_is_never_valid(

@@ -225,7 +225,10 @@ def test_skewed_clocks_are_restored_however_the_run_ends(
     child = tool.start(
         *("run", "own-kv", "--system", "own-service", "--load", OWN_SERVICE / "own_service.py"),
         *("--on", "docker", "--compose", project.name, "--option", f"packets={packets}"),
-        *("--faults", path, "--time-limit", "4" if ending == "run" else "60"),
+        *("--faults", path, "--time-limit", "6" if ending == "run" else "60"),
+        # While its clocks are skewed, the primary stops at every system call. On a busy machine,
+        # more clients would fill its queue with requests that have already timed out.
+        *("--concurrency", "3", "--rate", "10", "--option", "op-timeout=10"),
     )
     store = tool.run_directory()
     wait_for(lambda: "clock-drift" in active_faults(store), "the faults to be active")

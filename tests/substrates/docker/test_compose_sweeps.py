@@ -62,6 +62,25 @@ def test_state(sweep):
     sweep.act(lambda: urllib.request.urlopen(sweep.url("web"), b"").read())
     assert urllib.request.urlopen(sweep.url("web")).read().count(b"+") in (2, 5)
 """
+MIGRATE = """
+import os, urllib.request
+if not os.path.exists("/own"):
+    print("migrating", flush=True)
+    for table in "abcdefghij":
+        urllib.request.urlopen(f"http://db:5432/{table}", b"")
+    for name in ("/own", "/v/count"):
+        open(name, "a").write("m")
+"""
+SNAPSHOT_TEST = """
+import pytest, urllib.request
+
+@pytest.mark.sweep(
+    compose="compose.json", setup="job", roles={"db": "server"}, faults=["lost-reply"], startup=False
+)
+def test_state(sweep):
+    assert urllib.request.urlopen(sweep.url("web")).read() == b"mmj" + b"+" * 10
+    sweep.act(lambda: urllib.request.urlopen(sweep.url("web"), b"").read())
+"""
 
 
 @pytest.fixture(autouse=True)
@@ -199,6 +218,40 @@ def test_each_attempt_starts_from_the_state_after_setup(counters, port, is_repea
     assert log.read_text().count("seeded") == (1 + attempts if is_repeated else 1)
     assert (counters.directory / "file").read_text() == "u"
     assert (counters.directory / "bound" / "count").read_text() == "b"
+
+
+@pytest.mark.deep
+@pytest.mark.timeout(900)
+def test_a_snapshot_holds_the_first_start_but_not_a_later_job(tool):
+    mounts = ["./counter.py:/counter.py:ro", "./migrate.py:/migrate.py:ro"]
+    web = "python3 /migrate.py; exec python3 /counter.py 81 http://db:5432 /own /v/count"
+    services = {
+        "db": {"command": 'python3 /counter.py 5432 "" /own', "expose": [5432]},
+        "web": {"command": ["sh", "-c", web], "expose": [81]},
+        "job": {"command": "sh -c 'printf j >> /v/count'", "depends_on": ["web"]},
+    }
+    for service in services.values():
+        service |= {"image": image_tag(), "init": True, "volumes": [*mounts, "data:/v"]}
+    files = {
+        "compose.json": json.dumps({"services": services, "volumes": {"data": {}}}),
+        "counter.py": COUNTER,
+        "migrate.py": MIGRATE,
+        "test_state.py": SNAPSHOT_TEST,
+    }
+    for name, text in files.items():
+        (tool.directory / name).write_text(text)
+    result = subprocess.run(
+        [sys.executable, "-m", "pytest", "-rA"],
+        cwd=tool.directory,
+        env=tool.environment(),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert result.returncode == 0, result.stdout
+    (log,) = tool.store.glob("sweep/2*/logs/web-1.log")
+    assert log.read_text().count("migrating") == 2, result.stdout
+    assert objects(tool) == []
 
 
 @pytest.mark.deep

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+import splitbrain
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker import engine as engines
@@ -86,6 +87,7 @@ HALF_WAY = [
 ]
 
 
+@pytest.mark.deep_except("*already in u*", "*OCI")
 @pytest.mark.parametrize(("pattern", "act", "message"), HALF_WAY, ids=lambda it: str(it)[-24:])
 def test_a_request_rejected_during_setup_is_reported_and_cleaned_up(
     pattern: str, act: Any, message: str, tool: DockerTool, fake: Callable[..., FakeEngine]
@@ -203,7 +205,8 @@ def test_a_foreign_container_with_the_same_name_is_not_removed(
 ) -> None:
     """Only labels determine what belongs to a run."""
     name = object_name(docker_case.label, "n2")
-    other_container = client.containers.create("splitbrain-node:0.1.0", ["true"], name=name)
+    image = f"splitbrain-node:{splitbrain.__version__}"
+    other_container = client.containers.create(image, ["true"], name=name)
 
     async def never(_: Testbed) -> None:
         raise AssertionError("n2 must not have started")

@@ -84,6 +84,7 @@ def pairs(testbed: Testbed) -> tuple[tuple[str, str], ...]:
     return tuple((a, b) for a in testbed.nodes for b in testbed.nodes if a != b)
 
 
+@pytest.mark.deep_except("http", "silent")
 @pytest.mark.parametrize("server", SERVERS)
 def test_probes_detect_exactly_the_cut_links(local_case, server) -> None:
     """All links are probed concurrently, so that each port receives several probes."""
@@ -150,6 +151,7 @@ def test_a_program_that_bypasses_the_proxies_is_not_reported_as_partitioned(loca
     local_case.run(body, start=False)
 
 
+@pytest.mark.deep_except("closing", "greeting")
 @pytest.mark.parametrize("server", SERVERS)
 def test_client_links_are_probed_in_both_directions(local_case, server) -> None:
     local_case.options["clients"] = "cut"

@@ -60,6 +60,7 @@ def drive(tmp_path):
         driven.clean_up()
 
 
+@pytest.mark.deep
 def test_heal_cleans_up_a_run_killed_at_any_journal_record(drive) -> None:
     """Kill the run after each record, and also before each ``done`` record."""
     records = drive("whole").records()

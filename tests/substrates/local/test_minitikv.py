@@ -51,6 +51,7 @@ def expected_reach(cut):
     return {link: link not in cut for link in LINKS}
 
 
+@pytest.mark.deep_except("hold")
 @pytest.mark.parametrize("mode", ["hold", "reset"])
 def test_a_link_stays_cut_and_recovers_after_healing(cluster, mode) -> None:
     async def body(testbed, running) -> None:

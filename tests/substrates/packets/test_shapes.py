@@ -349,6 +349,7 @@ REQUESTS = {
 }
 
 
+@pytest.mark.deep_except("cut-parent", "shape-agent")
 @pytest.mark.parametrize("who", ["parent", "agent"])
 @pytest.mark.parametrize("verb", REQUESTS)
 def test_no_rules_remain_after_the_agent_or_its_parent_is_killed(

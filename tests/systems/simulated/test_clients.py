@@ -5,7 +5,7 @@ from splitbrain.errors import HarnessError
 from tests.systems.simulated.store import AsyncStore, MistakenStore, NoisyStore, Store
 
 
-def run(workload, system, tmp_path, *, is_broken=False):
+def run(workload, system, tmp_path, *, is_broken=False, options=None):
     system = system()
     system.is_broken = is_broken
     return sb.run(
@@ -16,6 +16,7 @@ def run(workload, system, tmp_path, *, is_broken=False):
         time_limit=2,
         rate=60,
         seed=1,
+        options=options or {},
         store=tmp_path,
     )
 
@@ -36,6 +37,10 @@ def test_each_vocabulary_detects_only_the_broken_store(workload, system, is_brok
     assert run(workload, system, tmp_path, is_broken=is_broken).verdict == (
         "invalid" if is_broken else "valid"
     )
+
+
+def test_a_watch_that_is_cancelled_during_a_request_gets_a_new_client(tmp_path):
+    assert run("watch", AsyncStore, tmp_path, options={"reconnect-share": 0.5}).valid
 
 
 def test_revisions_and_client_bugs_reach_the_history(tmp_path):

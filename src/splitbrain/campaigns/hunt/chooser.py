@@ -23,8 +23,6 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
 SEEDS = 1_000_000_000
-_FRESH = 0.5
-"""The fraction of configurations that ``Steering`` draws from scratch."""
 _CRASH_LOOPS = 0.18
 """The fraction of a simulated program's runs in which it crashes at one kind of disk call."""
 _RETRY_SHARE = 0.1
@@ -38,17 +36,17 @@ class Choice(msgspec.Struct, frozen=True):
 
     Attributes:
         seed: the seed of both the configuration and its run.
-        near: a configuration from which most settings are inherited, or None to start from scratch.
         hints: what the earlier runs of a program contribute.
         goal: what the plan requires of the run, or None for a random run.
         step: the step of the hunt's plan, for the progress line.
+        later: further runs, which use the cluster of this one if they can.
     """
 
     seed: int
-    near: TestSpec | None = None
     hints: Hints = Hints()
     goal: Goal | None = None
     step: str = ""
+    later: tuple[Choice, ...] = ()
 
 
 class Chooser(Protocol):
@@ -57,6 +55,10 @@ class Chooser(Protocol):
     @property
     def skipped(self) -> Mapping[str, str]:
         """The workloads that are no longer chosen, each with the reason."""
+
+    @property
+    def is_first_pass(self) -> bool:
+        """Whether some goals of the plan's first pass have not been handed out yet."""
 
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
         """Choose run ``number``, counting from 1. ``knowledge`` includes earlier hunts."""
@@ -71,42 +73,20 @@ class Chooser(Protocol):
         """Take note of a finished run, which may be a rerun. ``run`` is None if its worker was lost."""
 
 
-class Steering:
-    """The chooser for a system that is written for the simulator.
+class RandomRuns:
+    """A chooser without a plan. Its n-th choice depends only on the hunt's seed and on n."""
 
-    A configuration is either drawn from scratch or derived from one that reached a rare coverage
-    point. The n-th choice depends on the hunt's seed, on n, and on the coverage at that time.
-
-    >>> Steering(7).choose(0, HuntTotals()) == Steering(7).choose(0, HuntTotals())
-    True
-    """
+    is_first_pass = False
 
     def __init__(self, seed: int) -> None:
         self._random = Random(seed).child("hunt")
         self.skipped: Mapping[str, str] = {}
 
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
-        """Choose the configuration for run ``number``.
-
-        A coverage point is chosen with a probability inversely proportional to the number of runs
-        that reached it.
-        """
-        stream = self._random.stream(number)
-        seed = stream.randrange(SEEDS)
-        if stream.random() < _FRESH:
-            return Choice(seed)
-        rarity = {
-            name: 1 / point.runs
-            for name, point in knowledge.places.items()
-            if point.configurations
-        }
-        if not rarity:
-            return Choice(seed)
-        point = knowledge.places[stream.weighted(dict(sorted(rarity.items())))]
-        return Choice(seed, stream.choice(point.configurations))
+        return Choice(self._random.stream(number).randrange(SEEDS))
 
     def learn(self, *_run: object, **_named: object) -> None:
-        """Do nothing, because the totals contain the coverage."""
+        """Do nothing."""
 
 
 class ProgramChooser:
@@ -127,12 +107,16 @@ class ProgramChooser:
         """The number of runs without any success, by workload."""
         self.skipped: dict[str, str] = {}
 
+    @property
+    def is_first_pass(self) -> bool:
+        return self._plan.is_first_pass
+
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
         """Follow the plan. A simulated program's random run may be a crash loop at one of its calls."""
         stream = self._random.stream(number)
         seed, trigger = stream.randrange(SEEDS), ""
         tallies = knowledge.sequences.get(self._example.system, {})
-        goal = self._plan.next_goal(seed, stream, tallies, self.skipped)
+        goal, later = self._plan.next_goals(seed, stream, tallies, self.skipped)
         if goal is None and self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
             code = knowledge.code.get(self._example.system, CodeCoverage())
             calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
@@ -144,7 +128,13 @@ class ProgramChooser:
             trigger = stream.choice(triggers) if triggers else ""
         startup_s = statistics.median(self._startups_s or [0.0])
         hints = Hints(trigger=trigger, startup_s=startup_s, skipped=frozenset(self.skipped))
-        return Choice(seed, hints=hints, goal=goal, step=str(goal or "random runs"))
+        return Choice(
+            seed,
+            hints=hints,
+            goal=goal,
+            step="each workload" if later else str(goal or "random runs"),
+            later=tuple(Choice(number, hints, each) for number, each in later.items()),
+        )
 
     def learn(
         self,
@@ -153,7 +143,7 @@ class ProgramChooser:
         observation: Observation | None,
         processor_s: float,
     ) -> None:
-        self._plan.learn(spec, observation)
+        self._plan.learn(spec, run, observation)
         if observation is None:
             return
         for point in TriggerOptions.of(spec).points:

@@ -21,6 +21,7 @@ import msgspec
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.findings import STUCK
 from splitbrain.campaigns.hunt.heartbeat import Heartbeat, ReportingObserver, silence_limit_s
+from splitbrain.campaigns.hunt.shared_runs import perform_shared
 from splitbrain.campaigns.hunt.tasks import (
     HangingRun,
     LocalWorkers,
@@ -30,6 +31,7 @@ from splitbrain.campaigns.hunt.tasks import (
     check_abandoned,
     perform,
 )
+from splitbrain.env.native_crash import ClientCrash
 from splitbrain.runner.pool import cpu_usage, jobs_here, report_status, worker_signals
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, BrokenRun
@@ -211,12 +213,22 @@ class ClusterWorkers:
         assert isinstance(error, BrokenRun)
         if isinstance(result, BrokenRun) and (error.interrupted or result.error != error.error):
             self._complain_unchecked(job, result.sentence)
-        if not (isinstance(result, RunResult) and (result.invalid or result.reason in STUCK)):
+        is_failure = isinstance(result, RunResult) and (
+            result.invalid or result.reason in STUCK
+        )
+        processor_s = broken.processor_s + checked.processor_s
+        checked = msgspec.structs.replace(checked, processor_s=processor_s)
+        if error.error == ClientCrash.__name__:
+            # The observation of the check lets the plan requeue what the run did not reach.
+            error = msgspec.structs.replace(error, directory=job.heartbeat.directory)
+            return msgspec.structs.replace(
+                checked, value=result if is_failure else error, client_crash=error.sentence
+            )
+        if not is_failure:
             return broken
         if not error.interrupted:
             self._complain(f"{_name_of(job)} ended with an error: {error.sentence}")
-        processor_s = broken.processor_s + checked.processor_s
-        return msgspec.structs.replace(checked, processor_s=processor_s)
+        return checked
 
     def _complain_unchecked(self, job: _Job, reason: str) -> None:
         directory = job.heartbeat.directory
@@ -263,7 +275,11 @@ def _perform_in_worker(task: Task) -> Reply:
     signals = worker_signals()
     report_status(Heartbeat())
     observer = ReportingObserver(task.spec.time_limit_s)
-    return perform(task, _WORKER_CATALOGS, signals=signals, observer=observer)
+    if isinstance(task, Run) and task.later:
+        return perform_shared(task, _WORKER_CATALOGS, signals=signals, observer=observer)
+    return perform(
+        task, _WORKER_CATALOGS, signals=signals, observer=observer, on_shrunk=observer.on_shrunk
+    )
 
 
 def _check_in_worker(task: Task, heartbeat: Heartbeat) -> Reply:

@@ -4,44 +4,38 @@ A configuration is a plain TestSpec. Every random choice is stored as a flag or 
 ``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
 
 A ``Chooser`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
-settings. The draws themselves are in ``simulated`` and ``draws``.
+settings. The draws themselves are in ``simulated_scope`` and ``draws``.
 """
 
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
-import msgspec
-
-from splitbrain.campaigns.hunt.chooser import SEEDS, Choice, Chooser, ProgramChooser, Steering
+from splitbrain.campaigns.hunt.chooser import Choice, Chooser, ProgramChooser
 from splitbrain.campaigns.hunt.draws import Draws
-from splitbrain.campaigns.hunt.omissions import UNNAMED_WORKLOAD, left_out_faults
-from splitbrain.campaigns.hunt.plan import Inventory, Plan, lead_workloads
+from splitbrain.campaigns.hunt.inventory import Survey
+from splitbrain.campaigns.hunt.omissions import left_out_faults
+from splitbrain.campaigns.hunt.plan import Plan
 from splitbrain.campaigns.hunt.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.scope import Scope
-from splitbrain.campaigns.hunt.simulated import draw_configuration, suitable_workloads
+from splitbrain.campaigns.hunt.simulated_plan import SimulatedPlan
+from splitbrain.campaigns.hunt.simulated_scope import SimulatedScope
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
-from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.draws import possible_faults
-from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import options_of
 from splitbrain.systems.lifecycle import validate_system
 
-_REDRAWS = 20
-"""How often a simulated configuration is drawn again if it conflicts with the user's options."""
-_SERVER_CALM_RUNS = 5
-"""Isolation is most of what a single transactional server can get wrong, and it needs no fault."""
 _SAMPLES = 20
 """How many configurations are examined for the faults that they support."""
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
@@ -103,53 +97,37 @@ class Target:
                 "which chooses this setting at random for each run. Remove the flag, or "
                 "select real nodes with --on"
             )
-        for workload in workloads:
-            resolve(self._simulation(Choice(0), (workload,)), catalog)
-        resolve(self.configuration(Choice(0)), catalog)
+        self._simulated_scope = SimulatedScope(workloads, settings, catalog)
 
     @property
     def simulated(self) -> bool:
         return self.real is None
 
-    def chooser(self, seed: int) -> Chooser:
-        """Return the chooser for a hunt with this seed."""
+    def chooser(self, seed: int, seconds: float = math.inf) -> Chooser:
+        """Return the chooser for a hunt with this seed and time limit, which begins now."""
         if self._scope is None:
-            return Steering(seed)
-        scope = self._scope
-        lead = scope.plain[next(iter(self._surveys))]
-        calm_runs = (
-            1 if lead.vocabulary != "txn" else 2 if len(lead.nodes) > 1 else _SERVER_CALM_RUNS
-        )
-        needs_faults = scope.named_faults or TriggerOptions.of(scope.given).points
-        inventory = Inventory(
-            sizes={workload: sizes for workload, (sizes, _) in self._surveys.items()},
-            sequences=self._catalog.sequences,
-            calm_runs=0 if needs_faults else calm_runs,
-            has_disk_calls=capabilities_of(make_system(lead, self._catalog)).is_external,
-            faults=self.faults,
-            is_stack=bool(services_of(make_system(lead, self._catalog), lead)),
-        )
-        return ProgramChooser(seed, self.configuration(Choice(0)), Plan(inventory))
+            return SimulatedPlan(seed, self._simulated_scope)
+        plan = Plan(self._survey.inventory(self.faults), seconds)
+        return ProgramChooser(seed, self.configuration(Choice(0)), plan)
 
     @cached_property
-    def _surveys(self) -> Mapping[str, tuple[dict[str, int], dict[str, str]]]:
-        """The result of ``PlanDraws.survey`` for each lead workload."""
-        if self._scope is None:
-            return {}
-        draws = PlanDraws(self._scope)
-        return {workload: draws.survey(workload) for workload in lead_workloads(self._scope)}
+    def _survey(self) -> Survey:
+        assert self._scope is not None
+        return Survey(self._scope)
 
     @property
     def sequences(self) -> tuple[str, ...]:
         """The fault sequences that the hunt can play."""
-        return tuple({name: None for sizes, _ in self._surveys.values() for name in sizes})
+        if self._scope is None:
+            return tuple(self._simulated_scope.sequences)
+        return self._survey.sequences
 
     @cached_property
     def workloads(self) -> tuple[str, ...]:
         """The workloads that the hunt can run."""
         if self._scope is not None:
             return tuple(self._scope.plain)
-        return self._workloads or self._simulated_workloads()
+        return self._simulated_scope.workloads
 
     @cached_property
     def faults(self) -> tuple[str, ...]:
@@ -173,29 +151,16 @@ class Target:
         """Return the workloads, faults and sequences that the hunt does not use, with the reasons."""
         if self._scope is not None:
             workloads = self._scope.left_out_workloads()
+            reasons = self._survey.reasons
         else:
-            unnamed = (
-                name for name in self._simulated_workloads() if name not in self.workloads
-            )
-            workloads = dict.fromkeys(unnamed, UNNAMED_WORKLOAD)
+            workloads = self._simulated_scope.left_out_workloads()
+            reasons = self._simulated_scope.left_out_sequences
         richest = max(
             self._samples, key=lambda it: (len(set(self._faults_for(it))), len(it.nodes))
         )
         faults = left_out_faults(richest, self.faults, self._catalog)
-        _, reasons = next(iter(self._surveys.values()), ({}, {}))
-        sequences = {
-            name: reasons.get(
-                name, "this system's simulation aims faults at its trigger points"
-            )
-            for name in self._catalog.sequences
-            if name not in self.sequences
-        }
+        sequences = {name: text for name, text in reasons.items() if name not in self.sequences}
         return {"workloads": workloads, "faults": faults, "sequences": sequences}
-
-    def _simulated_workloads(self) -> tuple[str, ...]:
-        system, spec = self._simulated_system()
-        bare = msgspec.structs.replace(spec, options={})
-        return tuple(dict.fromkeys(suitable_workloads(system, bare, self._catalog)))
 
     def omitted_faults(self) -> list[str]:
         """Explain why main kinds of faults are never drawn."""
@@ -261,23 +226,4 @@ class Target:
             return PlanDraws(self._scope).draw_for(choice.goal, choice.seed, choice.hints)
         if self._scope is not None:
             return Draws(self._scope).draw(choice.seed, choice.hints)
-        spec = self._simulation(choice, self._workloads)
-        for attempt in range(_REDRAWS if self.given_options else 0):
-            with contextlib.suppress(RequestError, Unsupported):
-                resolve(spec, self._catalog)
-                break
-            seed = Random(choice.seed).stream("redraw", attempt).randrange(SEEDS)
-            spec = self._simulation(Choice(seed), self._workloads)
-        return spec
-
-    def _simulation(self, choice: Choice, workloads: Sequence[str]) -> TestSpec:
-        system = self._settings.get("system", DEFAULTS["system"])
-        configuration = draw_configuration(
-            choice.seed, self._catalog, workloads=workloads, system=system, near=choice.near
-        )
-        return msgspec.structs.replace(
-            configuration,
-            bugs=tuple(dict.fromkeys(self._settings.get("bugs", ()))),
-            load=self.load,
-            options={**configuration.options, **options_of(self._settings.get("options", {}))},
-        )
+        return self._simulated_scope.configuration(choice)

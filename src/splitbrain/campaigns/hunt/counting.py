@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.campaigns.hunt.findings import HuntTotals, Tally, played_in, tried_in
+from splitbrain.campaigns.hunt.findings import Failure, HuntTotals, Tally, played_in, tried_in
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
 from splitbrain.checkers import outside_files
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import MISPLACED_DATA, WORKER_LOST
-from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 
 
 def totals_of(
-    spec: TestSpec, reply: Reply, failure: Finding | None, doubt: str, known: HuntTotals
+    spec: TestSpec, reply: Reply, failures: Sequence[Failure], doubt: str
 ) -> HuntTotals:
     """Return a run's cost, what it tried and reached, and any unknown verdict.
 
     Args:
         doubt: why the run's failure does not count, or "".
-        known: the totals of the earlier runs.
     """
     run, seen = reply.value, reply.observation
     run_tally = Tally(runs=1, configurations=(spec,))
@@ -36,19 +34,14 @@ def totals_of(
     elif run is None:
         counted += HuntTotals(undecided={WORKER_LOST: run_tally})
     elif isinstance(run, RunResult):
-        # Configurations derived from an expensive one are also expensive, and reach fewer
-        # coverage points per CPU second.
-        average_s = known.processor_s / max(1, known.runs)
-        is_cheap = reply.processor_s <= average_s or not known.runs
-        coverage_tally = run_tally if is_cheap else Tally(runs=1)
-        is_exception = failure is not None and failure.sentence in run.exceptions
+        is_exception = any(failure.finding.sentence in run.exceptions for failure in failures)
         counted += HuntTotals(
             simulated_s=run.seconds,
             undecided={unknown_reason(run, seen): run_tally}
             if run.unknown and not is_exception
             else {},
             places={
-                name: coverage_tally
+                name: run_tally
                 for name, count in run.places.items()
                 if count and name not in run.declared
             },

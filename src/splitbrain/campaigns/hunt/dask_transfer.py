@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.tasks import Reply, Run, ShrinkConfiguration
 from splitbrain.campaigns.shrink.execution import SmallRun, with_test
+from splitbrain.campaigns.shrink.plays import is_single_play
 from splitbrain.results.runs import fresh_directory, write_bytes
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import rewrite_report
@@ -28,6 +29,7 @@ class Packed(msgspec.Struct, Generic[Content], frozen=True):
 
     content: Content
     archive: bytes = b""
+    later: tuple[Packed[Reply], ...] = ()
 
 
 def pack_task(task: RealTask) -> Packed[RealTask]:
@@ -47,6 +49,7 @@ def unpack_task(packed: Packed[RealTask], store: Path) -> RealTask:
 
 def pack_reply(reply: Reply, task: RealTask) -> Packed[Reply]:
     """Pack a reply, and delete its files from the worker. Those of a valid run are not sent."""
+    later = tuple(pack_reply(each, task) for each in reply.later)
     run = reply.value.finished if isinstance(reply.value, SmallRun) else reply.value
     directory = run.directory if isinstance(run, RunResult | BrokenRun) else None
     original = task.first.directory if isinstance(task, ShrinkConfiguration) else None
@@ -55,7 +58,7 @@ def pack_reply(reply: Reply, task: RealTask) -> Packed[Reply]:
         archive = _archive(directory)
     for path in filter(None, (directory, original)):
         shutil.rmtree(path, ignore_errors=True)
-    return Packed(reply, archive)
+    return Packed(replace(reply, later=()), archive, later)
 
 
 def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Catalog) -> Reply:
@@ -68,7 +71,8 @@ def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Ca
     """
     value, directory = packed.content.value, None
     if packed.archive:
-        directory = _extract(packed.archive, Path(task.store), task.spec.workload)
+        spec = value.spec if isinstance(value, RunResult) else task.spec
+        directory = _extract(packed.archive, Path(task.store), spec.workload)
         write_bytes(directory / "worker.txt", f"{worker}\n".encode())
         if not isinstance(value, BrokenRun) and (directory / "report.html").exists():
             rewrite_report(directory, catalog)
@@ -77,17 +81,18 @@ def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Ca
         finished = replace(value.finished, directory=directory or task.first.directory)
         value = with_test(
             value.shrunk,
-            task.cause.kind,
+            task.finding.kind,
             catalog,
             finished,
             failed=value.failed,
             tried=value.tried,
-            seeded=False,
+            seeded=is_single_play(task.spec),
         )
     elif isinstance(value, RunResult | BrokenRun):
         sentence = value.sentence.replace(str(value.directory), str(directory))
         value = replace(value, directory=directory, sentence=sentence)
-    return replace(packed.content, value=value)
+    later = tuple(unpack_reply(each, task, worker, catalog) for each in packed.later)
+    return replace(packed.content, value=value, later=later)
 
 
 def _archive(directory: Path) -> bytes:

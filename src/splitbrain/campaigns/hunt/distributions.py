@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from math import inf
+from typing import Any
 
 import msgspec
 
@@ -24,6 +25,14 @@ FAULT_OPTIONS: Mapping[str, Scalar] = {
 """With these options, a short run with frequent faults can be valid. They hide no anomaly."""
 SHORT_LIVED_KEYS = (8, 24)
 """A write hides the loss of earlier ones. A retired key keeps its last value until the final read."""
+EXTREME_SHARE = 0.2
+"""This fraction of the runs with drawn settings has one or two of them at an end of their range."""
+_EXTREMES: Mapping[str, Sequence[Any]] = {
+    **KvOptions.named(keys=(1, 500), key_skew=(10.0,), read_share=(0.0, 0.98)),
+    **MicroOptions.named(key_life=(1, 100_000), txn_length=(1, 24)),
+    "ops per key": ((2, 2), (100_000, 100_000)),
+    "timeout": (0.0, 10.0),
+}
 
 
 class Distributions(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,12 +47,15 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
         sequence_clients: the clients per node in a run of fault sequences. Some must still be free
             while others wait for an isolated node.
         is_sparse: whether most runs change only a few of the workload's options.
+        extremes: the ends of the useful range of each choice of the workload and the clients. The
+            clients' timeout is still at least half of the system's default.
         waiting_shares: the fraction of the faults that wait for an event.
         op_timeouts_t: a short timeout keeps clients from all waiting for an isolated leader. A long
             one lets a request outlast a failover.
         failover_intervals_t: the nemesis intervals of partitions and pauses, which cause a failover
             only if they outlast a timeout.
-        chain_factor: lengthens those intervals in a chain, most of whose faults are far shorter.
+        chain_factor: lengthens those intervals if the user has chosen ``rotation=chains``, most of
+            whose faults are far shorter.
         restart_shares: between crashes, the interval is at least this fraction of the startup time.
             Otherwise the nodes would never be up for long enough to acknowledge a write.
         restart_interval_min_s: the shortest interval between crashes, whatever the startup time.
@@ -64,6 +76,7 @@ class Distributions(msgspec.Struct, frozen=True, kw_only=True):
     workload_options: Mapping[str, Sequence[Scalar | None]]
     ops_per_key: Sequence[tuple[int, int] | None]
     is_sparse: bool = False
+    extremes: Mapping[str, Sequence[Any]]
     targets: Sequence[str | None]
     shapes: Sequence[str | None]
     rotations: Sequence[str]
@@ -106,9 +119,10 @@ REAL = Distributions(
     },
     ops_per_key=(None, None, (5, 20), (400, 800)),
     is_sparse=True,
+    extremes={**_EXTREMES, "concurrency": (2, 50)},
     targets=(None, None, None, "leader", "leader", "one", "minority", "majority", "all"),
     shapes=(None, None, "isolate-leader", "next-leader", "one-way-in,one-way-out", "bridge"),
-    rotations=("turns", "turns", "storm", "storm", "chains", "chains", "chains"),
+    rotations=("turns", "storm", "storm"),
     events=(None, None, None, RESTART, LEADER_CHANGE, DISK_CALL, DISK_CALL),
     op_timeouts_t=(None, None, 1.0, 5.0),
     intervals_t=(0.3, 0.6, 1.0, 1.5, 2.0, 3.0),
@@ -139,9 +153,10 @@ SIMULATED = Distributions(
         **MicroOptions.named(key_life=(5, 20, 100), txn_length=(2, 4)),
     },
     ops_per_key=(None, None, SHORT_LIVED_KEYS),
+    extremes={**_EXTREMES, "concurrency": (2, 20)},
     targets=(None, None, None, "leader", "leader", "one", "majority", "all"),
     shapes=(None, None, "isolate-leader", "one-way-in,one-way-out", "bridge"),
-    rotations=("turns", "turns", "storm", "storm", "storm", "storm", "chains"),
+    rotations=("turns", "turns", "storm", "storm", "storm", "storm", "storm"),
     events=(None, None, None, DISK_CALL, DISK_CALL, DISK_CALL, RESTART, LEADER_CHANGE),
     waiting_shares=(0.5, 0.9),
     op_timeouts_t=(None, 0.5, 1.0),

@@ -13,18 +13,22 @@ at that call.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from functools import partial
 from math import inf
+from typing import TypeVar
 
 import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.distributions import (
+    EXTREME_SHARE,
     FAULT_OPTIONS,
     REAL,
     SHORT_LIVED_KEYS,
     SIMULATED,
 )
+from splitbrain.campaigns.hunt.extremes import with_extremes, within_offered_values
 from splitbrain.campaigns.hunt.fault_draws import (
     LOST_REPLY,
     RESTARTING,
@@ -56,6 +60,8 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim.knobs import SimOptions, draw_hunt_options
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.keys import KeyWindow
+
+T = TypeVar("T")
 
 _ATTEMPTS = 40
 _RESTING = RunOptions.named(served_clients="rest")
@@ -115,17 +121,28 @@ class Draws:
         workloads = [name for name in scope.workloads if name not in hints.skipped]
         workloads = workloads or list(scope.workloads)
         for attempt in range(_ATTEMPTS):
-            choices = Choices(Random(seed).child("world").child(str(attempt)))
+            random = Random(seed).child("world").child(str(attempt))
             with contextlib.suppress(RequestError, Unsupported):
-                plain = replace(scope.plain[choices.choice("workload", workloads)], seed=seed)
-                system = make_system(plain, self._catalog)
-                spec = self._with_cluster(plain, system, choices, hints)
-                spec = self._with_faults(spec, system, choices, hints)
-                spec = self._with_schedule(spec, system, choices)
-                spec = self._with_pace(spec, system, choices, hints)
+                workload = Choices(random).choice("workload", workloads)
+                plain = replace(scope.plain[workload], seed=seed)
+                spec = self._sometimes_extreme(partial(self._random_spec, plain, hints), random)
                 if scope.allows(spec):
                     return spec
         return replace(scope.plain[workloads[seed % len(workloads)]], seed=seed)
+
+    def _random_spec(self, plain: TestSpec, hints: Hints, choices: Choices) -> TestSpec:
+        system = make_system(plain, self._catalog)
+        spec = self._with_cluster(plain, system, choices, hints)
+        spec = self._with_faults(spec, system, choices, hints)
+        spec = self._with_schedule(spec, system, choices)
+        return self._with_pace(spec, system, choices, hints)
+
+    def _sometimes_extreme(self, draw: Callable[[Choices], T], random: Random) -> T:
+        """Call ``draw``, sometimes with extremes. A system's options keep to its declared values."""
+        if random.fraction("is extreme") >= EXTREME_SHARE:
+            return draw(Choices(random))
+        ends = {**dict.fromkeys(self._catalog.options, ()), **self._values.extremes}
+        return with_extremes(draw, random, ends)
 
     def _with_cluster(
         self, plain: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
@@ -153,7 +170,7 @@ class Draws:
     def _system_options(
         self, spec: TestSpec, system: SystemUnderTest, choices: Choices
     ) -> dict[str, Scalar]:
-        return self._own(spec, draw_options(system, spec, choices))
+        return self._own(spec, draw_options(system, spec, within_offered_values(choices)))
 
     def _own(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
         """Return a system's options, without those of a bundled one that a plugin has taken over."""

@@ -1,8 +1,9 @@
 """Findings and coverage statistics, as plain data that can be merged across hunts.
 
-Two failures have the same cause if their first anomalies have the same kind, checker and workload.
-For crashes, the message must also match. Two causes are later grouped together if their shrunk runs
-have the same kind, checker and remaining faults. On real nodes, the same kind is enough.
+A failed run has one failure for each kind of anomaly. Two failures have the same cause if they have
+the same kind and workload. For crashes, the message must also match. Two causes are later grouped
+together if their shrunk runs have the same kind, checker and remaining faults. On real nodes, the
+same kind is enough, except in a plugin's workload, which may test another part of the system.
 """
 
 from __future__ import annotations
@@ -10,17 +11,21 @@ from __future__ import annotations
 import operator
 import re
 from collections.abc import Hashable, Iterable, Mapping, Sequence
+from functools import cache
 from typing import Any
 
 import msgspec
 
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED, REPLICAS
+from splitbrain.campaigns.hunt.evidence import Evidence
+from splitbrain.campaigns.shrink.plays import Repeat
+from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, NOT_RECOVERED, REPLICAS, rank
 from splitbrain.checkers.plays import PlayRecord
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.anomalies import findings
+from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of
 from splitbrain.results.hunts import Cause, Finding, SequenceTally
+from splitbrain.runner.catalog import builtin
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
@@ -47,43 +52,98 @@ def is_violation(cause: Cause) -> bool:
     return cause.checker != HARNESS and cause.kind not in STUCK
 
 
-def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
-    """Return the hunt.json entry for a failed run, or None if the run did not fail.
+def harm_of(finding: Finding) -> tuple[int, int]:
+    """Return a sort key. Violations come first, by their harm, and errors come last."""
+    cause = finding.cause
+    if not is_violation(cause):
+        return (2 if cause.checker == HARNESS else 1), 0
+    invariants = (finding.kind,) if cause.checker == NODE_INVARIANTS else ()
+    return 0, rank(finding.kind, invariants)
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """One of the ways in which a run failed.
+
+    Attributes:
+        finding: the entry for hunt.json.
+        ids: its kind of anomaly, and the kinds that were merged into it as symptoms.
+        repeats: the shorter runs that may reproduce it, in the order in which to try them.
+    """
+
+    finding: Finding
+    ids: frozenset[str] = frozenset()
+    repeats: tuple[Repeat, ...] = ()
+
+    def shows(self, finding: Finding) -> bool:
+        """Whether this is the same kind of failure as a finding."""
+        if finding.cause.checker == HARNESS:
+            return self.finding.cause.checker == HARNESS
+        has_same_name = self.finding.cause.kind == finding.cause.kind
+        return finding.identity in self.ids or (has_same_name and not finding.kind_id)
+
+
+def failures_of(
+    run: RunResult | BrokenRun, spec: TestSpec, evidence: Mapping[str, Evidence] = {}
+) -> tuple[Failure, ...]:
+    """Return the failures of a run, starting with the most harmful one.
 
     An uncaught exception in a simulation counts as a harness error, unless the run has a more
-    serious finding. Exceptions on real nodes are ignored, because drivers raise many kinds when a
+    serious failure. Exceptions on real nodes are ignored, because drivers raise many kinds when a
     connection breaks.
+
+    Args:
+        evidence: see ``evidence_of``. A kind without evidence gets the verdict of the whole run.
     """
     if isinstance(run, BrokenRun):
-        cause = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
-        return Finding(cause=cause, spec=spec, sentence=run.sentence)
-    sentence, details = run.sentence, run.details
-    found = _cause_of(run.result, spec.workload)
-    if found is None and run.exceptions and spec.substrate == "sim":
-        sentence, details = run.exceptions[0], ()
-        error = sentence.split()[0].removesuffix(":")
-        found = Cause(error, HARNESS, spec.workload, without_numbers(sentence))
-    if found is None:
-        return None
-    return Finding(
-        cause=found,
-        spec=spec,
-        kinds=run.kinds_in_order,
-        sentence=sentence,
-        details=details,
-        digest=run.digest,
-        directory=str(run.directory or ""),
-        command=run.again if run.directory else "",
-    )
+        error = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
+        return (Failure(Finding(cause=error, spec=spec, sentence=run.sentence)),)
+    verdict = Evidence(run.sentence, run.details)
+
+    def finding(cause: Cause, text: Evidence, kind_id: str = "") -> Finding:
+        return Finding(
+            cause=cause,
+            kind_id=kind_id,
+            spec=spec,
+            kinds=run.kinds_in_order,
+            sentence=text.sentence,
+            details=text.details,
+            digest=run.digest,
+            directory=str(run.directory or ""),
+            command=run.again if run.directory else "",
+        )
+
+    failures = []
+    kinds = kinds_of(run.result) if run.invalid else ()
+    for kind in kinds:
+        text = evidence.get(kind.id, verdict)
+        found = finding(_cause_of_kind(kind, spec.workload), text, kind.id)
+        failures.append(Failure(found, kind.ids, text.repeats))
+    if failures:
+        return tuple(failures)
+    if cause := _cause_without_anomaly(run.result, spec.workload):
+        return (Failure(finding(cause, verdict)),)
+    if run.exceptions and spec.substrate == "sim":
+        sentence = run.exceptions[0]
+        name = sentence.split()[0].removesuffix(":")
+        cause = Cause(name, HARNESS, spec.workload, without_numbers(sentence))
+        return (Failure(finding(cause, Evidence(sentence, ()))),)
+    return ()
 
 
-def _cause_of(result: Result, workload: str) -> Cause | None:
-    """Return the cause of an invalid verdict, a stuck cluster or a checker failure."""
+def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
+    """Return the most harmful finding of a run, or None if the run did not fail."""
+    return next((failure.finding for failure in failures_of(run, spec)), None)
+
+
+def _cause_of_kind(kind: AnomalyKind, workload: str) -> Cause:
+    reason = kind.example.explanation.partition(": ")[2] if kind.name == NODE_CRASH else ""
+    return Cause(kind.name, kind.checker, workload, without_numbers(reason))
+
+
+def _cause_without_anomaly(result: Result, workload: str) -> Cause | None:
+    """Return the cause of a stuck cluster, a checker failure or an unexplained invalid verdict."""
     if result.verdict == INVALID:
-        first = findings(result)[0]
-        crashed = first.anomaly.kind == NODE_CRASH
-        reason = first.anomaly.explanation.partition(": ")[2] if crashed else ""
-        return Cause(first.anomaly.kind, first.checker, workload, without_numbers(reason))
+        return Cause(INVALID, "", workload)
     reasons = {result.reason, *(part.reason for part in result.checkers.values())}
     for kind, checker in STUCK.items():
         if kind in reasons:
@@ -105,16 +165,26 @@ def without_numbers(text: str) -> str:
 def group_of(finding: Finding) -> Hashable:
     """Return a value that is equal for findings that probably have the same cause."""
     cause, spec = finding.cause, finding.spec
-    anomaly = (spec.system, spec.bugs, cause.kind, cause.detail)
+    anomaly = (spec.system, spec.bugs, finding.identity, cause.detail)
     if spec.substrate != "sim":
-        return anomaly
+        is_plugin_workload = bool(spec.load) and not _is_bundled(cause.workload)
+        is_separate = is_plugin_workload and is_violation(cause) and cause.kind != NODE_CRASH
+        return (*anomaly, cause.workload) if is_separate else anomaly
     return finding.key if finding.small is None else (*anomaly, cause.checker, finding.faults)
 
 
+@cache
+def _is_bundled(workload: str) -> bool:
+    return workload in builtin().workloads
+
+
 def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
-    """Group findings by ``group_of``. Each group starts with a shrunk finding if it has one."""
+    """Group findings by ``group_of``, starting with the most harmful group.
+
+    Each group starts with a shrunk finding if it has one.
+    """
     groups: dict[Hashable, list[Finding]] = {}
-    for finding in findings:
+    for finding in sorted(findings, key=harm_of):
         groups.setdefault(group_of(finding), []).append(finding)
     return tuple(
         tuple(sorted(group, key=lambda finding: finding.small is None))
@@ -147,7 +217,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         undecided: the runs with an unknown verdict, by reason.
         places: the runs that reached each coverage point, by name.
         findings: the findings, by key.
-        faults: the number of faults that were injected into real nodes and simulated programs.
+        faults: the number of faults that were injected.
         code: the branch coverage of simulated programs, by system.
         tried: the number of runs with each value of the main settings, by setting.
         sequences: the plays of fault sequences, by system and sequence.
@@ -171,7 +241,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             processor_s=round(self.processor_s + newer.processor_s, 3),
             undecided=_merge(self.undecided, newer.undecided, operator.add),
             places=_merge(self.places, newer.places, operator.add),
-            findings=_merge(self.findings, newer.findings, _merge_findings),
+            findings=_by_key((*self.findings.values(), *newer.findings.values())),
             faults=self.faults + newer.faults,
             code=_merge(self.code, newer.code, operator.add),
             tried=_merge_kinds(self.tried, newer.tried),
@@ -218,6 +288,27 @@ def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dic
     merged = dict(first)
     for name, value in other.items():
         merged[name] = join(merged[name], value) if name in merged else value
+    return merged
+
+
+def _by_key(findings: Sequence[Finding]) -> dict[str, Finding]:
+    """Merge the findings that have the same key.
+
+    Earlier versions recorded no ``kind_id``, and some names stand for several kinds. Such a finding
+    takes the kind of a newer one with the same cause.
+    """
+    kind_ids = {
+        (finding.spec.system, finding.spec.bugs, finding.cause): finding.kind_id
+        for finding in findings
+        if finding.kind_id
+    }
+    merged: dict[str, Finding] = {}
+    for finding in findings:
+        kind_id = kind_ids.get((finding.spec.system, finding.spec.bugs, finding.cause))
+        if kind_id and not (finding.kind_id or finding.gone):
+            finding = msgspec.structs.replace(finding, kind_id=kind_id)
+        key = finding.key
+        merged[key] = _merge_findings(merged[key], finding) if key in merged else finding
     return merged
 
 

@@ -2,18 +2,42 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 import msgspec
 
 
+class ClusterNeeds(msgspec.Struct, frozen=True, kw_only=True):
+    """What a sequence needs of a cluster. Sequences with equal needs can share one.
+
+    Attributes:
+        presets: those of its presets that change anything for the system.
+        is_secondary: whether it isolates or pauses a leader, although the system has none. The
+            sequences for such systems inject the same faults.
+    """
+
+    nodes: int
+    presets: frozenset[str]
+    has_crash_points: bool
+    is_leaderless: bool
+    is_secondary: bool = False
+
+
 class Smoke(msgspec.Struct, frozen=True):
-    """A short run with default settings and without faults, which catches a broken plugin."""
+    """A short run with default settings and without faults.
+
+    Attributes:
+        has_two_clients: whether only two clients work, at full speed. Few other operations then
+            overlap with a race, and none can explain its outcome.
+    """
 
     workload: str
+    seconds: float = 2.0
+    has_two_clients: bool = False
 
     def __str__(self) -> str:
-        return "smoke test"
+        return "each workload"
 
 
 class FullLoad(msgspec.Struct, frozen=True):
@@ -37,6 +61,7 @@ class Sequences(msgspec.Struct, frozen=True):
         workload: "" for a random one.
         is_varied: whether the settings are drawn. Otherwise only the presets change them.
         crash_points: the crash points that each sequence has already tried.
+        limit_s: the wall-clock time after which the run must end.
     """
 
     workload: str
@@ -45,9 +70,21 @@ class Sequences(msgspec.Struct, frozen=True):
     is_varied: bool = False
     variant: int = 0
     crash_points: Mapping[str, Sequence[str]] = {}
+    limit_s: float = math.inf
 
     def __str__(self) -> str:
         return "sequence variations" if self.is_varied else "fault sequences"
+
+
+class Composed(msgspec.Struct, frozen=True):
+    """A run of composed faults. See ``Sequences`` for the attributes."""
+
+    workload: str = ""
+    is_varied: bool = False
+    limit_s: float = math.inf
+
+    def __str__(self) -> str:
+        return "composed faults"
 
 
 class Faults(msgspec.Struct, frozen=True):
@@ -70,4 +107,4 @@ class EachService(msgspec.Struct, frozen=True):
         return "each service"
 
 
-Goal = Smoke | FullLoad | EachService | Sequences | Faults
+Goal = Smoke | FullLoad | EachService | Sequences | Composed | Faults

@@ -11,6 +11,7 @@ from splitbrain.campaigns.hunt.observations import Observer
 from splitbrain.campaigns.hunt.tasks import ShrinkConfiguration, Task
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.harness.driver import Progress
+from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.pool import report_status
 
 _SILENCE_S = 180.0
@@ -48,6 +49,12 @@ class ReportingObserver(Observer):
     def on_directory(self, directory: Path) -> None:
         super().on_directory(directory)
         report_status(Heartbeat(directory=directory))
+
+    def on_shrunk(self, best: Shrunk) -> None:
+        """Report the number of the run that a search for a smaller configuration has reached."""
+        if (best.tries,) != self._reported:
+            self._reported = (best.tries,)
+            report_status(Heartbeat("main", step=f"test {best.tries}"))
 
     def progress(self, state: Progress) -> None:
         """Send a heartbeat. After the run's time limit, a running event loop is not enough."""

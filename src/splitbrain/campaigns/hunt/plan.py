@@ -1,173 +1,155 @@
 """The order of the runs in a hunt of a program.
 
-1. a short run without faults, which catches a broken plugin
-2. full load without faults, and for a stack, the main faults on each service
-3. each fault sequence that applies, with the strongest workloads
-4. each kind of fault
-5. variations of the sequences, alternating with random runs
+The runs of the ``first_pass`` are followed by variations of the sequences, which alternate with
+random runs. Composed faults are inserted whenever they have had less than a third of the time.
 """
 
 from __future__ import annotations
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from itertools import chain, zip_longest
+import math
+import statistics
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Collection, Mapping
 
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.goals import (
-    EachService,
-    Faults,
-    FullLoad,
-    Goal,
-    Sequences,
-    Smoke,
-)
+from splitbrain.campaigns.hunt.first_pass import PLAYS_PER_RUN, Batch, first_pass, groups_of
+from splitbrain.campaigns.hunt.goals import Composed, Faults, Goal, Sequences
+from splitbrain.campaigns.hunt.inventory import Inventory
 from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.scope import Scope
-from splitbrain.checkers.plays import NO_NEW_CALL
+from splitbrain.campaigns.hunt.time_share import TimeShare
+from splitbrain.checkers.plays import CUT_SHORT, NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.sequences.crash_points import current_pass
-from splitbrain.nemesis.sequences.definition import FaultSequence
 from splitbrain.results.hunts import SequenceTally
-from splitbrain.runner.catalog import builtin
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
 
-_STRONGEST = ("append", "kv", "register", "set", "queue")
-"""The workloads whose checkers see the most in a few operations."""
-_LEAD_WORKLOADS = 2
-_PLAYS_PER_RUN = 4
-_FIRST_PLAYS = 2
-"""In the first pass, a sequence that needs its own cluster is played this many times."""
-_LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases", "long-timeouts"})
-_FAULTS_PER_RUN = 4
-_STACK_FAULTS = ("kill", "lost-reply", "partition", "pause", "late-request")
+_COMPOSED_SHARE = 1 / 3
+_HEAD_START_SHARE, _HEAD_START_MAX_S = 1 / 3, 180.0
+"""The first pass has this part of the hunt to itself. Composed faults then catch up."""
+_BREADTH_CLUSTERS = 3
+"""After this many clusters, the workloads that could not share one alternate with other runs."""
 _NEW_POINTS_WEIGHT = 3
 """How much more often a sequence is varied while it keeps finding new crash points."""
+_RECENT_BATCHES = 10
 
 
-class Inventory(msgspec.Struct, frozen=True, kw_only=True):
-    """What a hunt can try.
+class _Started(msgspec.Struct):
+    """A batch that has not finished.
 
     Attributes:
-        sizes: for each lead workload, the sequences that apply and their usual numbers of nodes.
-        calm_runs: the number of runs at full load. With 0, every run must have faults.
-        has_disk_calls: whether sequences can step through crash points.
-        faults: the kinds of faults that the hunt draws.
-        is_stack: whether the system has services, which only random faults reach in turn.
+        goal: the goal of its first run, or None for a random run.
+        later: the goals of its further runs that have no result yet, by seed.
+        expected_s: the duration with which it counts until it has finished.
     """
 
-    sizes: Mapping[str, Mapping[str, int]]
-    sequences: Mapping[str, FaultSequence]
-    calm_runs: int
-    has_disk_calls: bool
-    faults: Sequence[str]
-    is_stack: bool = False
-
-
-def lead_workloads(scope: Scope) -> list[str]:
-    """Return a plugin's own workload and the strongest ones, at most one for each vocabulary."""
-    own = [name for name in scope.plain if name not in builtin().workloads]
-    by_vocabulary: dict[str, str] = {}
-    for name in (*own, *_STRONGEST, *scope.plain):
-        if name in scope.plain:
-            by_vocabulary.setdefault(scope.plain[name].vocabulary, name)
-    return list(by_vocabulary.values())[:_LEAD_WORKLOADS]
+    goal: Goal | None
+    later: dict[int, Goal]
+    began_s: float
+    expected_s: float
 
 
 class Plan:
-    """Hands out the goals of one hunt."""
+    """Hands out the goals of one hunt.
 
-    def __init__(self, inventory: Inventory) -> None:
-        self._inventory = inventory
-        self._goals = deque(self._first_pass())
-        self._planned: dict[int, Sequences | Faults] = {}
-        """The running goals of the first pass, by seed."""
+    Args:
+        seconds: the time limit of the hunt, which begins now.
+    """
+
+    def __init__(
+        self,
+        inventory: Inventory,
+        seconds: float = math.inf,
+        clock: Callable[[], float] = time.monotonic,
+    ) -> None:
+        self._inventory, self._clock = inventory, clock
+        self._end_s = clock() + seconds
+        self._head_start_end_s = clock() + min(_HEAD_START_SHARE * seconds, _HEAD_START_MAX_S)
+        self._batches = deque(first_pass(inventory))
+        self._started: dict[int, _Started] = {}
+        """The unfinished batches, by the seed of their first run."""
         self._requeued: set[str] = set()
+        self._breadth_clusters = 0
         self._variants: Counter[str] = Counter()
         """The next variant of each sequence, counting the runs that have not finished."""
         self._is_random_turn = True
+        self._composed = TimeShare(_COMPOSED_SHARE)
+        self._has_composed = False
+        self._durations_s: deque[float] = deque(maxlen=_RECENT_BATCHES)
 
-    def _first_pass(self) -> Iterator[Goal]:
-        inventory = self._inventory
-        first, *others = inventory.sizes
-        if inventory.calm_runs:
-            yield Smoke(first)
-        yield from (FullLoad(first, is_varied=n > 0) for n in range(inventory.calm_runs))
-        if inventory.is_stack:
-            yield from (
-                EachService(first, it) for it in _STACK_FAULTS if it in inventory.faults
-            )
-        costly = list(self._sequence_goals(first)) if others else []
-        cheap = self._sequence_goals(others[0] if others else first)
-        early = [goal for goal in costly if self._depends_on_workload(goal)]
-        yield from _alternate(cheap, early)
-        faults = map(Faults, _chunks(inventory.faults, _FAULTS_PER_RUN))
-        yield from _alternate(faults, (goal for goal in costly if goal not in early))
+    @property
+    def is_first_pass(self) -> bool:
+        """Whether some goals of the first pass have not been handed out yet."""
+        return bool(self._batches)
 
-    def _depends_on_workload(self, goal: Sequences) -> bool:
-        """Whether the sequences test more than the log, which any workload exercises."""
-        sequence = self._inventory.sequences[goal.names[0]]
-        return not sequence.crash_points and _LOG_PRESETS.isdisjoint(sequence.presets)
-
-    def _groups(self, workload: str) -> list[list[str]]:
-        """Group the sequences that need the same cluster.
-
-        Large groups come first, followed by those with crash points or many presets, which random
-        runs are least likely to match.
-        """
-        groups = defaultdict(list)
-        for name, size in self._inventory.sizes[workload].items():
-            sequence = self._inventory.sequences[name]
-            groups[size, sequence.presets, sequence.crash_points].append(name)
-        order = sorted(
-            groups,
-            key=lambda key: (len(groups[key]) < _PLAYS_PER_RUN, -len(key[1]) - 2 * key[2]),
-        )
-        return [groups[key] for key in order]
-
-    def _sequence_goals(self, workload: str) -> Iterator[Sequences]:
-        for group in self._groups(workload):
-            plays = _FIRST_PLAYS
-            if self._inventory.sequences[group[0]].crash_points:
-                plays = _PLAYS_PER_RUN if self._inventory.has_disk_calls else 1
-            for names in _chunks(group, _PLAYS_PER_RUN + 1):
-                yield Sequences(workload, names, max(1, plays // len(names)))
-
-    def next_goal(
+    def next_goals(
         self,
         seed: int,
         stream: Stream,
         tallies: Mapping[str, SequenceTally],
         skipped: Collection[str],
-    ) -> Goal | None:
-        """Return the goal of the next run, or None for a random run.
+    ) -> tuple[Goal | None, Mapping[int, Goal]]:
+        """Return the goal of the next run, and by seed, those of the runs that share its cluster.
+
+        A random run has the goal None.
 
         Args:
             tallies: the plays so far, including those of earlier hunts.
             skipped: the workloads that the client cannot run.
         """
-        goal = self._goals.popleft() if self._goals else self._variation(stream, tallies)
+        goal: Goal | None
+        others: list[Goal] = []
+        if self._is_composed_due():
+            limit_s, _ = self._time_left()
+            goal = Composed(is_varied=self._has_composed, limit_s=limit_s)
+            self._has_composed = True
+        elif self._batches:
+            goal, *others = self._batches.popleft()
+        else:
+            goal = self._variation(stream, tallies)
         if goal is not None and goal.workload in skipped:
             goal = replace(goal, workload="")
-        if isinstance(goal, Faults):
-            self._planned[seed] = goal
-        if not isinstance(goal, Sequences):
-            return goal
+        if isinstance(goal, Sequences):
+            goal = self._continued(goal, tallies)
+        later = dict(enumerate(others, seed + 1))
+        expected_s = statistics.fmean(self._durations_s or [0.0])
+        self._started[seed] = _Started(goal, dict(later), self._clock(), expected_s)
+        self._composed.add(expected_s, is_own=isinstance(goal, Composed))
+        return goal, later
+
+    def _is_composed_due(self) -> bool:
+        has_head_start = self.is_first_pass and self._clock() < self._head_start_end_s
+        is_behind = self._composed.deficit_s > 0
+        return self._inventory.has_composed_faults and is_behind and not has_head_start
+
+    def _time_left(self) -> tuple[float, float]:
+        """Divide the rest of the hunt into the times for composed faults and for other runs."""
+        remaining_s = self._end_s - self._clock()
+        if math.isinf(remaining_s) or not self._inventory.has_composed_faults:
+            return remaining_s, remaining_s
+        due_s = (1 - _COMPOSED_SHARE) * self._composed.deficit_s + _COMPOSED_SHARE * remaining_s
+        composed_s = min(remaining_s, max(0.0, due_s))
+        return composed_s, remaining_s - composed_s
+
+    def _continued(self, goal: Sequences, tallies: Mapping[str, SequenceTally]) -> Sequences:
+        """Continue with the variants and the crash points that no run has played."""
         played = {name: tallies.get(name, SequenceTally()) for name in goal.names}
-        variant = min(max(self._variants[name], it.plays) for name, it in played.items())
+        variant = min(max(self._variants[name], tally.plays) for name, tally in played.items())
         for name in goal.names:
             self._variants[name] = max(self._variants[name], variant) + goal.rounds
-        if not goal.is_varied:
-            self._planned[seed] = goal
-        points = {name: current_pass(it.crash_points) for name, it in played.items()}
-        return replace(goal, variant=variant, crash_points=points)
+        points = {name: current_pass(tally.crash_points) for name, tally in played.items()}
+        _, limit_s = self._time_left()
+        return replace(goal, variant=variant, crash_points=points, limit_s=limit_s)
 
     def _variation(self, stream: Stream, tallies: Mapping[str, SequenceTally]) -> Goal | None:
         """Vary the sequences that have been played least, unless they rarely reach their states."""
         self._is_random_turn = not self._is_random_turn
-        workloads = [name for name, sizes in self._inventory.sizes.items() if sizes]
+        sequences = self._inventory.sequences
+        workloads = [name for name in sequences if sequences[name]]
         if self._is_random_turn or not workloads:
             return None
 
@@ -182,33 +164,55 @@ class Plan:
             )
 
         workload = stream.choice(workloads)
-        name = stream.weighted({name: weight(name) for name in self._inventory.sizes[workload]})
-        group = next(group for group in self._groups(workload) if name in group)
-        names = tuple(dict.fromkeys((name, *stream.shuffled(group))))[:_PLAYS_PER_RUN]
-        rounds = _PLAYS_PER_RUN // len(names)
+        name = stream.weighted({name: weight(name) for name in sequences[workload]})
+        group = groups_of(sequences[workload])[sequences[workload][name]]
+        names = tuple(dict.fromkeys((name, *stream.shuffled(group))))[:PLAYS_PER_RUN]
+        rounds = PLAYS_PER_RUN // len(names)
         return Sequences(stream.choice((workload, "")), names, rounds, is_varied=True)
 
-    def learn(self, spec: TestSpec, observation: Observation | None) -> None:
-        """Queue the planned sequences and faults that a run omitted, at most once each."""
-        if (goal := self._planned.pop(spec.seed, None)) is None:
+    def learn(
+        self, spec: TestSpec, run: RunResult | BrokenRun | None, observation: Observation | None
+    ) -> None:
+        """Take note of a finished run. The first run of a batch must be the last to be reported."""
+        for batch in self._started.values():
+            batch.later.pop(spec.seed, None)
+        if (started := self._started.pop(spec.seed, None)) is None:
             return
+        goal, duration_s = started.goal, self._clock() - started.began_s
+        self._durations_s.append(duration_s)
+        self._composed.add(duration_s - started.expected_s, is_own=isinstance(goal, Composed))
+        if isinstance(goal, Sequences) and not goal.is_varied:
+            self._requeue_sequences(goal, observation)
+        elif isinstance(goal, Faults):
+            has_ended_early = isinstance(run, RunResult) and run.invalid
+            injected = observation.faults if observation and has_ended_early else spec.nemesis
+            self._requeue(goal, injected, is_last_chance=True)
+        elif started.later:
+            self._requeue_workloads(tuple(started.later.values()), run)
+
+    def _requeue_sequences(self, goal: Sequences, observation: Observation | None) -> None:
         plays = observation.plays if observation and not observation.unimplemented else ()
-        done = self._requeued | {play.sequence for play in plays}
-        done.update(spec.nemesis if isinstance(goal, Faults) else ())
-        if names := tuple(name for name in goal.names if name not in done):
+        played = {play.sequence for play in plays if play.problem != CUT_SHORT}
+        for name in set(goal.names) - played:  # their variants are still to be played
+            self._variants[name] -= goal.rounds
+        self._requeue(goal, played, is_last_chance=not played)
+
+    def _requeue(
+        self, goal: Sequences | Faults, done: Collection[str], *, is_last_chance: bool
+    ) -> None:
+        """Queue the part of a goal that its run omitted."""
+        names = tuple(
+            name for name in goal.names if name not in done and name not in self._requeued
+        )
+        if names:
+            self._batches.appendleft((replace(goal, names=names),))
+        if is_last_chance:
             self._requeued.update(names)
-            self._goals.appendleft(replace(goal, names=names))
 
-
-def _alternate(*goals: Iterable[Goal]) -> Iterator[Goal]:
-    return filter(None, chain.from_iterable(zip_longest(*goals)))
-
-
-def _chunks(names: Sequence[str], size: int) -> list[tuple[str, ...]]:
-    """Split the names evenly into the fewest groups of at most ``size``.
-
-    >>> _chunks("abcde", 4)
-    [('a', 'c', 'e'), ('b', 'd')]
-    """
-    count = -(-len(names) // size)
-    return [tuple(names[start::count]) for start in range(count)]
+    def _requeue_workloads(self, goals: Batch, run: RunResult | BrokenRun | None) -> None:
+        """Queue the runs that could not share a cluster. After an error, any of them may cause it."""
+        batches = [goals] if isinstance(run, RunResult) else [(goal,) for goal in goals]
+        self._breadth_clusters += 1
+        first_position = 0 if self._breadth_clusters < _BREADTH_CLUSTERS else 1
+        for number, batch in enumerate(batches):
+            self._batches.insert(first_position + 2 * number, batch)

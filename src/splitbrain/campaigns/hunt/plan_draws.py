@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -11,6 +12,8 @@ from splitbrain.campaigns.hunt.distributions import FAULT_OPTIONS
 from splitbrain.campaigns.hunt.draws import RETRY_TIMEOUT_T, Draws, Hints
 from splitbrain.campaigns.hunt.fault_draws import SILENT
 from splitbrain.campaigns.hunt.goals import (
+    ClusterNeeds,
+    Composed,
     EachService,
     Faults,
     FullLoad,
@@ -18,7 +21,15 @@ from splitbrain.campaigns.hunt.goals import (
     Sequences,
     Smoke,
 )
+from splitbrain.campaigns.hunt.probing import (
+    COMPOSED,
+    PLAYS_PER_RUN,
+    probe_presets,
+    probe_workload,
+    with_probes,
+)
 from splitbrain.campaigns.hunt.scope import WORKLOADS
+from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.option import Options
@@ -31,7 +42,7 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
-from splitbrain.nemesis.sequences.definition import PRESETS
+from splitbrain.nemesis.sequences.definition import PRESETS, FaultSequence
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.sequence_selection import SequenceSupport
@@ -42,14 +53,16 @@ from splitbrain.workloads.txn_micros import MicroOptions
 _ATTEMPTS = 24
 _SURVEYED_CLUSTERS = 10
 _ALWAYS = "always"
-_SMOKE_S, _SMOKE_RATE_HZ = 2.0, 50.0
 _SERVICE_T, _SILENT_T, _SERVICE_RATE_HZ = 6.0, 3.0, 200.0
 _NEW_KEYS = MicroOptions.named(key_life=3)
+_ONE_KEY = KeyCount.named(keys=1)
 _MANY_KEYS = KeyCount.named(keys=50)
 _RETRIES = DriverOptions.named(driver_retries=True)
 _OPERATIONS_PER_T, _RATE_RANGE_HZ = 40.0, (20.0, 100.0)
 _PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
 """A run may take this long for each play. It normally ends much sooner, after its last round."""
+_SHORTEST_LIMIT_T = 10.0
+"""Even at the end of a hunt, a run gets this long to finish a play."""
 
 
 class PlanDraws(Draws):
@@ -61,6 +74,11 @@ class PlanDraws(Draws):
         if isinstance(goal, Sequences):
             sequences = [self._catalog.sequences[name] for name in goal.names]
             presets = [_ALWAYS, *(name for each in sequences for name in each.presets)]
+        elif isinstance(goal, Composed):
+            choices = Choices(Random(seed).child("composed"))
+            workloads = [name for name in self._scope.plain if name not in hints.skipped]
+            workload = probe_workload(workloads or list(self._scope.plain), choices)
+            goal, presets = replace(goal, workload=workload), [_ALWAYS, *probe_presets(choices)]
         for attempt, (spec, system, choices) in enumerate(
             self._clusters(goal, seed, hints, presets)
         ):
@@ -73,28 +91,26 @@ class PlanDraws(Draws):
                     possible = self._scope.faults_for(spec)
                     names = _possible_names(goal, possible, attempt)
                     spec = self._faulty(names, spec, system, choices, hints)
+                elif isinstance(goal, Composed):
+                    spec = self._composed(goal, spec, system, choices, hints)
                 else:
-                    support = self._support(spec)
-                    possible = [name for name in goal.names if not support.why_not(name)]
-                    names = _possible_names(goal, possible, attempt)
-                    spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
-                    spec = self._with_defaults(spec, self._stall_option(spec, choices))
+                    spec = self._with_sequences(goal, spec, choices, attempt)
                     spec = self._sequenced(goal, spec, system, hints)
                 if self._scope.allows(spec):
                     return spec
         return self.draw(seed, hints)
 
-    def survey(self, workload: str) -> tuple[dict[str, int], dict[str, str]]:
+    def survey(self, workload: str) -> tuple[dict[str, ClusterNeeds], dict[str, str]]:
         """Find out which sequences a workload can play with some number of nodes and some options.
 
         Returns:
-            The usual number of nodes for each sequence that applies, and a reason for each other one.
+            The needs of each sequence that applies, and a reason for each other one.
         """
-        sizes: dict[str, int] = {}
+        needs: dict[str, ClusterNeeds] = {}
         reasons = dict.fromkeys(self._catalog.sequences, "")
         clusters = self._clusters(Sequences(workload, ()), 0, Hints(), (_ALWAYS, *PRESETS))
         largest = 0
-        for _, (spec, *_) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
+        for _, (spec, system, _) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
             try:
                 reject_conflicts(spec)
             except RequestError:
@@ -104,12 +120,12 @@ class PlanDraws(Draws):
             support = self._support(spec)
             for name in list(reasons):
                 if not (reason := support.why_not(name)):
-                    sizes[name] = len(spec.nodes)
+                    needs[name] = _needs_of(self._catalog.sequences[name], spec, system)
                     del reasons[name]
                 elif len(spec.nodes) > largest:
                     reasons[name] = reason
             largest = max(largest, len(spec.nodes))
-        return sizes, reasons
+        return needs, reasons
 
     def _support(self, spec: TestSpec) -> SequenceSupport:
         spec = replace(spec, nemesis=self._scope.named_faults)
@@ -123,7 +139,8 @@ class PlanDraws(Draws):
         workloads = [name for name in scope.workloads if name not in hints.skipped]
         is_varied = isinstance(goal, Faults) or getattr(goal, "is_varied", False)
         for attempt in range(_ATTEMPTS):
-            choices = Choices(Random(seed).child("plan").child(str(attempt)))
+            random = Random(seed).child("plan").child(str(attempt))
+            choices = Choices(random)
             workload = goal.workload or choices.choice("workload", workloads or scope.workloads)
             plain = replace(scope.plain[workload], seed=seed)
             system = make_system(plain, self._catalog)
@@ -134,18 +151,29 @@ class PlanDraws(Draws):
                 drawn["nodes"] = counts[attempt if is_default else 0]
             per_node = self._values.sequence_clients if presets else 1
             drawn["concurrency"] = max(10, per_node * drawn["nodes"])
+            if isinstance(goal, Smoke) and goal.has_two_clients:
+                drawn["concurrency"] = 2
             options = self._fixed_options(plain)
             try:
                 default = resolve(scope.spec(workload, drawn, options), self._catalog).spec
-                if not is_default:
-                    if not isinstance(goal, FullLoad):
-                        options |= scope.builtin(self._workload_options(plain, choices, hints))
+                if is_varied and not isinstance(goal, FullLoad):
+                    draw = partial(self._drawn_options, default, system, hints)
+                    options |= self._sometimes_extreme(draw, random)
+                elif isinstance(goal, FullLoad) and not is_default:
                     options |= self._system_options(default, system, choices)
+                elif not is_default:
+                    options |= self._drawn_options(default, system, hints, choices)
                 spec = resolve(scope.spec(workload, drawn, options), self._catalog).spec
             except (RequestError, Unsupported):
                 continue
             if spec.level == default.level or not isinstance(goal, FullLoad):
                 yield self._with_presets(spec, system, presets), system, choices
+
+    def _drawn_options(
+        self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: Choices
+    ) -> dict[str, Scalar]:
+        options = self._scope.builtin(self._workload_options(spec, choices, hints))
+        return options | self._system_options(spec, system, choices)
 
     def _with_presets(
         self, spec: TestSpec, system: SystemUnderTest, presets: Sequence[str]
@@ -201,12 +229,18 @@ class PlanDraws(Draws):
         hints: Hints,
     ) -> TestSpec:
         spec = self._with_schedule(replace(spec, nemesis=()), system, choices)
-        if isinstance(goal, Smoke):
-            spec = self._paced(spec, _SMOKE_RATE_HZ, _SMOKE_S)
-            return replace(spec, time_limit_s=min(_SMOKE_S, spec.time_limit_s))
-        if goal.is_varied:
-            spec = self._with_defaults(spec, self._declared(spec, _NEW_KEYS))
-        return self._with_pace(spec, system, choices, hints)
+        if isinstance(goal, FullLoad):
+            if goal.is_varied:
+                spec = self._with_defaults(spec, self._declared(spec, _NEW_KEYS))
+            return self._with_pace(spec, system, choices, hints)
+        spec = self._with_pace(spec, system, choices, hints)
+        if goal.has_two_clients:
+            if spec.vocabulary == "kv":
+                spec = self._with_defaults(spec, self._declared(spec, _ONE_KEY))
+            rate_hz = max(self._values.calm_rates_hz)
+            length_s = self._values.operations_max / rate_hz if rate_hz else goal.seconds
+            spec = self._paced(spec, rate_hz, length_s)
+        return replace(spec, time_limit_s=min(goal.seconds, spec.time_limit_s))
 
     def _faulty(
         self,
@@ -237,6 +271,29 @@ class PlanDraws(Draws):
         length_s = _SERVICE_T * election_s * len(services_of(system, spec))
         return self._paced(self._with_defaults(spec, FAULT_OPTIONS), _SERVICE_RATE_HZ, length_s)
 
+    def _composed(
+        self,
+        goal: Composed,
+        spec: TestSpec,
+        system: SystemUnderTest,
+        choices: Choices,
+        hints: Hints,
+    ) -> TestSpec:
+        scope = self._scope
+        plays = Sequences(goal.workload, (COMPOSED,), PLAYS_PER_RUN, limit_s=goal.limit_s)
+        spec = self._sequenced(plays, self._with_sequences(plays, spec, choices), system, hints)
+        fixed = {*scope.settings, *scope.given, *self._catalog.overridden_options}
+        return with_probes(spec, system, choices, fixed)
+
+    def _with_sequences(
+        self, goal: Sequences, spec: TestSpec, choices: Choices, attempt: int = 0
+    ) -> TestSpec:
+        support = self._support(spec)
+        possible = [name for name in goal.names if not support.why_not(name)]
+        names = _possible_names(goal, possible, attempt)
+        spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
+        return self._with_defaults(spec, self._stall_option(spec, choices))
+
     def _sequenced(
         self, goal: Sequences, spec: TestSpec, system: SystemUnderTest, hints: Hints
     ) -> TestSpec:
@@ -253,10 +310,27 @@ class PlanDraws(Draws):
         slowest_hz, fastest_hz = _RATE_RANGE_HZ
         rate_hz = float(round(min(fastest_hz, max(slowest_hz, _OPERATIONS_PER_T / election_s))))
         play_s = _PLAY_LIMIT_T * election_s + _PLAY_LIMIT_STARTUPS * max(1.0, hints.startup_s)
-        length_s = float(round(goal.rounds * len(spec.sequences) * play_s))
-        return self._paced(
-            self._with_defaults(spec, {**FAULT_OPTIONS, **options}), rate_hz, length_s
-        )
+        length_s = goal.rounds * len(spec.sequences) * play_s
+        if spec.substrate != "sim":
+            shortest_s = _SHORTEST_LIMIT_T * election_s
+            length_s = min(length_s, max(shortest_s, goal.limit_s - hints.startup_s))
+        spec = self._with_defaults(spec, {**FAULT_OPTIONS, **options})
+        return self._paced(spec, rate_hz, float(round(length_s)))
+
+
+def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) -> ClusterNeeds:
+    variations = system.variations
+    effective = {"many-keys", "long-timeouts", *variations.presets}
+    if not _RETRIES.keys().isdisjoint({*variations.options, *variations.client_options}):
+        effective.add("retries")
+    awaits_failover = not (sequence.leaderless or SILENT.isdisjoint(sequence.needs))
+    return ClusterNeeds(
+        nodes=len(spec.nodes),
+        presets=frozenset(effective.intersection(sequence.presets)),
+        has_crash_points=sequence.crash_points,
+        is_leaderless=sequence.leaderless,
+        is_secondary=awaits_failover and not capabilities_of(system).has_leaders,
+    )
 
 
 def _possible_names(

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 
 from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.cases import Case, FollowUp, Purpose
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.counting import unknown_reason
 from splitbrain.campaigns.hunt.findings import (
     HARNESS,
+    Failure,
     HuntTotals,
     Tally,
     group_of,
@@ -30,8 +32,16 @@ from splitbrain.campaigns.hunt.tasks import (
     Task,
     command_of,
 )
+from splitbrain.campaigns.shrink.plays import Repeat
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.results.hunt_text import BROKE_ONCE, OVERLOADED, TOO_SLOW
+from splitbrain.nemesis.sequence_options import SequenceOptions
+from splitbrain.results.hunt_text import (
+    BROKE_ONCE,
+    CLIENT_CRASHED,
+    OVERLOADED,
+    PREFIXED,
+    TOO_SLOW,
+)
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -43,6 +53,8 @@ _SHRINK_RUNS_MIN = 4
 """On real nodes, shrinking is skipped if there is time for fewer runs than this."""
 _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun alone."""
+_WATCHED_MIN_S = 10.0
+"""A shorter run is not worth the process that looks for its first violation."""
 _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
 
@@ -62,8 +74,20 @@ class Policy(ABC):
         self._state = state
 
     @abstractmethod
-    def follow_up(self, finding: Finding, run: RunResult | None) -> Task | None:
-        """Return the next task for a finding, if any. ``run`` is given if the finding is new."""
+    def follow_up(self, case: Case) -> FollowUp | None:
+        """Return the next task for a finding, if any. The hunt may postpone it, and call again."""
+
+    def begin(self, case: Case) -> None:
+        """Adjust the case of a new finding before its first task."""
+        case.repeats = ()
+
+    def ends_early(self, spec: TestSpec) -> bool:
+        """Whether a new run should end soon after its first violation."""
+        return False
+
+    def note_failures(self, spec: TestSpec, failures: Sequence[Failure]) -> None:
+        """Take note of a run that is not a follow-up, before its failures are recorded."""
+        return
 
     def may_start_run(self) -> bool:
         return self._state.seconds < self._state.request.seconds
@@ -84,13 +108,9 @@ class Policy(ABC):
         """Handle a reply and return True, or return False to leave it to the loop."""
         return False
 
-    def review(self, task: Task, reply: Reply, failure: Finding | None) -> str:
-        """Examine a result before it is counted. Return why its failure is no finding, or ""."""
+    def review(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> str:
+        """Examine a result before it is counted. Return why its failures do not count, or ""."""
         return ""
-
-    def is_separate(self, failure: Finding, finding: Finding) -> bool:
-        """Whether a failure in the rerun of a finding is another finding."""
-        return False
 
     def unconfirmed(self) -> Iterable[Finding]:
         """Return the failures that ``review`` rejected, and whose reruns have not finished."""
@@ -114,15 +134,20 @@ class Policy(ABC):
 class SimulationPolicy(Policy):
     """A simulated failure is rerun with a report, shrunk, and then reported again."""
 
-    def follow_up(self, finding: Finding, run: RunResult | None) -> Task | None:
+    def follow_up(self, case: Case) -> FollowUp | None:
+        state, finding = self._state, case.finding
         if finding.tried < 2:
-            return self._state.make_run(finding.spec, report=True)
+            return FollowUp(state.make_run(finding.spec, report=True), "confirming")
         if finding.small is not None and not finding.test:
-            store = str(self._state.records.runs)
-            return Report(self._state.next_number(), finding.small, finding.cause.kind, store)
+            store = str(state.records.runs)
+            report = Report(state.next_number(), finding.small, finding.kind, store)
+            return FollowUp(report, "confirming")
+        if case.needs_only_report or finding.small is not None:
+            return None
         is_shrinkable = is_violation(finding.cause) and finding.failed >= finding.tried
-        if is_shrinkable and finding.small is None and (limit_s := self._shrink_s) > 0:
-            return Shrink(self._state.next_number(), finding.spec, finding.cause.kind, limit_s)
+        if is_shrinkable and (limit_s := self._shrink_s) > 0:
+            shrink = Shrink(state.next_number(), finding.spec, finding.kind, limit_s)
+            return FollowUp(shrink, "shrinking")
         return None
 
 
@@ -223,7 +248,8 @@ class RealPolicy(Policy):
     """Runs on real nodes are slow, and their failures depend on timing.
 
     An error, or a failure that overload may have caused, becomes a finding only if it recurs with
-    no other run on the machine.
+    no other run on the machine. A failure with prefixed keys must recur on a new cluster, because a
+    plugin's client may map different keys to one.
 
     Args:
         fixed: the options that shrinking must keep.
@@ -238,7 +264,11 @@ class RealPolicy(Policy):
         """The number of doubtful failures that were rerun alone, by finding key."""
         self._unconfirmed: dict[int, Finding] = {}
         """Doubtful failures, by the number of the task that reruns them."""
+        self._unshared_attempts: dict[int, int] = {}
+        """For each task that repeats a shared run on a new cluster, the number of its attempt."""
         self._followed_groups: set[Hashable] = set()
+        self._unwatched_workloads: set[str] = set()
+        """The workloads whose runs would end at a known bug, before they could find another."""
 
     def may_start_run(self) -> bool:
         """A new run needs at least half of the mean time of the earlier ones."""
@@ -249,38 +279,81 @@ class RealPolicy(Policy):
     def is_awaited(self, task: Task) -> bool:
         return True
 
-    def is_separate(self, failure: Finding, finding: Finding) -> bool:
-        return group_of(failure) != group_of(finding)
+    def ends_early(self, spec: TestSpec) -> bool:
+        is_long = spec.time_limit_s >= _WATCHED_MIN_S
+        return is_long and spec.workload not in self._unwatched_workloads
+
+    def note_failures(self, spec: TestSpec, failures: Sequence[Failure]) -> None:
+        """A violation is expected to recur if it is already known, or needed no fault."""
+        groups = {
+            group_of(each.finding) for each in failures if is_violation(each.finding.cause)
+        }
+        known = {group_of(finding) for finding in self._state.total.findings.values()}
+        if groups and (groups <= known or not spec.nemesis):
+            self._unwatched_workloads.add(spec.workload)
 
     def unconfirmed(self) -> Iterable[Finding]:
         return self._unconfirmed.values()
 
-    def follow_up(self, finding: Finding, run: RunResult | None) -> Task | None:
-        """Shrink a new violation, or else repeat it to measure how often it fails.
+    def begin(self, case: Case) -> None:
+        """One bug often shows in several workloads, so each kind of anomaly is followed up once."""
+        finding = case.finding
+        case.needs_only_report |= group_of(finding) in self._followed_groups
+        self._followed_groups.add(group_of(finding))
+        if case.run is None or finding.tried > 1:
+            case.repeats = ()
+        elif not (case.repeats and self._fixed.isdisjoint(SequenceOptions.declarations())):
+            case.repeats = (Repeat(finding.spec, case.run.seconds),)
 
-        One bug often shows in several workloads, so each kind of anomaly is followed up only once.
-        """
-        if finding.test or not is_violation(finding.cause):
+    def follow_up(self, case: Case) -> FollowUp | None:
+        """Confirm a violation. Then shrink it, or else repeat it to measure how often it fails."""
+        state, finding, run = self._state, case.finding, case.run
+        if finding.test or case.needs_only_report or not is_violation(finding.cause):
             return None
-        if run is not None:
-            if group_of(finding) in self._followed_groups:
-                return None
-            self._followed_groups.add(group_of(finding))
-            if (limit_s := self._shrink_s) > _SHRINK_RUNS_MIN * run.seconds:
-                number, store = self._state.next_number(), str(self._state.records.runs)
-                return ShrinkConfiguration(
-                    number, run, finding.cause, limit_s, store, self._fixed
-                )
-        return self._state.make_run(finding.spec) if finding.tried < self.attempts else None
+        if case.repeats:
+            return self._rerun(case, case.repeats[0], "confirming")
+        if run is not None and (limit_s := self._shrink_s) > _SHRINK_RUNS_MIN * run.seconds:
+            number, store = state.next_number(), str(state.records.runs)
+            shrink = ShrinkConfiguration(number, run, finding, limit_s, store, self._fixed)
+            return FollowUp(shrink, "shrinking")
+        if max(finding.tried, 1 + len(case.reruns)) >= self.attempts:
+            return None
+        return self._rerun(case, Repeat(finding.spec, run.seconds if run else 0), "repeating")
 
-    def review(self, task: Task, reply: Reply, failure: Finding | None) -> str:
-        self._unconfirmed.pop(task.number, None)
-        if failure is None:
+    def _rerun(self, case: Case, repeat: Repeat, purpose: Purpose) -> FollowUp | None:
+        """Return None unless at least half of the run fits into the hunt's time limit."""
+        if self._state.seconds + repeat.seconds / 2 >= self._state.request.seconds:
+            return None
+        ends_early = case.ends_early and not repeat.part
+        task = self._state.make_run(repeat.spec, ends_early=ends_early)
+        return FollowUp(task, purpose, repeat.seconds)
+
+    def review(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> str:
+        doubtful = self._unconfirmed.pop(task.number, None)
+        attempt = self._unshared_attempts.pop(task.number, _CONFIRMATIONS_MAX)
+        findings = [failure.finding for failure in failures]
+        if not findings:
             self._discard(reply)
-        elif isinstance(task, Run) and (doubt := self._doubt(task, reply, failure)):
-            self._confirm(failure)
-            return doubt
-        return ""
+            if doubtful is not None and attempt < _CONFIRMATIONS_MAX:
+                self._repeat_unshared(doubtful, attempt + 1)
+            return ""
+        if reply.has_prefixed_keys:
+            first = findings[0]
+            self._state.complain(
+                "repeating a run on a new cluster, to rule out the data of other workloads: "
+                f"{first.sentence}\nreport  {first.directory}/report.html"
+            )
+            self._repeat_unshared(first, 1)
+            return PREFIXED
+        if reply.client_crash and isinstance(reply.value, BrokenRun):
+            return CLIENT_CRASHED
+        if not isinstance(task, Run):
+            return ""
+        if doubt := self._doubt(task, reply, findings[0]):
+            new = [each for each in findings if each.key not in self._state.own.findings]
+            if new:
+                self._confirm(new[0])
+        return doubt
 
     def _doubt(self, task: Run, reply: Reply, failure: Finding) -> str:
         if reply.observation is not None and reply.observation.overloaded:
@@ -293,14 +366,19 @@ class RealPolicy(Policy):
     def _confirm(self, failure: Finding) -> None:
         """Queue a rerun of a doubtful failure, with no other run on the machine."""
         self._confirmations[failure.key] += 1
-        is_new = failure.key not in self._state.own.findings
-        if is_new and self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
+        if self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
             task = self._state.make_run(failure.spec, alone=True)
             self._unconfirmed[task.number] = failure
             self._state.complain_once(
                 f"repeating a run alone, to rule out overload: {failure.sentence}"
             )
             self._state.queue.append(task)
+
+    def _repeat_unshared(self, failure: Finding, attempt: int) -> None:
+        task = self._state.make_run(failure.spec)
+        self._unconfirmed[task.number] = failure
+        self._unshared_attempts[task.number] = attempt
+        self._state.queue.append(task)
 
     def _discard(self, reply: Reply) -> None:
         """Delete a run without a failure, except the first with each reason for an unknown verdict."""

@@ -81,7 +81,8 @@ class Records:
                     f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
                     "use a different --directory"
                 )
-            return msgspec.convert(raw, HuntTotals, str_keys=True)
+            # The addition merges the findings to which earlier versions gave separate keys.
+            return HuntTotals() + msgspec.convert(raw, HuntTotals, str_keys=True)
         except msgspec.MsgspecError as error:
             problem = (
                 f"not a valid hunt record: {error}. Fix the file, or use a different "

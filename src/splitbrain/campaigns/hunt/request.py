@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals
+from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.evaluation import worst_exit
 
@@ -22,7 +22,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         seed: determines which configurations are chosen. Each run has its own seed.
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
-        stop_on_anomaly: stop each run at its first violation.
+        stop_on_anomaly: end each run on real nodes at its first violation, even a known one.
     """
 
     directory: Path
@@ -40,10 +40,10 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         places: the number of coverage points reached, including by earlier hunts.
-        followed: the findings that are being rerun or shrunk.
-        faults: the number of faults that were injected into real nodes or a simulated program.
+        followed: the findings whose follow-up has not finished.
+        faults: the number of faults that were injected.
         kinds: the kind of each finding.
-        step: what one of the current runs is doing.
+        step: what a follow-up is doing, or else one of the current runs.
     """
 
     seconds: float
@@ -84,6 +84,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         unsupported: the error that ended the hunt, if a program could not be simulated.
         nondeterminism: how two runs of a simulated program with one seed differed, if they did.
         left_out: the reason for each workload, fault and sequence that this hunt did not try.
+        client_crashes: the number of runs in which a client crashed, by its description.
     """
 
     own: HuntTotals
@@ -97,11 +98,13 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     unsupported: str = ""
     nondeterminism: str = ""
     left_out: Mapping[str, Mapping[str, str]] = {}
+    client_crashes: Mapping[str, int] = {}
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """The findings that still reproduce."""
-        return tuple(finding for finding in self.own.findings.values() if not finding.gone)
+        """The findings that still reproduce, starting with the most harmful."""
+        failing = (finding for finding in self.own.findings.values() if not finding.gone)
+        return tuple(sorted(failing, key=harm_of))
 
     @property
     def exit_code(self) -> int:

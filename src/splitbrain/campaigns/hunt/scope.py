@@ -54,7 +54,8 @@ A workload whose checker detects more kinds of anomalies has a higher weight. ``
 because leases expire by design when their holder is delayed.
 """
 _PLUGIN_WEIGHT = 10
-_EXISTING = ("endpoints", "compose", "containers", "hosts", "hosts_file")
+_RUNNING = ("endpoints", "compose", "containers")
+_EXISTING = (*_RUNNING, "hosts", "hosts_file")
 
 
 class Scope:
@@ -70,6 +71,7 @@ class Scope:
         given: the options that the user specified.
         draws_faults: whether the hunt may add faults to the user's ``named_faults``.
         has_existing_nodes: whether all runs use the same servers, containers or hosts.
+        has_running_servers: whether these nodes already run the system.
         fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
 
     Raises:
@@ -84,6 +86,7 @@ class Scope:
         self.given = catalog.stored_options(options_of(settings.get("options", {})))
         existing = {name for name in _EXISTING if settings.get(name) or name in self.given}
         self.has_existing_nodes, self._has_endpoints = bool(existing), "endpoints" in existing
+        self.has_running_servers = not existing.isdisjoint(_RUNNING)
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
         self.named_faults = tuple(name for name in named_faults if name != "all")

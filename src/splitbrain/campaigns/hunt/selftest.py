@@ -1,6 +1,7 @@
 """``splitbrain selftest``: hunts for each seeded bug of the default system, with no hints.
 
-    store/selftest/<bug>/      the hunt directory for the bug; see ``records``
+    store/selftest/<bug>/           the hunt directory for the bug; see ``records``
+    store/selftest/outside/<bug>/   the same for ``--outside``
 
 A self-test resumes from the previous one. It skips the bugs that were already found, and spends the
 remaining CPU budget of each other bug.
@@ -21,6 +22,7 @@ from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.request import HuntResult, Reporter, Request
 from splitbrain.campaigns.hunt.tasks import LocalWorkers
 from splitbrain.contracts.settings import DEFAULTS
+from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.env.signals import Signals
 from splitbrain.errors import UnknownName
 from splitbrain.results.hunts import Trial
@@ -30,18 +32,31 @@ from splitbrain.runner.pool import jobs_here
 
 @contextmanager
 def hunter(
-    catalogs: Catalogs, reporter: Reporter, jobs: int | None
+    catalogs: Catalogs,
+    reporter: Reporter,
+    jobs: int | None,
+    *,
+    load: tuple[str, ...] = (),
+    outside: bool = False,
 ) -> Iterator[Callable[[str, Request], HuntResult]]:
     """Yield a function that hunts for one bug. All hunts share workers and a signal handler."""
+    options = OutsideOptions.named(outside=True) if outside else {}
     with Signals().campaign() as signals, LocalWorkers(jobs or jobs_here()) as workers:
-        yield lambda bug, request: Hunt(
-            request,
-            configuration=Target((), {"bugs": (bug,)}, catalogs.of(())).configuration,
-            workers=workers,
-            reporter=reporter,
-            catalogs=catalogs,
-            stopped=lambda: signals.count > 0,
-        ).run()
+
+        def hunt(bug: str, request: Request) -> HuntResult:
+            settings = {"bugs": (bug,), "options": options, "load": load}
+            target = Target((), settings, catalogs.of(load))
+            return Hunt(
+                request,
+                configuration=target.configuration,
+                chooser=target.chooser(request.seed),
+                workers=workers,
+                reporter=reporter,
+                catalogs=catalogs,
+                stopped=lambda: signals.count > 0,
+            ).run()
+
+        yield hunt
 
 
 def trial_of(bug: str, knowledge: HuntTotals, limit_s: float) -> Trial:

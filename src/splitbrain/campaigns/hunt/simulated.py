@@ -16,7 +16,12 @@ from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.settings import DEFAULTS
-from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions, TestbedOptions
+from splitbrain.contracts.shared_options import (
+    ConsistencyOptions,
+    OutsideOptions,
+    RunOptions,
+    TestbedOptions,
+)
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.contracts.testbed import TOPOLOGIES
@@ -59,16 +64,35 @@ _WORKLOADS: Mapping[str, int] = {
 
 ``queue`` is excluded, because draining the queue at the end can take as long as twenty other runs.
 """
+_WITHOUT_TIMESTAMPS: Mapping[str, int] = {"append": 14, "bank": 12, "wr": 2, "long-fork": 1}
+"""The weights of the workloads that replace those whose checkers need timestamps."""
 _OWN_WORKLOADS: Mapping[str, Mapping[str, int]] = {
     "minitikv": {"edge": 2, "mysql-front-end": 2, "mongodb-front-end": 2},
 }
 """The additional workloads that test a component of one system, with their weights."""
 _NODES = (3, 3, 3, 3, 4, 4, 4, 4, 5, 5, 5, 1, 2, 6, 7)
+_FEW_NODES = (3, 3, 4)
 _TOPOLOGIES = (*("",) * 7, "3dc")
 _SITE_DELAYS_MS = (1.0, 5.0)
 _CONCURRENCY = (2, 5, 10, 10, 20)
+_FEW_CLIENTS, _MANY_CLIENTS = 5, 10
 _LOCK_CONCURRENCY_MAX = 5
 """Every client must acquire a lock before the run ends, and more clients mean longer waits."""
+_DELAY_OPTIONS = frozenset({
+    "link-jitter-ms", "slow-appliers", "slow-disks", "slow-apply-ms", "slow-commit-ms",
+})  # fmt: skip
+"""These options widen the windows for races, but together they let few operations complete."""
+_LONG_DELAYS_MS: Mapping[str, float] = {
+    "sim-delay-ms": 5.0,
+    "sim-jitter-ms": 25.0,
+    "sim-fsync-ms": 30.0,
+    "slow-apply-ms": 80.0,
+}
+_LONG_DELAY_TIMEOUT_T = 4.0
+_BURST_SIZES = (1, 3, 5)
+_DELAYED, _BUSY, _CALM = "delayed", "busy", "calm"
+"""The styles of runs: faults with many short delays, faults with contention, and only contention."""
+_CALM_T, _CALM_OPERATIONS = 4.0, 120
 _RATES_HZ = (10.0, 20.0, 20.0, 50.0, 100.0)
 """Low rates keep runs cheap. With many workers, some are idle when a fault is injected."""
 _OPERATIONS: Mapping[str, int] = {"kv": 600, "txn": 250}
@@ -134,7 +158,8 @@ def draw_configuration(
     *,
     workloads: Sequence[str] = (),
     system: str = DEFAULTS["system"],
-    near: TestSpec | None = None,
+    outside: bool = False,
+    is_short: bool = False,
 ) -> TestSpec:
     """Draw the configuration for a seed. This is a pure function.
 
@@ -142,17 +167,17 @@ def draw_configuration(
         seed: determines every choice, and is also the seed of the run.
         workloads: the workloads to choose from. If empty, all default workloads that the system
             supports.
-        near: a configuration from which most settings are inherited.
+        outside: the value of the option ``outside``.
+        is_short: whether the run must be cheap: short, with few nodes and clients.
 
     Raises:
         UnknownName: a workload or the system does not exist.
     """
-    inherited = None if near is None else _settings(near, catalog)
-    choices = Choices(Random(seed).child("world"), inherited)
+    choices = Choices(Random(seed).child("world"))
+    spec = bare_spec(seed, system, outside=outside)
     for name in workloads:
         if name not in catalog.workloads:
             raise UnknownName("workload", name, catalog.workloads)
-    spec = TestSpec(workload="", system=system, substrate="sim", seed=seed)
     target = make_system(spec, catalog)
     candidates = workloads or tuple(suitable_workloads(target, spec, catalog))
     if not candidates:
@@ -160,29 +185,29 @@ def draw_configuration(
             f"{system} supports none of the workloads that a hunt runs by default. Name a "
             "workload, as in 'splitbrain hunt WORKLOAD'"
         )
-    spec = msgspec.structs.replace(
+    spec = with_cluster(
         spec,
+        catalog,
         workload=choices.choice("workload", candidates),
-        nodes=tuple(f"n{number + 1}" for number in range(choices.choice("nodes", _NODES))),
-        concurrency=choices.choice("concurrency", _CONCURRENCY),
-        rate_hz=choices.choice("rate", _RATES_HZ),
+        nodes=choices.choice("nodes", _FEW_NODES if is_short else _NODES),
     )
-    workload = make_workload(spec, catalog)
-    spec = msgspec.structs.replace(spec, vocabulary=workload.vocabulary)
-    spec = _with_sites(spec, target, choices)
-    if _takes_locks(spec):
-        concurrency = min(spec.concurrency, _LOCK_CONCURRENCY_MAX)
-        spec = msgspec.structs.replace(spec, concurrency=concurrency)
-    spec = with_checks(
-        _with_options(spec, _draw_options(spec, workload, target, choices)), target
-    )
-    spec = msgspec.structs.replace(
-        spec, nodes=(*spec.nodes, *instruments_of(target).further_nodes(spec))
-    )
+    spec = _with_drawn_settings(spec, catalog, choices)
     election_s = target.timeouts(spec).election_s
-    interval_s = round(choices.choice("interval", _INTERVALS_T) * election_s, 3)
-    time_limit_s = round(choices.choice("time-limit", _LENGTHS_T) * election_s, 3)
-    max_rate_hz = _OPERATIONS.get(spec.vocabulary, 600) / time_limit_s
+    style = choices.choice("style", _styles(spec, is_short=is_short))
+    if style != _DELAYED:
+        spec = _with_contention(spec, choices, election_s, is_short=is_short)
+    if style == _CALM:
+        operations = _CALM_OPERATIONS // 2 if is_short else _CALM_OPERATIONS
+        time_limit_s = round(_CALM_T * election_s, 3)
+        rate_hz = round(operations / time_limit_s, 1)
+        return msgspec.structs.replace(spec, rate_hz=rate_hz, time_limit_s=time_limit_s)
+    spec = _with_options(spec, _schedule_options(target, choices))
+    length_t = choices.choice("time-limit", _LENGTHS_T[:1] if is_short else _LENGTHS_T)
+    interval_t = choices.choice("interval", _INTERVALS_T[:2] if is_short else _INTERVALS_T)
+    interval_s = round(interval_t * election_s, 3)
+    time_limit_s = round(length_t * election_s, 3)
+    operations = _OPERATIONS.get(spec.vocabulary, 600) // (3 if is_short else 1)
+    max_rate_hz = operations / time_limit_s
     return msgspec.structs.replace(
         _with_faults(spec, catalog, target, choices, interval_s),
         rate_hz=min(spec.rate_hz, round(max_rate_hz, 1)),
@@ -191,8 +216,84 @@ def draw_configuration(
     )
 
 
+def bare_spec(seed: int, system: str, *, outside: bool) -> TestSpec:
+    """Return the incomplete spec from which a configuration is built."""
+    options = OutsideOptions.named(outside=True) if outside else {}
+    return TestSpec(workload="", system=system, substrate="sim", seed=seed, options=options)
+
+
+def with_cluster(spec: TestSpec, catalog: Catalog, *, workload: str, nodes: int) -> TestSpec:
+    """Add the workload and the nodes to a bare spec, and leave all other settings unchanged."""
+    spec = msgspec.structs.replace(
+        _with_options(spec, _VERDICT_OPTIONS),
+        workload=workload,
+        nodes=tuple(f"n{number + 1}" for number in range(nodes)),
+    )
+    spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
+    if _takes_locks(spec):  # an idle client might hold the lock
+        spec = _with_options(spec, RunOptions.named(served_clients="work"))
+    return spec
+
+
+def _with_drawn_settings(spec: TestSpec, catalog: Catalog, choices: Choices) -> TestSpec:
+    """Draw the settings of the system, the simulator and the clients, which precede any faults."""
+    target, workload = make_system(spec, catalog), make_workload(spec, catalog)
+    concurrency = choices.choice("concurrency", _CONCURRENCY)
+    if _takes_locks(spec):
+        concurrency = min(concurrency, _LOCK_CONCURRENCY_MAX)
+    spec = msgspec.structs.replace(
+        spec, concurrency=concurrency, rate_hz=choices.choice("rate", _RATES_HZ)
+    )
+    spec = _with_sites(spec, target, choices)
+    return with_system_options(spec, target, _draw_options(spec, workload, target, choices))
+
+
+def with_system_options(
+    spec: TestSpec, target: SystemUnderTest, options: Mapping[str, Scalar]
+) -> TestSpec:
+    """Add options, and the checks and nodes that the system needs with them."""
+    spec = with_checks(_with_options(spec, options), target)
+    return msgspec.structs.replace(
+        spec, nodes=(*spec.nodes, *instruments_of(target).further_nodes(spec))
+    )
+
+
 def _with_options(spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
     return msgspec.structs.replace(spec, options={**spec.options, **options})
+
+
+def _styles(spec: TestSpec, *, is_short: bool) -> tuple[str, ...]:
+    """Return the candidates for the style of a run.
+
+    An invariant detects a bad state at once. From outside, many operations must follow it.
+    """
+    has_races = spec.vocabulary == "txn"
+    if is_short:
+        return (_BUSY, _CALM) if has_races else (_BUSY,)
+    if OutsideOptions.of(spec).outside:
+        return (_DELAYED, _BUSY, _BUSY, _CALM, _CALM) if has_races else (_DELAYED, _BUSY)
+    return (_DELAYED, _DELAYED, _DELAYED, _BUSY)
+
+
+def _with_contention(
+    spec: TestSpec, choices: Choices, election_s: float, *, is_short: bool
+) -> TestSpec:
+    """Replace the many short delays with at most one long one, and start operations in bursts."""
+    dropped = set(_DELAY_OPTIONS)
+    if spec.vocabulary == "txn":  # one lost message would stall all that wait for its locks
+        dropped.add("sim-client-loss")
+    options = {name: value for name, value in spec.options.items() if name not in dropped}
+    options |= RunOptions.named(burst_size=choices.choice("burst", _BURST_SIZES))
+    drawn = spec.builtin_options
+    delays = [] if is_short else [name for name in _LONG_DELAYS_MS if name in drawn]
+    if name := choices.choice("long delay", ("", *delays)):
+        options[name] = _LONG_DELAYS_MS[name]
+        options |= RunOptions.named(op_timeout=round(_LONG_DELAY_TIMEOUT_T * election_s, 3))
+    is_small = is_short or _takes_locks(spec)
+    concurrency = _FEW_CLIENTS if is_small else _MANY_CLIENTS
+    return msgspec.structs.replace(
+        spec, options=options, concurrency=concurrency, rate_hz=max(_RATES_HZ)
+    )
 
 
 def _with_sites(spec: TestSpec, target: SystemUnderTest, choices: Choices) -> TestSpec:
@@ -213,29 +314,31 @@ def _takes_locks(spec: TestSpec) -> bool:
 def _draw_options(
     spec: TestSpec, workload: Workload, target: SystemUnderTest, choices: Choices
 ) -> dict[str, Scalar]:
-    """Draw the options of the system, the trigger points, the simulator and the workload."""
-    options = dict(draw_options(target, spec, choices))
-    if trigger_point_names(instruments_of(target).places):
+    """Draw the options of the system, the simulator and the workload."""
+    options = {**draw_hunt_options(spec.nodes, choices), **draw_options(target, spec, choices)}
+    has_read_modes = ConsistencyOptions.given(options).read_from is not None
+    has_stale_reads = workload.stale and has_read_modes and target.driver.timestamps
+    if has_stale_reads and choices.choice("stale", (0, 0, 1)):
+        options |= ConsistencyOptions.named(read_from="stale")
+        options |= StalenessOptions.named(staleness_bound=_STALENESS_BOUND_S)
+    for name, values in _CLIENT_OPTIONS.get(spec.vocabulary, {}).items():
+        options |= {name: choices.choice(name, values)}
+    return options
+
+
+def _schedule_options(target: SystemUnderTest, choices: Choices) -> dict[str, Scalar]:
+    """Draw how random faults overlap, and the trigger points that they wait for."""
+    options = RotationOptions.named(rotation=choices.choice("rotation", _ROTATIONS))
+    places = instruments_of(target).places
+    if trigger_point_names(places):
         share = choices.choice("moments", _TRIGGERED_FRACTIONS)
         options |= TriggerOptions.named(moments=share)
-        halfway_triggers = [
-            name for name, point in instruments_of(target).places.items() if point.halfway
-        ]
+        halfway_triggers = [name for name, point in places.items() if point.halfway]
         max_triggers = choices.choice("halfway", _HALFWAY_COUNTS)
         if share and max_triggers and halfway_triggers:
             at = choices.sample("at", halfway_triggers, 1, max_triggers)
             options |= TriggerOptions.named(at=",".join(at))
-    has_read_modes = ConsistencyOptions.given(options).read_from is not None
-    if workload.stale and has_read_modes and choices.choice("stale", (0, 0, 1)):
-        options |= ConsistencyOptions.named(read_from="stale")
-        options |= StalenessOptions.named(staleness_bound=_STALENESS_BOUND_S)
-    options |= draw_hunt_options(spec.nodes, choices)
-    for name, values in _CLIENT_OPTIONS.get(spec.vocabulary, {}).items():
-        options |= {name: choices.choice(name, values)}
-    if _takes_locks(spec):  # an idle client might hold the lock
-        options |= RunOptions.named(served_clients="work")
-    rotation = RotationOptions.named(rotation=choices.choice("rotation", _ROTATIONS))
-    return {**rotation, **_VERDICT_OPTIONS, **options}
+    return options
 
 
 def _with_faults(
@@ -339,7 +442,8 @@ def suitable_workloads(
 ) -> Iterator[str]:
     """Yield each default workload that the system can run, repeated according to its weight."""
     spec = msgspec.structs.replace(spec, timestamps=system.driver.timestamps)
-    for name, weight in _WORKLOADS.items():
+    weights = {**_WORKLOADS, **({} if spec.timestamps else _WITHOUT_TIMESTAMPS)}
+    for name, weight in weights.items():
         if name not in system.vocabularies:
             try:
                 workload = make_workload(msgspec.structs.replace(spec, workload=name), catalog)
@@ -355,25 +459,3 @@ def suitable_workloads(
                 system, msgspec.structs.replace(spec, workload=name, vocabulary="txn")
             )
             yield from (name,) * weight
-
-
-def _settings(spec: TestSpec, catalog: Catalog) -> Mapping[str, object]:
-    """Return a configuration's settings, under the names that ``draw_configuration`` uses.
-
-    A derived configuration redraws most of its faults, its timeouts and its slow nodes. This keeps
-    a short hunt varied, and inheriting those settings does not find more bugs.
-    """
-    system = make_system(spec, catalog)
-    election_s = system.timeouts(spec).election_s
-    return {
-        **spec.options,
-        "workload": spec.workload,
-        "nodes": len(spec.nodes) - len(instruments_of(system).further_nodes(spec)),
-        "topology": spec.topology,
-        "concurrency": spec.concurrency,
-        "rate": spec.rate_hz,
-        **dict.fromkeys(_FAULTS, spec.nemesis),
-        "at": TriggerOptions.of(spec).at or (),
-        "time-limit": round(spec.time_limit_s / election_s, 2),
-        "interval": round((spec.nemesis_interval_s or 0.0) / election_s, 2),
-    }

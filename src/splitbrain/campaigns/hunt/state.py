@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from itertools import count
 
@@ -22,6 +22,7 @@ class HuntState:
         own: the results of this hunt.
         total: the results of all hunts in the directory, including this one.
         retries: findings from earlier hunts, by the number of the task that retries them.
+        client_crashes: the number of runs in which a client crashed, by its description.
         save_error: why the last ``save`` failed, or "".
     """
 
@@ -34,6 +35,7 @@ class HuntState:
         self.total = self.records.add(HuntTotals())
         self.own = self._unsaved = HuntTotals()
         self.broken_runs = 0
+        self.client_crashes: Counter[str] = Counter()
         self.save_error = ""
         self.queue: deque[Task] = deque()
         self.retries: dict[int, Finding] = {}
@@ -48,10 +50,19 @@ class HuntState:
     def next_number(self) -> int:
         return next(self._numbers)
 
-    def make_run(self, spec: TestSpec, *, report: bool = False, alone: bool = False) -> Run:
+    def make_run(
+        self,
+        spec: TestSpec,
+        *,
+        report: bool = False,
+        alone: bool = False,
+        ends_early: bool = False,
+    ) -> Run:
         """Create a ``Run`` task. Runs on real nodes always get a run directory."""
         store = str(self.records.runs) if report or spec.substrate != "sim" else ""
-        return Run(self.next_number(), spec, store, alone, self.request.stop_on_anomaly)
+        return Run(
+            self.next_number(), spec, store, alone, ends_early or self.request.stop_on_anomaly
+        )
 
     def retry(self, finding: Finding, spec: TestSpec, *, report: bool = False) -> None:
         """Queue a run that shows whether the finding of an earlier hunt still occurs."""

@@ -20,7 +20,7 @@ import signal
 import sys
 import sysconfig
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from types import FrameType
 from typing import ClassVar, Protocol
@@ -29,25 +29,27 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.determinism import nondeterminism_of
-from splitbrain.campaigns.hunt.findings import finding_of
+from splitbrain.campaigns.hunt.evidence import Evidence, evidence_of
+from splitbrain.campaigns.hunt.node_runs import (
+    check_abandoned_run,
+    run_on_nodes,
+    shrink_finding,
+)
 from splitbrain.campaigns.hunt.observations import Observation, Observer, history_observation
-from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
-from splitbrain.campaigns.shrink.configuration import shrink_configuration
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_spec, write_small_run
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
+from splitbrain.env.native_crash import ClientCrash, crash_error
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, Unsupported, error_with_origin
-from splitbrain.harness.driver import Progress
-from splitbrain.results.hunts import Cause, Shrunk
-from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.results.hunts import Finding, Shrunk
+from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.pool import WorkerExit, WorkerPool
-from splitbrain.runner.report import write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
-from splitbrain.runner.run import BrokenRun, check_unfinished, run
+from splitbrain.runner.run import BrokenRun, run
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.substrates.sim.python.overload import Overloaded, stopping_overloads
 from splitbrain.substrates.sim.python.preloads import observing_imports
@@ -63,7 +65,8 @@ class Run(msgspec.Struct, frozen=True):
         store: the results directory, on the machine that runs the hunt. If empty, the run writes no
             files.
         alone: whether no other run may use the machine at the same time.
-        stop_on_anomaly: stop at the first violation.
+        stop_on_anomaly: on real nodes, end the main phase soon after the first violation.
+        later: further specs, which run on the same cluster if they can.
     """
 
     number: int
@@ -71,6 +74,7 @@ class Run(msgspec.Struct, frozen=True):
     store: str = ""
     alone: bool = False
     stop_on_anomaly: bool = False
+    later: tuple[TestSpec, ...] = ()
 
 
 class Shrink(msgspec.Struct, frozen=True):
@@ -105,7 +109,7 @@ class ShrinkConfiguration(msgspec.Struct, frozen=True):
 
     number: int
     first: RunResult
-    cause: Cause
+    finding: Finding
     seconds: float
     store: str
     fixed: frozenset[str]
@@ -134,13 +138,21 @@ class Reply(msgspec.Struct, frozen=True):
             ``RunTwice`` and a ``SmallRun`` for the other tasks. It is a ``BrokenRun`` if the task
             raised an error, and None if a remote worker was lost.
         processor_s: the CPU time that the task took, including that of its child processes.
-        observation: the summary of a finished run on real nodes, or of a simulated program.
+        observation: the summary of a finished run, unless it was simulated with a report.
+        evidence: the evidence for each kind of anomaly in the run.
+        client_crash: a description of the crash of a client that ended the run, or "".
+        later: the replies for those of ``Run.later`` that ran. Each value is a ``RunResult``.
+        has_prefixed_keys: whether only a prefix kept the run's keys apart from those of other runs.
     """
 
     number: int
     value: RunResult | Shrunk | SmallRun | str | BrokenRun | None
     processor_s: float = 0.0
     observation: Observation | None = None
+    evidence: Mapping[str, Evidence] = {}
+    client_crash: str = ""
+    later: tuple[Reply, ...] = ()
+    has_prefixed_keys: bool = False
 
 
 class HangingRun(BaseException):
@@ -153,11 +165,19 @@ def perform(
     *,
     signals: Signals | None = None,
     observer: Observer | None = None,
+    prepare: Callable[[Test], Test] = lambda test: test,
+    on_shrunk: Callable[[Shrunk], None] = lambda _: None,
 ) -> Reply:
-    """Execute a task in the main thread. Only real nodes use ``signals`` and ``observer``."""
+    """Execute a task in the main thread. Only real nodes use the keyword arguments.
+
+    Args:
+        prepare: may change the test of a ``Run`` before it starts.
+        on_shrunk: called with the progress of a ``ShrinkConfiguration``.
+    """
     began_s = _processor_s()
     value: RunResult | Shrunk | SmallRun | str | BrokenRun
     observer, observation = observer or Observer(), None
+    evidence: Mapping[str, Evidence] = {}
     try:
         catalog = catalogs.of(task.spec.load)
         if isinstance(task, Shrink):
@@ -165,24 +185,43 @@ def perform(
         elif isinstance(task, Report):
             value = write_small_run(task.small, task.kind, catalog, Path(task.store))
         elif isinstance(task, ShrinkConfiguration):
-            value = _shrink_configuration(task, catalog, signals)
+            value = shrink_finding(
+                task.first,
+                task.finding,
+                catalog,
+                Path(task.store),
+                seconds=task.seconds,
+                fixed=task.fixed,
+                signals=signals,
+                progress=on_shrunk,
+            )
         elif isinstance(task, RunTwice):
             with _limit_processor_time(2 * _RUN_CPU_S), stopping_overloads():
                 value = nondeterminism_of(task.spec, catalog)
         elif task.spec.substrate != "sim":
-            value, observation = _run_on_nodes(task, catalog, observer, signals)
+            value, observation = run_on_nodes(
+                prepare(resolve(task.spec, catalog)),
+                catalog,
+                Path(task.store),
+                observer,
+                signals,
+                end_on_anomaly=task.stop_on_anomaly,
+            )
         elif task.store:
-            value = run(task.spec, catalog, store=Path(task.store)).portable()
+            value = run(task.spec, catalog, store=Path(task.store))
         else:
             with _limit_processor_time(_RUN_CPU_S), stopping_overloads():
                 value, observation = _simulate(task.spec, catalog)
-        if isinstance(value, SmallRun):
+        if isinstance(value, RunResult):
+            evidence, value = evidence_of(value, catalog), value.portable()
+        elif isinstance(value, SmallRun):
+            evidence = evidence_of(value.finished, catalog)
             value = msgspec.structs.replace(value, finished=value.finished.portable())
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
         value = msgspec.structs.replace(broken_run(error), directory=observer.directory)
         if isinstance(error, Unsupported) and task.spec.substrate == "sim":
             value = msgspec.structs.replace(value, sentence=str(error))
-    return Reply(task.number, value, _processor_s() - began_s, observation)
+    return Reply(task.number, value, _processor_s() - began_s, observation, evidence)
 
 
 def _processor_s() -> float:
@@ -190,46 +229,18 @@ def _processor_s() -> float:
     return cpu_s() + children.ru_utime + children.ru_stime
 
 
-def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation | None]:
-    """Run a spec in memory. Only the run of a program is summarized."""
+def _simulate(spec: TestSpec, catalog: Catalog) -> tuple[RunResult, Observation]:
+    """Run a spec in memory, and summarize the run."""
     test = resolve(spec, catalog)
     with observing_imports() as imports:
         result = run(test, catalog, store=None, check_after=(Overloaded,))
     assert result.in_memory is not None
-    if not capabilities_of(test.system).has_program:
-        return result.portable(), None
     observation = history_observation(result.in_memory)
+    if not capabilities_of(test.system).has_program:  # its workloads are known to work
+        return result, msgspec.structs.replace(observation, obstacle="", unimplemented="")
     if spec.options.keys().isdisjoint(PythonOptions.named(sim_preload=None)):
         observation = msgspec.structs.replace(observation, preloads=imports.preloads())
-    return result.portable(), observation
-
-
-def _run_on_nodes(
-    task: Run,
-    catalog: Catalog,
-    observer: Observer,
-    signals: Signals | None,
-) -> tuple[RunResult, Observation]:
-    """Run a spec and observe it."""
-    test = resolve(task.spec, catalog)
-    recovery = RecoveryWatch(test.spec.concurrency, test.workload.answers)
-
-    def stop_reason(state: Progress) -> str:
-        assert observer.directory is not None
-        return recovery.stop_reason(state, observer.directory)
-
-    result = run(
-        test,
-        catalog,
-        store=Path(task.store),
-        progress=observer.progress,
-        signals=signals,
-        on_directory=observer.on_directory,
-        report=False,
-        stop_on_anomaly=task.stop_on_anomaly,
-        stop_when=stop_reason,
-    )
-    return _observed(result, test, catalog, observer)
+    return result, observation
 
 
 def check_abandoned(task: Run, catalogs: Catalogs, directory: Path, stall_s: float) -> Reply:
@@ -237,49 +248,17 @@ def check_abandoned(task: Run, catalogs: Catalogs, directory: Path, stall_s: flo
     began_s = _processor_s()
     try:
         catalog = catalogs.of(task.spec.load)
-        test = resolve(task.spec, catalog)
-        result = check_unfinished(directory, test, catalog)
-        result, observation = _observed(result, test, catalog, Observer(stall_s))
+        result, observation = check_abandoned_run(task.spec, catalog, directory, stall_s)
+        evidence = evidence_of(result, catalog)
     except (Exception, SystemExit) as error:  # noqa: BLE001  # the run's own error may recur
         return Reply(task.number, broken_run(error))
-    return Reply(task.number, result, _processor_s() - began_s, observation)
-
-
-def _observed(
-    result: RunResult, test: Test, catalog: Catalog, observer: Observer
-) -> tuple[RunResult, Observation]:
-    """Summarize a checked run. Only a run that failed gets a report."""
-    recording = result.in_memory
-    assert recording is not None
-    if finding_of(result, test.spec) is not None:
-        report = recording.path / "report.html"
-        write_run_report(recording, result.result, parts_of(recording.spec, catalog), report)
-    return result.portable(), observer.observation(test, recording)
-
-
-def _shrink_configuration(
-    task: ShrinkConfiguration, catalog: Catalog, signals: Signals | None
-) -> SmallRun:
-    def fails(result: RunResult) -> bool:
-        finding = finding_of(result, result.spec)
-        return finding is not None and (
-            finding.cause == task.cause
-            or (not task.cause.detail and task.cause.kind in result.kinds)
-        )
-
-    return shrink_configuration(
-        task.first,
-        fails,
-        task.cause.kind,
-        catalog,
-        Path(task.store),
-        seconds=task.seconds,
-        fixed=task.fixed,
-        signals=signals,
-    )
+    processor_s = _processor_s() - began_s
+    return Reply(task.number, result.portable(), processor_s, observation, evidence)
 
 
 def broken_run(error: BaseException) -> BrokenRun:
+    if isinstance(error, ClientCrash):
+        return BrokenRun.of(error, str(error))
     return BrokenRun.of(error, error_with_origin(error))
 
 
@@ -359,7 +338,7 @@ class LocalWorkers(WorkerPool[int]):
         replies = []
         for number, reply in self.results(timeout_s):
             if isinstance(reply, WorkerExit):
-                error = HostError(
+                error = crash_error(reply.crash_report) or HostError(
                     f"the worker process for this run exited unexpectedly ({reply.reason})"
                 )
                 reply = Reply(number, broken_run(error))

@@ -2,7 +2,7 @@
 
 A failure that depends on timing rarely recurs with the same schedule, but it does recur with the
 same kinds of faults and load. Every run here therefore has a new seed, and the resulting command
-has none.
+has none. Only a single play of a fault sequence keeps its seed, which selects its steps.
 
 The search keeps a configuration because it failed, so its runs overstate the failure rate. The rate
 is measured in separate runs after the search.
@@ -18,8 +18,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from splitbrain.campaigns.shrink.anomalies import anomalies_named
 from splitbrain.campaigns.shrink.execution import SmallRun, with_test
 from splitbrain.campaigns.shrink.flaky_search import FlakySearch
+from splitbrain.campaigns.shrink.plays import is_single_play
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import size_of
 from splitbrain.checkers.bands import phase_marks
@@ -28,7 +30,6 @@ from splitbrain.env.random import Random
 from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.nemesis.sequence_options import SequenceOptions
-from splitbrain.results.anomalies import findings
 from splitbrain.results.bands import bands_of
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.plays import plays_of, suspect_of
@@ -56,6 +57,7 @@ def shrink_configuration(
     seconds: float,
     fixed: frozenset[str],
     signals: Signals | None,
+    progress: Callable[[Shrunk], None] = lambda _: None,
 ) -> SmallRun:
     """Return a failed run of the smallest configuration found, with its pytest file.
 
@@ -71,9 +73,10 @@ def shrink_configuration(
         seconds: the wall-clock time limit. No run starts unless it is expected to end in time.
         fixed: the options that must be kept.
         signals: ends the search when it receives a signal.
+        progress: called several times per second with the smallest failed run so far.
     """
     shrinker = ConfigurationShrinker(
-        first, fails, kind, catalog, store, seconds=seconds, signals=signals
+        first, fails, kind, catalog, store, seconds=seconds, signals=signals, progress=progress
     )
     shrinker.shrink(fixed)
     return shrinker.small_run()
@@ -81,9 +84,6 @@ def shrink_configuration(
 
 class ConfigurationShrinker:
     """Performs the runs of ``shrink_configuration``, which describes the arguments.
-
-    Args:
-        progress: called several times per second with the smallest failed run so far.
 
     Attributes:
         smallest: a failed run of the smallest configuration so far.
@@ -106,7 +106,12 @@ class ConfigurationShrinker:
         self._limit_s, self._signals, self._progress = seconds, signals, progress
         self._began_s = time.monotonic()
         self._seeds = Random(first.seed).stream("shrink")
-        self._overhead_s = max(0.0, first.seconds - self._main_s(first.spec))
+        self._keeps_seed = is_single_play(first.spec)
+        # The first run may have ended early, at its anomaly.
+        marks = phase_marks(first.history)
+        first_main_s = (marks.get("heal", first.seconds * 1e9) - marks.get("main", 0)) / 1e9
+        self._play_s = first_main_s / max(1, len(plays_of(first.history)))
+        self._overhead_s = max(0.0, first.seconds - first_main_s)
         """The expected duration of a run, apart from its main phase."""
         self._size = size_of(first, first.spec)
         self._directories: list[Path] = []
@@ -123,7 +128,9 @@ class ConfigurationShrinker:
 
     def small_run(self) -> SmallRun:
         """Write the pytest file, and return the result."""
-        command = self.smallest.again.removesuffix(f" --seed {self.smallest.seed}")
+        command = self.smallest.again
+        if not self._keeps_seed:
+            command = command.removesuffix(f" --seed {self.smallest.seed}")
         return with_test(
             self._shrunk(),
             self._kind,
@@ -131,7 +138,7 @@ class ConfigurationShrinker:
             replace(self.smallest, again=command),
             failed=self._failed,
             tried=self._tried,
-            seeded=False,
+            seeded=self._keeps_seed,
         )
 
     def _search(self, fixed: frozenset[str], measured_runs: int) -> TestSpec:
@@ -166,17 +173,18 @@ class ConfigurationShrinker:
 
     def _main_s(self, spec: TestSpec) -> float:
         """Estimate the length of the main phase, which ends early after a number of rounds."""
-        if not (spec.sequences and SequenceOptions.of(spec).sequence_rounds):
+        rounds = SequenceOptions.of(spec).sequence_rounds
+        if not (spec.sequences and rounds):
             return spec.time_limit_s
-        first, marks = self._first, phase_marks(self._first.history)
-        played_s = (marks.get("heal", first.seconds * 1e9) - marks.get("main", 0)) / 1e9
-        return played_s * len(spec.sequences) / len(first.spec.sequences)
+        return self._play_s * rounds * len(spec.sequences)
 
     def _suspect(self) -> str:
         """Return the name of the sequence that probably led to the first failure, or ""."""
         history = self._first.history
         plays = plays_of(history)
-        for _, anomaly in findings(self._first.result)[:1] if plays else ():
+        anomalies = anomalies_named(self._kind, self._first.result)
+        if plays and anomalies:
+            anomaly = anomalies[0]
             if suspect := suspect_of(anomaly, history, plays, bands_of(history)):
                 return suspect.play.sequence
         return plays[-1].sequence if plays else ""  # no play follows once a cluster is stuck
@@ -190,7 +198,7 @@ class ConfigurationShrinker:
         )
 
     def _run(self, spec: TestSpec, *, measures: bool) -> bool | None:
-        """Run a spec with a new seed. Return whether it failed, or None if it ended with an error.
+        """Run a spec. Return whether it failed, or None if it ended with an error.
 
         Raises:
             KeyboardInterrupt: a signal ended the run.
@@ -200,7 +208,7 @@ class ConfigurationShrinker:
         began_s = time.monotonic()
         try:
             result = run(
-                replace(spec, seed=self._seeds.choice(_SEEDS)),
+                spec if self._keeps_seed else replace(spec, seed=self._seeds.choice(_SEEDS)),
                 self._catalog,
                 store=self._store,
                 progress=lambda _state: self._progress(self._shrunk()),

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from splitbrain.campaigns.shrink.anomalies import anomalies_named
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import Search
@@ -70,9 +71,8 @@ def shrink_spec(
 def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) -> SmallRun:
     """Run a shrunk simulated test, and write its run directory, report and pytest file."""
     finished = run(shrunk.spec, catalog, store=store)
-    return with_test(
-        shrunk, kind, catalog, finished, failed=int(kind in finished.kinds), tried=1
-    )
+    has_failed = bool(anomalies_named(kind, finished.result))
+    return with_test(shrunk, kind, catalog, finished, failed=int(has_failed), tried=1)
 
 
 def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:

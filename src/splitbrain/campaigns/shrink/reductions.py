@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from msgspec.structs import replace
 
 from splitbrain.campaigns.shrink.flaky_search import Reduction
+from splitbrain.campaigns.shrink.plays import with_sequences
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.choices import Choices
@@ -26,11 +27,10 @@ from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
+from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.trigger_points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import resolve
-from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.sim.knobs import KnobOptions, SimOptions
@@ -248,20 +248,10 @@ class Reductions:
         return replace(smaller, nodes=(*nodes, *further_nodes))
 
     def _without_sequences(self, spec: TestSpec, removed: Sequence[object]) -> TestSpec:
-        """Remove sequences, with their crash points and the faults that the others do not use."""
         names = tuple(name for name in spec.sequences if name not in removed)
         if not names:
             raise RequestError("the smaller test has no sequence left")
-        tried = SequenceOptions.of(spec).crash_points
-        points = crash_points_text({name: tried[name] for name in names})
-        option = SequenceOptions.named(tried_crash_points=points)
-        options = {name: value for name, value in spec.options.items() if name not in option}
-        return replace(
-            spec,
-            sequences=names,
-            nemesis=SequenceSupport(spec, self._catalog, all_withstood=False).faults_for(names),
-            options={**options, **option} if points else options,
-        )
+        return with_sequences(spec, names, SequenceOptions.of(spec).crash_points, self._catalog)
 
     def permits_script(self, spec: TestSpec) -> bool:
         """Whether a failure of a smaller simulated test would still be a bug in the program.

@@ -22,6 +22,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from splitbrain.campaigns.shrink.anomalies import anomalies_named
 from splitbrain.campaigns.shrink.spec import (
     at_recorded_events,
     faults_of,
@@ -45,7 +46,7 @@ from splitbrain.campaigns.shrink.spec import (
 )
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.plays import plays
-from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
@@ -71,6 +72,7 @@ _BRIEF_FRACTION = 0.15
 _DEFAULT = TestSpec(workload="")
 _KEPT_OPTIONS = (
     *RunOptions.named(check=None, answered_share=None),
+    *OutsideOptions.named(outside=None),
     *PythonOptions.named(sim_version=None, sim_preload=None, sim_stalls=None),
 )
 """Options that are never removed.
@@ -178,7 +180,7 @@ class Search:
         return run if self.has_anomaly(run) else None
 
     def has_anomaly(self, run: RunResult) -> bool:
-        return run.invalid and self._kind in run.kinds
+        return run.invalid and bool(anomalies_named(self._kind, run.result))
 
     @property
     def elapsed_s(self) -> float:
@@ -320,8 +322,7 @@ class Search:
 
     def evidence(self) -> tuple[int, ...]:
         """Return the history indexes of the anomaly's events."""
-        anomalies = self.run.result.evidence
-        return next(anomaly.ops for anomaly in anomalies if anomaly.kind == self._kind)
+        return anomalies_named(self._kind, self.run.result)[0].ops
 
     def _with_operations(self, operations: Iterable[ScriptedOperation]) -> TestSpec:
         return replace(self.spec, operations=tuple(operations))

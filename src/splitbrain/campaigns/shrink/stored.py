@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from splitbrain.campaigns.replay import stored_catalog, stored_run
+from splitbrain.campaigns.shrink.anomalies import anomalies_named, names_in
 from splitbrain.campaigns.shrink.configuration import ConfigurationShrinker
 from splitbrain.campaigns.shrink.execution import (
     SmallRun,
@@ -17,7 +18,6 @@ from splitbrain.campaigns.shrink.search import SearchOnNodes
 from splitbrain.campaigns.shrink.spec import repeated_spec
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.errors import CannotError, RequestError
-from splitbrain.results.anomalies import findings
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog, parts_of
@@ -34,6 +34,7 @@ def shrink_run(
     seconds: float,
     attempts: int,
     progress: Callable[[Shrunk | None], None],
+    kind: str = "",
 ) -> SmallRun:
     """Shrink a stored run, and write the shrunk run and a pytest file.
 
@@ -48,6 +49,7 @@ def shrink_run(
             of runs that measure the failure rate.
         progress: called with the smallest test so far. On real nodes, it is called with None until
             the anomaly has been reproduced.
+        kind: the kind of anomaly that the smaller test must have. The default is the most harmful.
 
     Raises:
         RequestError: the directory does not contain a run, or the run's verdict is not invalid.
@@ -61,7 +63,12 @@ def shrink_run(
             f"{directory}: the verdict is {result.verdict}, so there is nothing to shrink. "
             "Only an invalid run can be shrunk"
         )
-    kind = findings(result)[0].anomaly.kind
+    if kind and not anomalies_named(kind, result):
+        raise RequestError(
+            f"{directory}: the run has no anomaly of the kind {kind!r}. Choose --kind from "
+            f"{', '.join(names_in(result))}"
+        )
+    kind = kind or names_in(result)[0]
     if spec.substrate == "sim":
         shrunk = shrink_spec(spec, kind, catalog, seconds=seconds, progress=progress)
         return write_small_run(shrunk, kind, catalog, store)

@@ -44,6 +44,14 @@ class Bypass(NamedTuple):
     route: str
 
 
+class LocalProgram(NamedTuple):
+    """A program that shares this machine's files and ports, with those that are reserved for it."""
+
+    pids: Collection[int]
+    ports: Collection[int]
+    data_dir: str
+
+
 class Application(Protocol):
     """An application whose calls go through a proxy. The methods run on the sweep's event loop.
 
@@ -52,27 +60,54 @@ class Application(Protocol):
         services: the nodes of each service.
         programs: the nodes that run the application's own code, and start afresh in each attempt.
         protected: the services whose calls get no faults.
+        passive: the services that are declared to work only while they handle a request.
         links: the caller's node (or ``client``) and the callee's node of each link of the proxy.
             This and the following attributes are available after ``open``.
+        setups: the services whose setup runs in each attempt.
+        volatile: the servers whose data a snapshot may not hold.
+        has_snapshot: whether ``save_snapshot`` has succeeded.
     """
 
     spec: TestSpec
     services: Mapping[str, tuple[str, ...]]
     programs: tuple[str, ...]
     protected: frozenset[str]
+    passive: frozenset[str]
     links: Mapping[str, tuple[str, str]]
+    setups: frozenset[str]
+    volatile: frozenset[str]
+    has_snapshot: bool
     proxies: Proxies
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         """Start the proxy and the servers, and save their data. Logs go to ``logs/NODE.log``."""
 
-    async def start(self, starter: Starter, *, may_preload: bool) -> None:
+    async def start(
+        self,
+        starter: Starter,
+        *,
+        may_preload: bool,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
         """Start the programs for an attempt, with the saved data. Their calls must be released.
 
         Args:
             starter: starts each service of programs, once those that it depends on are ready.
             may_preload: whether this attempt may take shortcuts to start and restart programs.
+            from_snapshot: whether to restore the snapshot, instead of the data that ``open`` saved.
+            omitted_setups: the ``setups`` that do not run. Services that wait for them do not start.
         """
+
+    async def save_snapshot(self) -> None:
+        """Shut the programs down, and save all data as a second state. ``stop`` must follow.
+
+        Raises:
+            CannotError: that is impossible. The data that ``open`` saved can still be restored.
+        """
+
+    def has_files(self, node: str) -> bool:
+        """Return whether a program or a setup may have stored files that are meant to last."""
 
     async def stop(self) -> None:
         """Kill the programs at the end of an attempt."""
@@ -86,8 +121,11 @@ class Application(Protocol):
     def ready_s(self, node: str) -> float:
         """Return how long a program may take to become ready."""
 
-    async def is_listening(self, node: str) -> bool | None:
-        """Return whether a program accepts connections, or None if it has no port."""
+    async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
+        """Return whether a program accepts connections, or None if it has no port.
+
+        One that ``is_migrating`` may open a port however late.
+        """
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
         """Return whether any of these nodes is computing, or waits for a CPU or the disk."""
@@ -97,6 +135,9 @@ class Application(Protocol):
 
         That is each connection that was opened, or on which the caller sent data, in that time.
         """
+
+    def local_programs(self) -> Sequence[LocalProgram]:
+        """Return the programs that do not run in containers."""
 
     def remarks(self) -> Sequence[tuple[str, str]]:
         """Return the labels and texts of the lines that the verdict must have, such as the roles."""

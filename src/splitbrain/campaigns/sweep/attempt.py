@@ -6,24 +6,28 @@ import asyncio
 import itertools
 import re
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 from splitbrain.campaigns.sweep.application import Application, Bypass
 from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule, Step
 from splitbrain.campaigns.sweep.faults import Faults
-from splitbrain.campaigns.sweep.programs import POLL_S, Programs
+from splitbrain.campaigns.sweep.passivity import Passivity
+from splitbrain.campaigns.sweep.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.quiet import Quiet
 from splitbrain.campaigns.sweep.race import Race
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.snapshot import Start, objection_to_start, saves_work
 from splitbrain.campaigns.sweep.startup import Startup
-from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.campaigns.sweep.traffic import Habits, Traffic, UsualStart
 from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
+from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
 from splitbrain.nemesis.call_points import Point
+from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
 _HUNG_S: Final = 30.0
@@ -43,11 +47,36 @@ class Study(NamedTuple):
     pauses_s: Sequence[float] = ()
 
 
+class NextAttempt(NamedTuple):
+    """An attempt that the search has chosen.
+
+    Attributes:
+        origin: ``first-start`` forbids the snapshot. ``cheapest`` is for the very first attempt: if
+            its start is costly, it saves the snapshot at once, and runs the test from that.
+    """
+
+    schedule: Schedule
+    purpose: Purpose
+    study: Study | None = None
+    origin: Literal["usual", "first-start", "cheapest"] = "usual"
+
+    @property
+    def allows_snapshot(self) -> bool:
+        """A failure is confirmed after a first start, so that a snapshot cannot cause a false alarm."""
+        is_first = self.origin == "first-start" or self.purpose == "confirmation"
+        return not (is_first or self.schedule.is_startup)
+
+    @property
+    def is_repetition(self) -> bool:
+        """Whether it repeats an attempt that has not passed. It then takes no shortcuts."""
+        return self.purpose in ("retry", "confirmation")
+
+
 class Attempt:
     """The state of one attempt.
 
     Args:
-        recorded: is passed to ``Quiet``, like ``is_patient``.
+        recorded: is passed to ``Quiet``.
 
     Attributes:
         ops: the history so far.
@@ -56,6 +85,10 @@ class Attempt:
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
         bypasses: what has bypassed the proxy in the phases ``startup``, ``idle`` and ``test``.
         plumbing: how many exchanges were not calls.
+        own_start: what the programs have done until ``ready_ns``.
+        is_from_snapshot: whether the programs have started from the snapshot.
+        saved_start: the first start from which this attempt has saved the snapshot, if it has.
+        launched_ns: when the data had been reset, and the first program was launched.
         ready_ns: when the application was ready for the test.
     """
 
@@ -64,20 +97,28 @@ class Attempt:
         application: Application,
         settings: SweepSettings,
         habits: Habits,
-        schedule: Schedule,
+        request: NextAttempt,
         *,
         recorded: Mapping[Point, Observed],
-        is_patient: bool,
-        study: Study | None,
     ) -> None:
-        self.application, self.settings, self.schedule = application, settings, schedule
-        self._habits, self._study = habits, study
+        self._request, self._recorded = request, recorded
+        self.application, self.settings, self.schedule = application, settings, request.schedule
+        self._habits, self._study = habits, request.study
+        self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
+        self.is_from_snapshot = self._may_preload = False
+        self.saved_start: Start | None = None
+        self._begin(habits.first_start)
+
+    def _begin(self, usual: UsualStart) -> None:
+        """Create everything that belongs to one start of the application. The clock begins again."""
+        application, settings, habits = self.application, self.settings, self._habits
+        schedule, request = self.schedule, self._request
         self.ops: list[Op] = []
         self.choices: list[Choice] = []
         self.traffic = Traffic(
-            application, habits, time.monotonic_ns(), is_learning=bool(study)
+            application, habits, time.monotonic_ns(), is_learning=bool(self._study)
         )
-        self.programs = Programs(application, habits, self.traffic, self._on_exit)
+        self.programs = Programs(application, usual, self.traffic, self._on_exit)
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
         )
@@ -89,22 +130,27 @@ class Attempt:
             stall_s=settings.stall_s,
             record=partial(self.record, NEMESIS, "info"),
         )
+        recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
+        self._startup = Startup(
+            application, self.programs, self.faults, self.traffic, usual, recovery_s=recovery_s
+        )
+        self.passivity = Passivity(application, self.traffic)
         self.quiet = Quiet(
             application,
             settings,
             self.traffic,
             self.programs,
             self.faults,
-            recorded=recorded,
-            is_patient=is_patient,
+            self.passivity,
+            recorded=self._recorded,
+            is_patient=request.purpose != "confirmation",
         )
         self.processes = itertools.count(1)
         self.has_raced = False
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
         self.gaps_s: list[float] = []
-        self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
-        self.plumbing = self.ready_ns = self.ended_ns = 0
+        self.plumbing = self.launched_ns = self.ready_ns = self.ended_ns = 0
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
         self._misplaced: list[Step] = []
@@ -132,9 +178,77 @@ class Attempt:
     def _on_exit(self, node: str) -> None:
         self.record(NEMESIS, "info", EXITED, {"node": node})
 
-    async def start(self, *, is_repetition: bool, may_preload: bool) -> None:
+    async def start(self, *, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
+        self._may_preload, habits = may_preload, self._habits
+        if self._request.allows_snapshot and habits.snapshot.state != "unused":
+            await self._start_from_snapshot()
+        else:
+            await self._launch(habits.first_start)
+            may_save = self._request.origin == "cheapest" and not self.application.setups
+            if may_save and self.own_start.is_costly:
+                habits.snapshot.state = "trial"
+                await self._start_from_snapshot()
+        self._supervisor.append(start_task(self._supervise()))
+        if self._study and self.application.programs:
+            await self._watch_idle_calls(self._study.idle_s)
+
+    async def _start_from_snapshot(self) -> None:
+        """Save the snapshot if necessary. If it turns out to be useless, make a first start instead."""
+        snapshot, objection = self._habits.snapshot, ""
+        try:
+            if snapshot.state == "trial" or not self.application.has_snapshot:
+                await self._save_snapshot()
+            await self._launch(self._habits.later_start, from_snapshot=True)
+        except CannotError as error:
+            failure = (
+                "a start from its data failed"
+                if self.is_from_snapshot
+                else "it could not be saved"
+            )
+            objection = f"{failure} ({str(error).splitlines()[0]})"
+        else:
+            if snapshot.state == "used":
+                return
+            first = self.saved_start
+            assert first is not None
+            programs = {self.traffic.service_of[node] for node in self.application.programs}
+            mocks = programs & (self.application.protected | self.application.passive)
+            volatile = self.application.volatile | mocks | (programs - first.storing())
+            objection = objection_to_start(first, self.own_start, volatile)
+            if not objection and saves_work(first, self.own_start):
+                snapshot.state = "used"
+                return
+        await self.stop()
+        await self._launch(self._habits.first_start)
+        snapshot.give_up(objection)  # not earlier, because preloading may have been the cause
+
+    async def _save_snapshot(self) -> None:
+        """Make a first start without the test, unless this attempt has just done so."""
+        if not self.ready_ns:
+            # The usual calls would end the start early, and a later start has none yet.
+            await self._launch(
+                UsualStart(), omitted_setups=self._habits.snapshot.omitted_setups
+            )
+        await self._startup.await_end_of_writes(max(2 * GAP_S, self.settings.quiet_s))
+        self.saved_start = self._startup.summary()
+        await self._collect_bypasses("startup")
+        self._is_over = True
+        await self.application.save_snapshot()
+        await self.stop()
+
+    async def _launch(
+        self,
+        usual: UsualStart,
+        *,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
+        """Reset the data, and start the programs, which must not be running."""
         application = self.application
+        await application.proxies.catch_up()
+        self._begin(usual)
+        self.is_from_snapshot = from_snapshot
         links, has_programs = list(application.links), bool(application.programs)
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
         self._triggers.update(early_steps, may_act=False)
@@ -144,16 +258,15 @@ class Attempt:
         await application.proxies.watch(
             links, self._on_call, connections=has_programs, old_shapes=old_shapes
         )
-        recovery_s = self.settings.recovery_s * (PATIENCE if is_repetition else 1)
-        startup = Startup(
-            self.programs, self.faults, self.traffic, self._habits, recovery_s=recovery_s
+        await self._startup.run(
+            may_preload=self._may_preload,
+            from_snapshot=from_snapshot,
+            omitted_setups=omitted_setups,
         )
-        await startup.run(application, may_preload=may_preload)
         self._triggers.update((), may_act=False)
-        self._supervisor.append(start_task(self._supervise()))
+        self.own_start = self._startup.summary()
         self.ready_ns = self.time_ns()
-        if self._study and has_programs:
-            await self._watch_idle_calls(self._study.idle_s)
+        self.launched_ns = self._startup.launched_ns or self.ready_ns
 
     async def _watch_idle_calls(self, duration_s: float) -> None:
         await self._collect_bypasses("startup")
@@ -176,6 +289,10 @@ class Attempt:
             proxies.release(held)
             return
         call, points = self.traffic.observe(held)
+        if held.side == "abandoned":
+            self.passivity.observe_abandonment(call)
+        elif held.side == "request" and self.ready_ns and caller not in self.programs.starting:
+            self.passivity.observe_request(call)
         self._triggers.compare(held, points)
         is_held = proxies.keep(held)
         if held.state == "held" and not is_held:

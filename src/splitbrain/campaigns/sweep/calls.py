@@ -90,6 +90,9 @@ class Schedule(NamedTuple):
         return (*map(str, self.steps), *order) or ("none",)
 
 
+NO_FAULTS: Final = Schedule()
+
+
 @dataclass(eq=False, slots=True, kw_only=True)
 class Observed:
     """A call during an attempt. ``substrates.proxy.HeldCall`` describes the remaining attributes.

@@ -1,7 +1,8 @@
 """A private copy of a Compose project as the application of a sweep.
 
 Each attempt gets new containers, and the volumes and servers' files that the setup left behind. If
-the result of the setup cannot be saved, each attempt repeats it.
+the result of the setup cannot be saved, each attempt repeats it. A snapshot adds what the programs
+store in their first start.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from splitbrain.campaigns.sweep.application import Bypass, are_busy
+from splitbrain.campaigns.sweep.application import Bypass, LocalProgram, are_busy
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.compose_bypasses import Bypasses
 from splitbrain.campaigns.sweep.probing import probe, with_descendants
@@ -41,6 +42,9 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.05
 _SETUP_S: Final = 10 * READY_S
 """How long a job or a server may take, which includes initializing a database."""
+_SHUTDOWN_S: Final = 5
+"""A program that runs as process 1 often ignores its stop signal."""
+_AFTER_SETUP, _SNAPSHOT = range(2)
 _LOG: Final = logging.getLogger(__name__)
 
 
@@ -53,6 +57,7 @@ class ComposeApplication:
 
     Args:
         protect: the services whose calls get no faults.
+        passive: the services that work only while they handle a request.
         setup: the services that run once, besides those whose completion others depend on.
         roles: the services that are certainly a ``program``, a ``server`` or a ``setup``.
 
@@ -71,11 +76,12 @@ class ComposeApplication:
         files: Sequence[str | Path],
         *,
         protect: Collection[str] = (),
+        passive: Collection[str] = (),
         setup: Collection[str] = (),
         roles: Mapping[str, str] | None = None,
     ) -> None:
         self._project = project = Project(files)
-        for name in protect:
+        for name in (*protect, *passive):
             if name not in project.services:
                 raise UnknownName("service", name, project.services)
         self._declared = declared_roles(project.services, roles or {}, setup)
@@ -88,6 +94,10 @@ class ComposeApplication:
             _public(name): self._nodes_of([name]) for name in project.services
         }
         self.protected = frozenset(map(_public, protect))
+        self.passive = frozenset(map(_public, passive))
+        self.setups = self.volatile = frozenset[str]()
+        self.has_snapshot = False
+        self._snapshot_images: dict[str, str] = {}
         self.programs = tuple(self._nodes)
         self.spec = TestSpec(
             workload="register", system="compose", substrate="docker", nodes=self.programs
@@ -102,6 +112,8 @@ class ComposeApplication:
         self._entrances: dict[tuple[str, str], int] = {}
         """The test's port on this machine for each port of a node, where "" is the main one."""
         self._starting: list[str] = []
+        self._started: list[str] = []
+        """The services of the latest ``start``."""
         self._notes: set[str] = set()
 
     def _nodes_of(self, services: Collection[str]) -> tuple[str, ...]:
@@ -159,6 +171,8 @@ class ComposeApplication:
             {name: pair[1] for name, pair in pairs.items() if name not in self.links}
         )
         self.programs = self._nodes_of(roles.programs)
+        self.setups = frozenset(_public(name) for name in roles.jobs if name in self._starting)
+        self.volatile = frozenset(map(_public, filter(self._is_volatile, roles.servers)))
 
     async def _open_entrance(self, node: str, field: str, port: int) -> None:
         name, host = f"{CLIENT}->{node}:{field}", self._replica.router.address(node)
@@ -222,21 +236,55 @@ class ComposeApplication:
         kind = self._roles.servers[server]
         return kind.is_volatile or has_tmpfs or bool(template["HostConfig"].get("Tmpfs"))
 
-    async def start(self, starter: Starter, *, may_preload: bool) -> None:
-        await self._replica.volumes.restore()
+    async def start(
+        self,
+        starter: Starter,
+        *,
+        may_preload: bool,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
+        await self._replica.volumes.restore(_SNAPSHOT if from_snapshot else _AFTER_SETUP)
         await self._bypasses.reset()
-        await self._bring_up(self._starting, starter)
+        self._started = [
+            name
+            for name in self._starting
+            if not any(_public(each) in omitted_setups for each in self._roles.closure([name]))
+        ]
+        await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
+
+    async def save_snapshot(self) -> None:
+        containers = self._containers(self._started)
+        programs = [each for each in containers if each.name in self.programs]
+        await gather_all(each.shut_down(_SHUTDOWN_S) for each in programs)
+        await gather_all(each.shut_down() for each in containers if each not in programs)
+        await self._replica.volumes.save(_SNAPSHOT)
+        images = await gather_all(each.commit() for each in containers)
+        for container, image in zip(containers, images, strict=True):
+            self._snapshot_images[container.name] = image
+        self.has_snapshot = True
+
+    def has_files(self, node: str) -> bool:
+        """A job's calls are not recorded, so it is always assumed to store something."""
+        views = self._replica.volumes.views
+        has_storage = any(view.node == node and not view.mount.is_read_only for view in views)
+        return has_storage or self._nodes[node] in self._roles.jobs
 
     async def _bring_up(
-        self, services: Collection[str], starter: Starter | None = None
+        self,
+        services: Collection[str],
+        starter: Starter | None = None,
+        *,
+        from_snapshot: bool = False,
     ) -> None:
         """Start the services in their order. A job is omitted if it needs a program that is down."""
+        images = self._snapshot_images if from_snapshot else {}
         after, tasks = self._roles.after, dict[str, asyncio.Task[bool]]()
 
         async def bring_up(name: str) -> bool:
             containers = self._containers([name])
             for container in containers:
-                await container.create()
+                await container.create(images.get(container.name, ""))
             ready = [await asyncio.shield(tasks[other]) for other in after[name] & tasks.keys()]
             if starter and name in self._roles.programs:
                 return await starter({each.name: each.restart for each in containers})
@@ -279,7 +327,7 @@ class ComposeApplication:
     def ready_s(self, node: str) -> float:
         return max(READY_S, self.node(node).health_limit_s)
 
-    async def is_listening(self, node: str) -> bool | None:
+    async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
         """Also run the health check. Any port may be unused, as in a worker."""
         container, service = self.node(node), self._nodes[node]
         ports, is_server = (
@@ -295,7 +343,7 @@ class ComposeApplication:
         if not is_listening and (node in self._main_ports or (is_server and not declared)):
             return False
         if not is_listening and declared:
-            if is_server or not await self._has_unused_ports(container):
+            if is_server or is_migrating or not await self._has_unused_ports(container):
                 return False
             self._portless.add(node)
             self._note(
@@ -364,6 +412,9 @@ class ComposeApplication:
 
     async def bypasses(self) -> Collection[Bypass]:
         return await self._bypasses.take()
+
+    def local_programs(self) -> Sequence[LocalProgram]:
+        return ()
 
     def remarks(self) -> Sequence[tuple[str, str]]:
         if not hasattr(self, "_bypasses"):

@@ -1,4 +1,4 @@
-"""Runs the attempts of a sweep. The caller runs the test, so that pytest can stay in control.
+"""Runs a sweep. The caller runs the test, so that pytest can stay in control.
 
 with Sweeper(name, application, settings, store=store) as sweeper:
     while sweeper.advance():
@@ -14,45 +14,71 @@ print(sweeper.record.sentence)
 
 from __future__ import annotations
 
-import asyncio
-import secrets
 import shutil
+import threading
 import time
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Final, Self
-
-from msgspec.structs import replace
+from typing import Final, Protocol, Self
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import Schedule
-from splitbrain.campaigns.sweep.handle import Sweep, failure_of
-from splitbrain.campaigns.sweep.loop import BackgroundLoop
-from splitbrain.campaigns.sweep.search import NextAttempt, Search, Tried
+from splitbrain.campaigns.sweep.attempt import NextAttempt
+from splitbrain.campaigns.sweep.batch import Batch
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, Schedule
+from splitbrain.campaigns.sweep.copies import CopyCommand
+from splitbrain.campaigns.sweep.cost import Estimate, Meter
+from splitbrain.campaigns.sweep.executor import Executor
+from splitbrain.campaigns.sweep.handle import Sweep
+from splitbrain.campaigns.sweep.jobs import Job, Jobs, assign
+from splitbrain.campaigns.sweep.machine import Neighbors
+from splitbrain.campaigns.sweep.records import Records
+from splitbrain.campaigns.sweep.search import Search, Steps
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.storage import log_sizes, store_attempt
-from splitbrain.campaigns.sweep.verdict import Finished, conclude
-from splitbrain.checkers.attempts import CHECK, NO_EFFECT
-from splitbrain.checkers.verdict import INVALID, VALID
+from splitbrain.campaigns.sweep.sharing import (
+    Footprint,
+    Surroundings,
+    common_items,
+    footprint_of,
+    output_files,
+)
+from splitbrain.campaigns.sweep.trials import Trials, Tried
+from splitbrain.campaigns.sweep.verdict import conclude, labeled
 from splitbrain.env.signals import Signals
-from splitbrain.errors import NodeFailed
+from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweep_page import write_sweep_page
-from splitbrain.results.sweeps import (
-    AttemptRecord,
-    AttemptResult,
-    Purpose,
-    SweepRecord,
-    attempt_directory,
-    write_sweep,
-)
+from splitbrain.results.sweeps import SweepRecord
 from splitbrain.results.text import plural
-from splitbrain.runner.run import open_journal
 
-_SAVE_INTERVAL_S: Final = 2.0
+DRY_RUN: Final = "dry-run"
+"""The reason for the unknown verdict of a sweep that was to stop after its recordings."""
+_PROGRESS_S: Final = 1.0
+_TICK_NS: Final = 10_000_000
+"""The timestamps of files can lag behind the clock by this much."""
+
+
+class Driven(Protocol):
+    """What the loop above requires: a ``Sweeper``, or a ``Copy`` in a parallel process."""
+
+    @property
+    def label(self) -> str: ...
+    def advance(self) -> bool: ...
+    def begin(self) -> Sweep: ...
+    def end(self, error: BaseException | None) -> None: ...
+    def amend(self, error: BaseException) -> None: ...
+    def excuse(self, error: Exception) -> bool: ...
+
+
+class Display(Protocol):
+    """Shows the state of a sweep. Its methods are called from several threads."""
+
+    def show(self, text: str, time_s: float) -> None:
+        """Replace the line of progress."""
+
+    def print(self, lines: Sequence[str]) -> None:
+        """Print lines that stay."""
 
 
 class Sweeper:
@@ -61,14 +87,13 @@ class Sweeper:
     Args:
         only: a single attempt to make after the first recording.
         repeat: returns the command that makes only one attempt, given the texts of its schedule.
-        working_directory: where that command runs. The default is the current directory.
-        progress: called with a line of text and the elapsed seconds before each attempt.
+        copy_command: starts a parallel copy. Its directory is also that of the repeat command.
+        is_dry_run: whether to stop after the recordings.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
 
     Attributes:
-        directory: the sweep's directory, or None if no attempt has begun.
-        label: identifies the sweep's processes to ``splitbrain heal``.
-        record: the state of the sweep. It has a verdict after the ``with`` block.
+        own_attempts: the numbers of the attempts that this process has begun, in order. One that
+            was excused has the number 0.
     """
 
     def __init__(
@@ -78,73 +103,130 @@ class Sweeper:
         settings: SweepSettings,
         *,
         store: Path,
-        only: Schedule | None = None,
-        repeat: Callable[[Sequence[str]], str] = " ".join,
-        working_directory: Path | None = None,
-        progress: Callable[[str, float], None] = lambda *_: None,
+        only: Schedule | None,
+        repeat: Callable[[Sequence[str]], str],
+        copy_command: CopyCommand,
+        display: Display,
+        is_dry_run: bool,
+        neighbors: Neighbors = Neighbors(),  # noqa: B008 - immutable
         kills_client: bool = False,
     ) -> None:
-        self._application, self._settings, self._store = application, settings, store
-        self._repeat, self._progress = repeat, progress
-        self._search = Search(application, settings, only=only, kills_client=kills_client)
-        self._plan, self._findings = self._search.plan, self._search.findings
-        self._attempts: list[AttemptRecord] = []
-        self._requests = self._search.attempts()
-        self._next: NextAttempt | None = None
-        self._tried: Tried | None = None
-        self._current: tuple[Attempt, Sweep, dict[Path, int]] | None = None
-        self._resources = ExitStack()
-        self._began_s = self._saved_s = time.monotonic()
-        self.directory: Path | None = None
-        self.label = ""
-        self.record = SweepRecord(
+        self._application, self._store, self._repeat = application, store, repeat
+        self._display, self._is_dry_run, self._neighbors = display, is_dry_run, neighbors
+        self._trials = trials = Trials(
+            application, settings, only=only, kills_client=kills_client
+        )
+        record = SweepRecord(
             name=name,
             services=tuple(application.services),
             faults=settings.faults,
             command=repeat(()),
-            working_directory=str(working_directory or Path.cwd()),
+            working_directory=str(copy_command.directory),
             recorded_by=current_build(),
         )
+        self._records, self._meter = Records(record, trials.plan), Meter(settings)
+        self._jobs = Jobs(trials, self._records, self._meter, copy_command, neighbors)
+        self._search, self._executor = Search(trials), Executor(application, settings)
+        self._steps = self._all_steps()
+        self._next: NextAttempt | None = None
+        self._job: Job | None = None
+        self._tried: Tried | None = None
+        self._is_batch = False
+        self._surroundings = Surroundings(0, store.absolute(), output_files())
+        self._footprints: list[Footprint] = []
+        self._activity = "starting the servers"
+        self._is_over = threading.Event()
+        self._resources, self._turn = ExitStack(), ExitStack()
+        self.own_attempts: list[int] = []
+
+    @property
+    def directory(self) -> Path | None:
+        """The sweep's directory, or None if no attempt has begun."""
+        return self._records.directory
+
+    @property
+    def label(self) -> str:
+        """Identifies the sweep's processes to ``splitbrain heal``."""
+        return self._executor.label
+
+    @property
+    def record(self) -> SweepRecord:
+        """The state of the sweep. It has a verdict after the ``with`` block."""
+        return self._records.sweep
 
     def __enter__(self) -> Self:
         self._signals = self._resources.enter_context(Signals())
+        progress = threading.Thread(target=self._show_progress, daemon=True)
+        progress.start()
+        self._resources.callback(progress.join)
+        self._resources.callback(self._is_over.set)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         self._signals.ignore()
-        try:
+        findings = self._trials.findings
+        with self._resources, self._turn:
+            self._jobs.dismiss()
+            self._activity = "cleaning up"
+            if self._tried is not None:
+                self._add_own_attempt(self._tried)
+            elif self.directory is not None:
+                shutil.rmtree(self._unnumbered, ignore_errors=True)
+            if error is not None:
+                self._search.end_early()
             if isinstance(error, KeyboardInterrupt):
-                self._findings.obstacle = "interrupted", "the sweep was interrupted"
+                findings.obstacle = "interrupted", "the sweep was interrupted"
             elif error is not None:
-                struck = self._current[0].faults.struck if self._current else ()
-                when = "".join(f" after the fault {step}" for step in struck[-1:])
-                self._findings.obstacle = (
-                    "error",
-                    f"the sweep could not continue{when}: {error}",
+                when = "".join(
+                    f" after the fault {step}" for step in self._executor.struck[-1:]
                 )
+                findings.obstacle = "error", f"the sweep could not continue{when}: {error}"
             self._conclude()
-        finally:
-            self._resources.close()
 
     def advance(self) -> bool:
-        """Choose the next attempt, and return False if there is none."""
-        if self._current is not None:
-            self._loop.run(self._current[0].stop())
-            self._current = None
-        try:
-            self._next = (
-                self._requests.send(self._tried) if self._tried else next(self._requests)
-            )
-        except StopIteration:
-            return False
-        now_s, count = time.monotonic(), len(self._attempts) + 1
-        schedule, purpose, _ = self._next
-        total = "" if purpose == "recording" else f" of {count + len(self._plan)}"
-        text = purpose if purpose in ("recording", "confirmation") else schedule.texts[-1]
-        self._progress(f"attempt {count}{total}: {text}", now_s - self._began_s)
-        if self.directory and now_s > self._saved_s + _SAVE_INTERVAL_S:
-            self._save()
+        """Choose the next attempt for this process, and return False if there is none."""
+        tried = self._complete_attempt()
+        while True:
+            if self._is_batch:
+                self._job = self._jobs.take()
+                if self._job is not None:
+                    self._next = self._job.request
+                    break
+                self._is_batch, tried = False, None
+            try:
+                step = self._steps.send(tried)
+            except StopIteration:
+                return False
+            if not isinstance(step, Batch):
+                self._jobs.await_calm()
+                self._next = step
+                break
+            self._jobs.begin(step)
+            self._is_batch = True
+        assert self._next is not None
+        if self._is_batch or (self._next.is_repetition and self._trials.settings.jobs != 1):
+            self._turn.enter_context(self._neighbors.running(is_alone=not self._is_batch))
         return True
+
+    def _all_steps(self) -> Steps[None]:
+        if not (yield from self._search.record()):
+            return
+        trials = self._trials
+        if trials.only is None:
+            estimate = Estimate(trials, self._meter, self._neighbors)
+            lines = [labeled(*line) for line in estimate.lines(self._records.elapsed_s)]
+            self._records.save(estimate=tuple(lines))
+            if not self._is_dry_run:
+                self._display.print(["the plan, by depth", *lines])
+        if self._is_dry_run:
+            trials.findings.obstacle = DRY_RUN, "this dry run stopped after the recordings"
+            self._search.end_early()
+            return
+        if trials.only is None and trials.settings.jobs != 1:
+            self._activity = "checking whether copies would share files or ports"
+            suspected, trials.findings.shared_logs = common_items(*self._footprints[-2:])
+            self._jobs.open(suspected, self._surroundings._replace(since_ns=time.time_ns()))
+        yield from self._search.sweep(lambda: self._jobs.is_parallel)
 
     def begin(self) -> Sweep:
         """Start the application for the next attempt.
@@ -153,120 +235,121 @@ class Sweeper:
             CannotError: a service failed to start.
         """
         assert self._next is not None
-        directory = self.directory or self._open()
-        attempt = Attempt(
-            self._application,
-            self._settings,
-            self._search.habits,
-            self._next.schedule,
-            recorded=self._plan.ledger.recorded,
-            is_patient=self._next.purpose != "confirmation",
-            study=self._next.study,
+        if self.directory is None:
+            self._open()
+        schedule = self._next.schedule
+        verb = "repeating" if self._next.is_repetition else "trying"
+        self._activity = (
+            "recording" if schedule == NO_FAULTS else f"{verb} {schedule.texts[-1]}"
         )
-        sweep = Sweep(attempt, self._loop)
-        self._current = attempt, sweep, log_sizes(directory)
-        is_repetition = self._next.purpose in ("retry", "confirmation")
-        may_preload = self._search.may_preload and not is_repetition
-        try:
-            self._loop.run(attempt.start(is_repetition=is_repetition, may_preload=may_preload))
-        except NodeFailed:
-            if not (self._attempts and may_preload):
-                raise
-            self._loop.run(attempt.stop())
-            self._search.may_preload = False
-            return self.begin()
+        with self._jobs.lock:
+            assignment = assign(self._trials, self._next)
+        sweep = self._executor.begin(assignment)
+        self._trials.may_preload &= self._executor.can_preload
         return sweep
 
     def end(self, error: BaseException | None) -> None:
         """End the attempt, given the exception that the test has raised."""
-        assert self._current is not None
-        attempt, sweep, _ = self._current
-        is_new = error is not None and error is not sweep._reported
-        self._loop.run(attempt.finish(failure_of(error) if error and is_new else None))
-        self._store_attempt()
+        assert self._next is not None
+        self._executor.end(error)
+        if self._next.purpose == "recording":
+            self._meter.note_memory()
+        if self._next.purpose == "recording" and self._trials.settings.jobs != 1:
+            self._footprints.append(footprint_of(self._application, self._surroundings))
+        self._tried = self._executor.store(self._unnumbered)
 
     def amend(self, error: BaseException) -> None:
         """Add an exception from the test's teardown to the attempt that has just ended."""
-        assert self._current is not None
-        assert self.directory is not None
-        self._current[1]._record_failure(error)
-        shutil.rmtree(attempt_directory(self.directory, self._attempts.pop().number))
-        self._store_attempt()
+        self._tried = None  # until its directory has been written again
+        self._executor.amend(error)
+        self._tried = self._executor.store(self._unnumbered)
 
-    def _store_attempt(self) -> None:
-        assert self._current is not None
-        assert self._next is not None
-        assert self.directory is not None
-        (attempt, _, log_offsets), (schedule, purpose, _) = self._current, self._next
-        number = len(self._attempts) + 1
-        result = store_attempt(attempt, attempt_directory(self.directory, number), log_offsets)
-        outcome: AttemptResult = "missed" if result.reason == NO_EFFECT else "error"
-        if result.verdict in (VALID, INVALID):
-            outcome = "passed" if result.verdict == VALID else "failed"
-        record = replace(
-            self._describe(schedule, purpose),
-            number=number,
-            result=outcome,
-            text="" if outcome == "passed" else result.sentence.partition(": ")[2],
-            seconds=round(attempt.time_ns() / 1e9, 2),
-        )
-        self._attempts.append(record)
-        checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
-        waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
-        finished = Finished(record, schedule, result.sentence, result.details, waited_s)
-        self._tried = Tried(attempt, finished)
+    def excuse(self, error: Exception) -> bool:
+        """Return whether a copy may have kept the attempt from running. It is then repeated alone."""
+        if self._job is None or not self._job.is_parallel:
+            return False
+        self._tried = None
+        self._executor.can_preload = self._trials.may_preload
+        self.own_attempts.append(0)
+        self._jobs.abandon(self._job, str(error).partition("\n")[0])
+        return True
 
-    def _open(self) -> Path:
+    @property
+    def _unnumbered(self) -> Path:
+        """The run directory of an attempt whose teardown may still change its result."""
+        assert self.directory is not None
+        return self.directory / "runs" / ".current"
+
+    def _complete_attempt(self) -> Tried | None:
+        tried = self._tried
+        self._executor.stop()
+        self._turn.close()
+        if tried is not None:
+            self._add_own_attempt(tried)
+            if tried.trace.schedule == NO_FAULTS:
+                self._meter.add(tried.attempt)
+        self._surroundings = self._surroundings._replace(since_ns=time.time_ns() - _TICK_NS)
+        return tried
+
+    def _add_own_attempt(self, tried: Tried) -> None:
+        self._tried = None
+        if self._job is not None:
+            self._jobs.give(self._job, tried.trace, self._unnumbered)
+        else:
+            with self._jobs.lock:
+                self._records.add(tried.trace.finished, self._unnumbered, is_parallel=False)
+        self.own_attempts.append(tried.trace.finished.record.number)
+
+    def _open(self) -> None:
         resources, store = self._resources, self._store
         with fresh_directory(store / "sweep", store, "a sweep directory") as directory:
             (directory / "runs").mkdir()
-        self.directory = directory
-        self.label = label = f"splitbrain-sweep-{directory.name}-{secrets.token_hex(4)}"
+        self._records.directory = directory
         resources.enter_context(at_work(directory))
-        self._save()
-        journal = resources.enter_context(open_journal(directory, label))
-        self._loop = BackgroundLoop()
-        resources.callback(self._loop.close)
-        resources.callback(lambda: self._loop.run(self._close()))
-        resources.callback(self._loop.cancel)
-        self._loop.run(self._application.open(directory.absolute(), label, journal))
-        return directory
+        self._records.save()
+        resources.callback(self._jobs.close)
+        resources.callback(self._executor.close)
+        self._executor.open(directory)
 
-    async def _close(self) -> None:
-        if self._current is not None:
-            await asyncio.gather(self._current[0].stop(), return_exceptions=True)
-        await self._application.close()
-
-    def _describe(self, schedule: Schedule, purpose: Purpose) -> AttemptRecord:
-        faults = tuple(map(self._plan.describe, schedule.steps))
-        return AttemptRecord(purpose=purpose, faults=faults, order=schedule.order)
-
-    def _save(self) -> None:
-        self._saved_s = time.monotonic()
-        self.record = replace(
-            self.record,
-            calls=tuple(entry.row for entry in self._plan.ledger.entries),
-            attempts=tuple(self._attempts),
-            remaining=tuple(self._describe(each, "sweep") for each in self._plan.remaining),
-            seconds=round(self._saved_s - self._began_s, 1),
-        )
-        if self.directory is not None:
-            write_sweep(self.directory, self.record)
+    def _show_progress(self) -> None:
+        while not self._is_over.wait(_PROGRESS_S):
+            made, running = len(self._records.attempts), self._jobs.running
+            left = len(self._trials.plan) + len(self._trials.undecided)
+            text = f"{made} of {made + left} attempts" if left else plural(made, "attempt")
+            if running > 1:
+                text += f", {running} at once"
+            elapsed_s = self._records.elapsed_s
+            self._display.show(f"{elapsed_s:.0f} s, {text}, now {self._activity}", elapsed_s)
 
     def _conclude(self) -> None:
-        if self._attempts:
-            self._findings.remarks += self._application.remarks()
-        verdict, reason, sentence, lines = conclude(self._findings, self._plan, self._settings)
-        shown, seconds = self._findings.shown, time.monotonic() - self._began_s
-        self.record = replace(
-            self.record,
+        trials, records = self._trials, self._records
+        findings = trials.findings
+        remarks = [*self._application.remarks()] if records.attempts else []
+        findings.remarks += dict.fromkeys([*remarks, *self._jobs.remarks])
+        programs = set(self._application.programs)
+        services = self._application.services.items()
+        owners = {name for name, nodes in services if programs.intersection(nodes)}
+        findings.has_programs = bool(owners)
+        findings.has_active_programs = bool(owners - self._application.passive)
+        findings.parallel = sum(attempt.is_parallel for attempt in records.attempts)
+        findings.jobs = self._jobs.most
+        if (shown := findings.shown) and self.directory is not None:
+            records.save()
+            findings.missing = missing_writes_text(
+                self.record, self.directory, shown.record.number
+            )
+        verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
+        if reason == DRY_RUN:
+            lines = [*self.record.estimate]
+        made = plural(len(records.attempts), "attempt")
+        records.save(
             verdict=verdict,
             reason=reason,
             sentence=sentence,
-            details=(*lines, f"{plural(len(self._attempts), 'attempt')} ({seconds:.0f} s)"),
+            details=(*lines, f"{made} ({records.elapsed_s:.0f} s)"),
+            jobs=self._jobs.most,
             failure=shown.record.number if shown else None,
             repeat_command=self._repeat(shown.schedule.texts) if shown else "",
         )
-        self._save()
         if self.directory is not None:
             write_sweep_page(self.directory)

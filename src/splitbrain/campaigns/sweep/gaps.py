@@ -12,9 +12,11 @@ from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.ledger import (
     AFTER_FAULT,
+    BEYOND_DEPTH,
     FIRST_ATTEMPT,
     IDLE,
     OTHER_ORDER,
+    UNDER_LOAD,
     UNSTABLE,
     Ledger,
 )
@@ -40,6 +42,9 @@ class Bypasses:
     def add(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
         for phase, bypasses in by_phase.items():
             self._by_phase.setdefault(phase, set()).update(bypasses)
+
+    def includes(self, bypass: Bypass) -> bool:
+        return any(bypass in bypasses for bypasses in self._by_phase.values())
 
     def unexplained(self) -> list[Bypass]:
         return [bypass for bypass in self._all() if not self._reason(bypass)]
@@ -106,7 +111,7 @@ def endless_text(names: Sequence[Name], waited_s: float) -> str:
     )
 
 
-def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
+def unswept_writes(ledger: Ledger, idle: IdleCalls, depth: int) -> list[Observed]:
     """Return the calls that every fault has missed, although the test may write with them.
 
     The number of heartbeats varies, so it is enough if faults have struck others with the same words.
@@ -114,6 +119,8 @@ def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
     struck = {entry.call.signature for entry in ledger.entries if entry.has_fault}
     calls = []
     for entry in ledger.open_entries:
+        if entry.depth > depth or entry.is_parallel:
+            continue
         call = entry.call
         is_heartbeat = call.signature in struck and idle.likeness(*call.kind) is not None
         is_covered = is_heartbeat or (entry.is_recovery and call.signature in struck)
@@ -122,13 +129,17 @@ def unswept_writes(ledger: Ledger, idle: IdleCalls) -> list[Observed]:
     return calls
 
 
-def close_entries(ledger: Ledger, idle: IdleCalls) -> None:
+def close_entries(ledger: Ledger, idle: IdleCalls, depth: int) -> None:
     """Give a reason to each call that every fault has missed."""
     for entry in ledger.open_entries:
-        if entry.call.is_idle or idle.includes(entry.call):
+        if entry.depth > depth:
+            entry.skipped = BEYOND_DEPTH
+        elif entry.call.is_idle or idle.includes(entry.call):
             entry.skipped = IDLE
         elif entry.is_first_only:
             entry.skipped = FIRST_ATTEMPT
+        elif entry.is_parallel and entry.is_required:
+            entry.skipped = UNDER_LOAD
         elif entry.is_recovery:
             entry.skipped = AFTER_FAULT
         else:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import Observed, Schedule
+from splitbrain.campaigns.sweep.depths import FULL
 from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.results.sweeps import SweptCall
 
@@ -29,6 +30,8 @@ VARYING_STARTUP: Final = "absent from some startups"
 FIRST_ATTEMPT: Final = "that occurred more often in the first attempt"
 AFTER_FAULT: Final = "that followed a fault, and got no further one"
 OTHER_ORDER: Final = "that occurred only in other orders of the race"
+UNDER_LOAD: Final = "seen only in parallel attempts, and missed by all faults"
+BEYOND_DEPTH: Final = "whose faults belong to a greater depth"
 AFTER_TEST: Final = "made after the test had ended"
 
 
@@ -43,6 +46,8 @@ class Entry:
         is_recovery: whether it occurs only after a fault.
         is_new: for such a call, whether no attempt without faults has had one like it.
         is_first_only: whether the first attempt has made it, but no recording has.
+        is_parallel: whether only parallel attempts have made it, so that load may be its cause.
+        depth: the shallowest depth at which it gets a fault.
         order: the order of a race, if it occurs only in that one.
         has_fault: whether the test has passed with a fault at it.
     """
@@ -54,6 +59,8 @@ class Entry:
     is_recovery: bool = False
     is_new: bool = False
     is_first_only: bool = False
+    is_parallel: bool = False
+    depth: int = FULL
     order: str = ""
     count: int = 1
     has_fault: bool = False
@@ -77,6 +84,11 @@ class Entry:
         is_retry = self.is_recovery and not self.is_new
         is_incidental = is_retry or self.is_first_only or bool(self.order)
         return self.call.needs_fault and not (self.call.is_idle or is_incidental)
+
+    @property
+    def is_rare(self) -> bool:
+        """Whether it needs a fault, but has not got one yet, and is absent from some attempts."""
+        return self.is_optional and self.is_open and self.is_required
 
     @property
     def row(self) -> SweptCall:

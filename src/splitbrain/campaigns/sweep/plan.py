@@ -1,5 +1,7 @@
 """Chooses the attempts of a sweep, the most promising first. It does no I/O.
 
+The attempts are ordered by their depth (see ``depths``), and within it as follows:
+
 1. Lose the reply to each write, and kill its caller. Preempt each race once.
 2. Drop each request, and answer each write with an error.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
@@ -15,8 +17,9 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
+from splitbrain.campaigns.sweep import depths
 from splitbrain.campaigns.sweep import ledger as reasons
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
@@ -33,7 +36,7 @@ from splitbrain.campaigns.sweep.selection import Recording, select_calls, select
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
-from splitbrain.results.sweeps import PlannedFault
+from splitbrain.results.sweeps import DEPTHS, PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
     range(9)
@@ -85,6 +88,14 @@ def _rank(fault: str, call: Observed) -> int:
     return _WRITES if occurrence == 1 and is_after else _OTHER_WRITES
 
 
+class Position(NamedTuple):
+    """The place of an attempt in the order of the plan."""
+
+    depth: int
+    rank: int
+    tie: int
+
+
 class Plan:
     """The attempts that a sweep has not made yet.
 
@@ -94,6 +105,7 @@ class Plan:
 
     Attributes:
         ledger: the calls that the sweep has seen.
+        depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
     """
 
@@ -102,6 +114,7 @@ class Plan:
     ) -> None:
         self._settings, self._protected, self._unkillable = settings, protected, unkillable
         self.ledger = Ledger()
+        self.depth = DEPTHS.index(settings.depth)
         self.has_more_orders = False
         self._skipped: dict[Point, str] = {}
         self._recorded: set[Point | None] = set()
@@ -113,20 +126,48 @@ class Plan:
         self._recoveries: dict[Point, set[frozenset[str]]] = {}
         """For each call that only a fault causes, the sets of services written to before it."""
         self._one_way_callers: set[str] = set()
+        self._early_kills: set[Point] = set()
         self._partitioned: set[tuple[str, str]] = set()
-        self._queue: dict[Schedule, tuple[int, int]] = {}
-        self._queued: set[Schedule] = set()
+        self._positions: dict[Schedule, Position] = {}
+        """Every schedule that has been planned."""
+        self._queues: list[dict[Schedule, None]] = [{} for _ in DEPTHS]
+        """The remaining schedules of each depth."""
 
     def pop(self) -> Schedule:
-        del self._queue[schedule := min(self._queue, key=self._queue.__getitem__)]
+        queue = next(filter(None, self._queues))
+        schedule = min(queue, key=self.position)
+        del queue[schedule]
         return schedule
+
+    def put_back(self, schedule: Schedule) -> None:
+        self._queues[self.depth_of(schedule)][schedule] = None
 
     @property
     def remaining(self) -> list[Schedule]:
-        return sorted(self._queue, key=self._queue.__getitem__)
+        """The schedules of all depths, in order."""
+        return [each for queue in self._queues for each in sorted(queue, key=self.position)]
+
+    def count(self, depth: int) -> int:
+        """Return how many attempts remain up to a depth."""
+        return sum(map(len, self._queues[: depth + 1]))
 
     def __len__(self) -> int:
-        return len(self._queue)
+        return self.count(self.depth)
+
+    def __contains__(self, schedule: Schedule) -> bool:
+        """Whether it has ever been planned."""
+        return schedule in self._positions
+
+    def position(self, schedule: Schedule) -> Position:
+        return self._positions[schedule]
+
+    def depth_of(self, schedule: Schedule) -> int:
+        return self._positions[schedule].depth
+
+    def deepen_if_empty(self) -> None:
+        """A test that only reads has no attempts at the first depth, and would pass without a fault."""
+        if self.depth == depths.WRITES and not len(self):
+            self.depth = depths.CALLS
 
     def describe(self, step: Step) -> PlannedFault:
         rows = self.ledger.rows_at(step.point)
@@ -135,7 +176,9 @@ class Plan:
     def add_recordings(self, recordings: Sequence[Recording]) -> None:
         """Plan the faults at the calls of the test."""
         calls = [call for recording in recordings for call in recording]
-        self._one_way_callers = {call.name.caller for call in calls if _is_one_way(call)}
+        self._one_way_callers = {call.name.caller for call in calls if depths.is_one_way(call)}
+        for recording in recordings:
+            self._early_kills |= depths.points_around_one_way_writes(recording)
         for entry in select_calls(recordings, self._settings.occurrences):
             self._add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
@@ -160,9 +203,13 @@ class Plan:
             self._startup_kinds.add(entry.call.kind)
             self._add_entry(entry)
 
-    def account(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
+    def account(
+        self, schedule: Schedule, calls: Sequence[Observed], *, is_parallel: bool = False
+    ) -> None:
         """Enter all calls of an attempt in the ledger. A new one that may write gets faults."""
-        with_reasons = [(call, self._reason(call, schedule)) for call in calls]
+        with_reasons = [
+            (call, self._reason(call, schedule, is_parallel=is_parallel)) for call in calls
+        ]
         self.ledger.tally((call, reason) for call, reason in with_reasons if reason)
 
     def scope_reason(self, call: Observed) -> str:
@@ -179,11 +226,14 @@ class Plan:
             return reasons.NO_STARTUP
         return "" if self._steps(Entry(call)) else reasons.NO_FAULT
 
-    def _reason(self, call: Observed, schedule: Schedule) -> str:
+    def _reason(self, call: Observed, schedule: Schedule, *, is_parallel: bool) -> str:
         """Return why a call gets no faults, or "" if it gets some."""
         if reason := self.scope_reason(call):
             return reason
         entries = self.ledger.entries_at(call.point)
+        for entry in entries:
+            if entry.is_parallel and not is_parallel:
+                self._rule_out_load(entry)
         if call.fault or any(call.follows_fault or not entry.is_recovery for entry in entries):
             return ""
         if call.is_idle:
@@ -195,8 +245,17 @@ class Plan:
         if call.is_startup or not (call.needs_fault or schedule.order):
             varying = reasons.VARYING_STARTUP if call.is_startup else reasons.UNSTABLE
             return self._skipped.get(call.point, varying)
-        self._add_entry(Entry(call, is_optional=True, order=schedule.order))
+        entry = Entry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
+        # Load makes timers fire. All faults at their calls would add more load, and more such calls.
+        entry.is_reduced = is_parallel and not schedule.order
+        self._add_entry(entry)
         return ""
+
+    def _rule_out_load(self, entry: Entry) -> None:
+        entry.is_parallel = False
+        if entry.is_reduced:
+            entry.is_reduced = False
+            self._add_faults(entry)
 
     def record_miss(self, schedule: Schedule) -> bool:
         """Record that a fault has not found its call. Return whether that was to be expected.
@@ -214,14 +273,17 @@ class Plan:
         return bool(entries) and all(entry.is_optional for entry in entries)
 
     def _withdraw(self, entry: Entry) -> None:
-        for schedule in list(self._queue):
+        for schedule in self.remaining:
             if self.ledger.targets_of(schedule) == [entry]:
-                del self._queue[schedule]
+                del self._queues[self.depth_of(schedule)][schedule]
 
-    def add_recovery(self, schedule: Schedule, calls: Sequence[Observed]) -> None:
+    def add_recovery(
+        self, schedule: Schedule, calls: Sequence[Observed], *, is_parallel: bool = False
+    ) -> None:
         """Plan the attempts that the application's reaction to a schedule suggests."""
         if not schedule.steps:
             return
+        known = len(self.ledger.entries)
         struck = (position for position, call in enumerate(calls) if call.fault)
         last = max(struck, default=len(calls))  # a late request may outlast the startup
         written, signatures = frozenset[str](), set[tuple[Name, str]]()
@@ -236,6 +298,8 @@ class Plan:
             signatures.add(call.signature)
             if call.has_effect and call.name.caller != CLIENT:
                 written |= {call.name.callee}
+        for entry in self.ledger.entries[known:]:
+            entry.is_parallel = is_parallel
 
     def _is_new_request(self, call: Observed) -> bool:
         """Whether a call may write something new, although it has the shape of a recorded one."""
@@ -254,8 +318,8 @@ class Plan:
             return
         for fault in faults:
             schedule = Schedule((Step(fault, call.before),))
-            if schedule in self._queue:
-                self._queue[schedule] = _RETRIED, self._queue[schedule][1]
+            if schedule in self:
+                self._positions[schedule] = self.position(schedule)._replace(rank=_RETRIED)
 
     def _add_further_faults(
         self,
@@ -291,9 +355,10 @@ class Plan:
                 continue
             further = schedule._replace(steps=(*schedule.steps, step))
             if is_recovery_code and call.has_effect and step.fault == "lost-reply":
-                self._push(_RECOVERY, further, len(written))
+                self._push(further, Position(depths.FULL, _RECOVERY, len(written)))
             else:
-                self._push(rank, further, _urgency(step.fault, call) + _URGENCIES)
+                tie = _urgency(step.fault, call) + _URGENCIES
+                self._push(further, Position(depths.FULL, rank, tie))
 
     def _deserves_further_fault(self, call: Observed, *, is_usual: bool) -> bool:
         if call.point in self._recorded:
@@ -306,22 +371,31 @@ class Plan:
     def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``."""
         taken, preemptions = "", 0
-        for position, choice in enumerate(choices):
-            others = choice.enabled.replace(choice.chosen, "") if position >= len(order) else ""
+        for number, choice in enumerate(choices):
+            others = choice.enabled.replace(choice.chosen, "") if number >= len(order) else ""
             for letter in others:
                 cost = preemptions + (choice.previous not in ("", letter))
                 if cost > self._settings.preemptions:
                     self.has_more_orders = True
                 else:
                     rank = _WRITES if cost <= 1 else min(_RETRIED + cost - 2, _IDLE)
-                    self._push(rank, Schedule(order=taken + letter), tie=cost - _IDLE)
+                    depth = depths.WRITES if cost <= 1 else depths.CALLS
+                    position = Position(depth, rank, tie=cost - _IDLE)
+                    self._push(Schedule(order=taken + letter), position)
             taken += choice.chosen
             preemptions += choice.previous not in ("", choice.chosen)
 
-    def _push(self, rank: int, schedule: Schedule, tie: int) -> None:
-        if schedule not in self._queued:
-            self._queued.add(schedule)
-            self._queue[schedule] = rank, tie
+    def _push(self, schedule: Schedule, position: Position) -> None:
+        """Calls with different replies share the point before them, and the shallower one decides."""
+        if schedule not in self:
+            self._positions[schedule] = position
+            self.put_back(schedule)
+            return
+        depth = self.depth_of(schedule)
+        if position.depth < depth and schedule in self._queues[depth]:
+            del self._queues[depth][schedule]
+            self._positions[schedule] = position
+            self.put_back(schedule)
 
     def _add_entry(self, entry: Entry) -> None:
         """Plan the faults at a call. ``account`` counts one that gets none."""
@@ -330,9 +404,16 @@ class Plan:
             self._skipped[call.point] = entry.skipped
             return
         self.ledger.enter(entry)
-        for step in self._steps(entry):
+        self._add_faults(entry)
+
+    def _add_faults(self, entry: Entry) -> None:
+        call, steps = entry.call, self._steps(entry)
+        step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
+        entry.depth = min(step_depths, default=depths.FULL)
+        for step, depth in zip(steps, step_depths, strict=True):
             tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
-            self._push(_rank(step.fault, call), Schedule((step,), entry.order), tie)
+            position = Position(depth, _rank(step.fault, call), tie)
+            self._push(Schedule((step,), entry.order), position)
 
     def _steps(self, entry: Entry) -> list[Step]:
         points = entry.points
@@ -369,11 +450,6 @@ class Plan:
             )
             if is_for_startup or not call.is_startup:
                 yield fault
-
-
-def _is_one_way(call: Observed) -> bool:
-    has_no_reply = not call.has_reply or (call.protocol in UNPARSED and not call.outcome)
-    return has_no_reply and not call.is_idle
 
 
 def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:

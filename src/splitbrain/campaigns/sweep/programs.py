@@ -7,13 +7,14 @@ therefore waits until no new calls appear. Later ones wait for the calls that it
 from __future__ import annotations
 
 import asyncio
+import logging
 import math
 import time
 from collections.abc import Callable, Collection
 from typing import Final
 
 from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.campaigns.sweep.traffic import Traffic, UsualStart
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
 from splitbrain.systems.stack.running import Launch
@@ -21,6 +22,10 @@ from splitbrain.systems.stack.running import Launch
 POLL_S: Final = 0.05
 GAP_S: Final = 1.5
 """A program has started when it has made no new kind of call for this long."""
+LONG_START: Final = 10
+"""A program that keeps working may take this many times as long to start as a silent one."""
+_MIGRATING_S: Final = 30.0
+"""A program counts as migrating for this long after a new kind of write to a database."""
 _FIRST_CALL_S: Final = 10.0
 """How long to wait for the first call of a program without a port."""
 _BUSY_S: Final = 5.0
@@ -28,6 +33,7 @@ _BUSY_S: Final = 5.0
 _RESTART_DELAY_S: Final = 0.2
 _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
+_LOG: Final = logging.getLogger(__name__)
 
 
 class Programs:
@@ -39,24 +45,31 @@ class Programs:
     Attributes:
         starting: the nodes that are down, or not ready yet.
         recovered_s: the monotonic time at which a program last became ready.
+        took_s: how long each node has worked before it was first ready.
         failure: describes the first program that exited or did not become ready.
     """
 
     def __init__(
         self,
         application: Application,
-        habits: Habits,
+        usual: UsualStart,
         traffic: Traffic,
         on_exit: Callable[[str], None],
     ) -> None:
-        self._application, self._habits, self._traffic = application, habits, traffic
+        self._application, self._usual, self._traffic = application, usual, traffic
         self._on_exit = on_exit
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._launches: dict[str, asyncio.Task[None]] = {}
         self._failed_s: dict[str, float] = {}
+        self._slow: set[str] = set()
         self._exits = 0
         self.failure: NodeFailed | None = None
         self.recovered_s = 0.0
+        self.took_s: dict[str, float] = {}
+
+    @property
+    def launched(self) -> list[str]:
+        return list(self._tasks)
 
     @property
     def starting(self) -> list[str]:
@@ -92,14 +105,15 @@ class Programs:
     async def _await_ready(self, node: str) -> bool:
         """Return False if the program exits first, or does not become ready in time."""
         application, began_s = self._application, time.monotonic()
-        deadline_s = began_s + application.ready_s(node)
-        expected, seen = self._habits.startup.get(node), self._traffic.first_requests[node]
-        listens, silent_s = await application.is_listening(node), began_s
+        is_passive = self._traffic.service_of[node] in application.passive
+        expected, seen = self._usual.startup.get(node), self._traffic.first_requests[node]
+        listens, silent_s = await self._is_listening(node), began_s
         while application.node(node).state().status != "exited":
             now_s = time.monotonic()
-            if not listens and (listens := await application.is_listening(node)) is not None:
+            if not listens and (listens := await self._is_listening(node)) is not None:
                 silent_s = now_s  # a container may reveal its port only by listening
             silent_s = max(silent_s, *seen.values(), 0)
+            deadline_s = self._deadline_s(node, began_s, awaits_port=listens is False)
             has_signs = bool(listens or seen)
             if has_signs and expected is not None and expected <= seen.keys():
                 wait_s, limit_s = 0.0, silent_s + _BUSY_S
@@ -107,12 +121,41 @@ class Programs:
                 may_be_silent = has_signs or (expected is not None and not expected)
                 wait_s, limit_s = GAP_S if may_be_silent else _FIRST_CALL_S, deadline_s
             is_due = listens is not False and now_s >= silent_s + wait_s
-            if is_due and (now_s > limit_s or not await application.is_busy([node])):
-                return True
-            if now_s > deadline_s:
+            if listens and is_passive:
+                is_ready = True
+            else:
+                is_ready = is_due and (now_s > limit_s or not await application.is_busy([node]))
+            if is_ready or now_s > deadline_s:
+                self.took_s.setdefault(node, silent_s - began_s)
                 return listens is not False
             await asyncio.sleep(POLL_S)
         return False
+
+    async def _is_listening(self, node: str) -> bool | None:
+        migrated_s = self._traffic.migrated_s[node]
+        is_migrating = bool(migrated_s) and time.monotonic() < migrated_s + _MIGRATING_S
+        return await self._application.is_listening(node, is_migrating=is_migrating)
+
+    def _deadline_s(self, node: str, began_s: float, *, awaits_port: bool) -> float:
+        """Return when a start ends at the latest. It may be long, as long as it makes progress.
+
+        After a fault, calls do not show progress, because the program may wait for its own lock.
+        """
+        traffic, ready_s = self._traffic, self._application.ready_s(node)
+        if traffic.has_fault:
+            return began_s + ready_s + 2 * self._usual.took_s.get(node, 0)
+        progress_s = traffic.migrated_s[node]
+        if awaits_port:
+            is_waiting = any(call.node == node for call in traffic.pending.values())
+            progress_s = time.monotonic() if is_waiting else traffic.answered_s[node]
+            if node not in self._slow and progress_s > began_s + ready_s:
+                self._slow.add(node)
+                _LOG.warning(
+                    "note: %s does not listen at its port yet, but still makes calls. It gets %g s",
+                    node,
+                    LONG_START * ready_s,
+                )
+        return min(max(began_s, progress_s) + ready_s, began_s + LONG_START * ready_s)
 
     def supervise(self) -> None:
         """Restart the programs that have exited since the last call."""
@@ -146,13 +189,14 @@ class Programs:
             launch, first_launch = first_launch or node.restart, None
             self._launches[name] = asyncio.create_task(self._launch(launch))
             await asyncio.shield(self._launches[name])
+            launched_s = time.monotonic()
             if await self._await_ready(name):
                 break
             if node.state().status != "exited":
-                self._exits, ready_s = _EXCUSED_EXITS + 1, self._application.ready_s(name)
+                self._exits, waited_s = _EXCUSED_EXITS + 1, time.monotonic() - launched_s
                 await self._fail(
                     name,
-                    f"it did not listen at its port, or pass its health check, in {ready_s:g} s",
+                    f"it did not listen at its port, or pass its health check, in {waited_s:.0f} s",
                 )
                 self._failed_s[name] = math.inf  # it has had enough time
         if self._exits <= _EXCUSED_EXITS:

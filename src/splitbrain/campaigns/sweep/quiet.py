@@ -17,6 +17,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.faults import Faults
+from splitbrain.campaigns.sweep.passivity import Passivity
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.settings import ENDLESS, PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.traffic import Traffic
@@ -57,6 +58,7 @@ class Quiet:
         traffic: Traffic,
         programs: Programs,
         faults: Faults,
+        passivity: Passivity,
         *,
         recorded: Mapping[Point, Observed],
         is_patient: bool,
@@ -65,12 +67,19 @@ class Quiet:
         self._traffic, self._programs, self._faults = traffic, programs, faults
         self._habits, self._recorded, self._is_patient = traffic.habits, recorded, is_patient
         self.is_checked, self.is_settled = False, True
+        self._passivity = passivity
+
+    @property
+    def _active_programs(self) -> list[str]:
+        """The programs that may work in the background. A study also watches the passive ones."""
+        passive = () if self._traffic.is_learning else self._passivity.nodes
+        return [node for node in self._application.programs if node not in passive]
 
     @property
     def _quiet_s(self) -> float:
         """How long no call may occur before the application is assumed to have finished."""
         settings = self._settings
-        if not self._application.programs:  # nothing can happen in the background
+        if not self._active_programs:
             return 0.0
         may_retry = self._faults.struck and self._traffic.has_unfinished_work()
         return max(settings.quiet_s, settings.recovery_s if may_retry else 0)
@@ -135,7 +144,7 @@ class Quiet:
             delay_s = POLL_S if self.is_disturbed() else self._quiet_in(wait)
             if delay_s > 0:
                 await asyncio.sleep(min(delay_s, _RECHECK_S))
-            elif await self._application.is_busy(self._application.programs):
+            elif await self._application.is_busy(self._active_programs):
                 await asyncio.sleep(POLL_S)
             else:
                 break

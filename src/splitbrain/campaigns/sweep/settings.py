@@ -5,20 +5,23 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import msgspec
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.nemesis.call_patterns import split_call
+from splitbrain.results.sweeps import DEPTHS, Depth
 
 PATIENCE: Final = 4
 """A check that has not passed after ``recovery_s`` gets this many times as long."""
 ENDLESS: Final = 12
 """Writes that recur for this many times ``recovery_s`` are assumed to be heartbeats."""
+AUTO: Final = "auto"
 READY_S: Final = 60.0
 """How long a program may take to start."""
+_JOBS_MAX: Final = 256
 
 
 class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -26,6 +29,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     faults: tuple[str, ...] = tuple(FAULT_SIDES)
     exclude: tuple[str, ...] = ()
+    depth: Depth = "full"
+    jobs: int | Literal["auto"] = 1
     minutes: float = 60.0
     recovery_s: float = 5.0
     quiet_s: float = 1.5
@@ -35,6 +40,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     occurrences: int = 5
     startup: bool = True
     preload: bool = True
+    snapshot: bool = True
 
     @classmethod
     def of(cls, given: Mapping[str, Any]) -> SweepSettings:
@@ -51,6 +57,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
                 values[name] = _faults(value)
             elif name == "exclude":
                 values[name] = _patterns(value)
+            elif name == "jobs":
+                values[name] = _jobs(value)
             elif expected := _expectation(name, value):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
         return cls(**values)
@@ -65,6 +73,18 @@ def _faults(value: object) -> tuple[str, ...]:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
     return tuple(name for name in FAULT_SIDES if name in value)
+
+
+def _jobs(value: object) -> int | str:
+    if isinstance(value, str) and value.isascii() and value.isdecimal():
+        value = int(value)
+    if value == AUTO:
+        return AUTO
+    if type(value) is not int or not 1 <= value <= _JOBS_MAX:
+        raise RequestError(
+            f"invalid value {value!r} for jobs: expected auto, or an integer from 1 to {_JOBS_MAX}"
+        )
+    return value
 
 
 def _patterns(value: object) -> tuple[str, ...]:
@@ -82,7 +102,9 @@ def _patterns(value: object) -> tuple[str, ...]:
 
 def _expectation(name: str, value: object) -> str:
     """Return what the value should have been, or "" if it is valid."""
-    if name in ("startup", "preload"):
+    if name == "depth":
+        return "" if value in DEPTHS else "writes, calls or full"
+    if name in ("startup", "preload", "snapshot"):
         return "" if isinstance(value, bool) else "True or False"
     if least := {"preemptions": 1, "max_faults": 1, "occurrences": 1}.get(name):
         is_valid = type(value) is int and value >= least

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import dataclasses
+import os
 from collections import ChainMap
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, cast
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.application import Bypass, are_busy
+from splitbrain.campaigns.sweep.application import Bypass, LocalProgram, are_busy
 from splitbrain.campaigns.sweep.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.calls import CLIENT
 from splitbrain.campaigns.sweep.destinations import Member
@@ -19,7 +22,7 @@ from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.errors import CannotError, RequestError
+from splitbrain.errors import CannotError, HostError, RequestError
 from splitbrain.harness.setup import LoopPacer
 from splitbrain.runner.catalog import Catalog, make_system, with_system_options
 from splitbrain.runner.specify import make_spec
@@ -33,11 +36,20 @@ from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
 from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
 from splitbrain.systems.stack.running import RunningStack, Starter
-from splitbrain.systems.stack.saved_data import clear_directory, save_data
+from splitbrain.systems.stack.saved_data import (
+    clear_directory,
+    save_data,
+    save_directory,
+    was_restarted,
+)
 from splitbrain.systems.stack.system import StackSystem
 
+_DURABLE: Final = ("postgres", "mongodb", "etcd", "zookeeper")
+"""The systems that keep no data only in memory."""
 _SERVER_TIMEOUT_S: Final = 120
 """The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
+
+_Restorer = Callable[[], Awaitable[None]]
 
 
 def _without_fsync(stack: Stack) -> Stack:
@@ -51,6 +63,10 @@ def _without_fsync(stack: Stack) -> Stack:
     return stack
 
 
+def _ports_of(node: Node) -> list[int]:
+    return [split_address(address)[1] for address in (node.address, *node.ports.values())]
+
+
 class StackApplication:
     """Implements ``Application``. The stack's commands are its programs.
 
@@ -62,6 +78,7 @@ class StackApplication:
     services: Mapping[str, tuple[str, ...]]
     links: Mapping[str, tuple[str, str]]
     proxies: Proxies
+    volatile = frozenset[str]()
     _running: RunningStack
     _view: OutsideView
 
@@ -72,6 +89,9 @@ class StackApplication:
         self._servers = [name for name in stack.services if name not in self._commands]
         self.programs = tuple(node for name in self._commands for node in self.services[name])
         self.protected = frozenset(k for k, v in stack.services.items() if not v.faults)
+        self.passive = frozenset(k for k, v in stack.services.items() if v.passive)
+        self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
+        self.has_snapshot = False
         for server in self._servers:
             for command in set(stack.services[server].after).intersection(self._commands):
                 raise RequestError(
@@ -86,7 +106,8 @@ class StackApplication:
         self._system = cast("StackSystem", make_system(self.spec, catalog))
         self._system.validate(self.spec)
         self._testbed: LocalTestbed | None = None
-        self._restorers: list[Callable[[], Awaitable[None]]] = []
+        self._restorers: list[_Restorer] = []
+        self._snapshot_restorers: list[_Restorer] = []
         self._preloaders: list[Preloader] = []
         self._finder: BypassFinder | None = None
         self._is_fresh = True
@@ -121,8 +142,12 @@ class StackApplication:
             random=run.random,
             pacer=LoopPacer(testbed),
         )
-        await self._bring_up(self._servers, limit_s=READY_S)
-        self._restorers = await gather_all(
+        async with self._time_limit(READY_S):
+            await self._running.bring_up(self._servers)
+        self._restorers = await self._save_servers()
+
+    async def _save_servers(self) -> list[_Restorer]:
+        return await gather_all(
             save_data(*self._running.service(name)) for name in self._servers
         )
 
@@ -152,35 +177,68 @@ class StackApplication:
         members = []
         for service, names in self.services.items():
             for node in map(self._bed.node, names):
-                ports = [
-                    split_address(each)[1] for each in (node.address, *node.ports.values())
-                ]
+                ports = _ports_of(node)
                 members.append(Member(service, node.host, ports, service in self._commands))
         return members
 
-    async def _bring_up(
-        self, services: list[str], starter: Starter | None = None, limit_s: float | None = None
-    ) -> None:
+    @contextlib.asynccontextmanager
+    async def _time_limit(self, limit_s: float | None) -> AsyncIterator[None]:
         """A starter and a setup have their own time limits."""
         try:
             async with asyncio.timeout(limit_s):
-                await self._running.bring_up(services, starter)
+                yield
         except TimeoutError:
             raise CannotError(
                 f"the stack was not ready in time ({self._running.describe_wait()}). "
                 f"Check the logs in {self._bed.files.directory}/logs"
             ) from None
 
-    async def start(self, starter: Starter, *, may_preload: bool) -> None:
+    async def start(
+        self,
+        starter: Starter,
+        *,
+        may_preload: bool,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
-            await gather_all(restore() for restore in self._restorers)
+            restorers = self._snapshot_restorers if from_snapshot else self._restorers
+            await gather_all(restore() for restore in restorers)
         self._is_fresh = False
         assert self._finder is not None
         self._finder.begin_attempt()
         await gather_all(each.begin(may_preload=may_preload) for each in self._preloaders)
-        await self._bring_up(self._commands, starter)
+        async with self._time_limit(None):
+            await self._running.bring_up(self._commands, starter, omitted_setups)
+
+    async def save_snapshot(self) -> None:
+        nodes = [self._bed.node(name) for name in self.programs]
+        await gather_all(node.stop() for node in nodes)
+        await gather_all(node.kill() for node in nodes)  # any processes that they have left
+        restorers = await self._save_servers()
+        self.volatile = frozenset(
+            name
+            for name in self._servers
+            if self._stack.services[name].system not in _DURABLE
+            and was_restarted(self._running.service(name)[0])
+        )
+        for node in nodes:
+            if self.has_files(node.name):
+                restorers.append(await self._save_files(node))
+        self._snapshot_restorers, self.has_snapshot = restorers, True
+
+    async def _save_files(self, node: Node) -> _Restorer:
+        parent = f"{self._bed.files.directory}/data"
+        try:
+            restore = await asyncio.to_thread(save_directory, node.data_dir, parent)
+        except OSError as error:
+            raise HostError(f"cannot save the data of {node.name}: {error}") from error
+        return partial(asyncio.to_thread, restore)
+
+    def has_files(self, node: str) -> bool:
+        return bool(os.listdir(self._bed.node(node).data_dir))
 
     async def stop(self) -> None:
         await gather_all(self._bed.node(name).kill() for name in self.programs)
@@ -209,7 +267,7 @@ class StackApplication:
     def ready_s(self, node: str) -> float:
         return READY_S
 
-    async def is_listening(self, node: str) -> bool | None:
+    async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
         if listens(self._stack, node.rpartition("-")[0]):
             return await accepts_connections(self._bed.node(node).address)
         return None
@@ -220,6 +278,12 @@ class StackApplication:
     async def bypasses(self) -> Collection[Bypass]:
         assert self._finder is not None
         return await self._finder.find()
+
+    def local_programs(self) -> Sequence[LocalProgram]:
+        return [
+            LocalProgram(node.host.pids(), _ports_of(node), node.data_dir)
+            for node in map(self._bed.node, self.programs)
+        ]
 
     def remarks(self) -> Sequence[tuple[str, str]]:
         return self._finder.remarks() if self._finder is not None else ()

@@ -9,14 +9,18 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Collection, Mapping
+from typing import Final
 
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.faults import Faults
-from splitbrain.campaigns.sweep.programs import GAP_S, POLL_S, Programs
-from splitbrain.campaigns.sweep.settings import READY_S
-from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.campaigns.sweep.programs import GAP_S, LONG_START, POLL_S, Programs
+from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S
+from splitbrain.campaigns.sweep.snapshot import Start, is_write
+from splitbrain.campaigns.sweep.traffic import Traffic, UsualStart
 from splitbrain.nemesis.call_points import Name
 from splitbrain.systems.stack.running import Launch
+
+_LONGEST_S: Final = LONG_START * READY_S
 
 
 class Startup:
@@ -28,38 +32,99 @@ class Startup:
 
     def __init__(
         self,
+        application: Application,
         programs: Programs,
         faults: Faults,
         traffic: Traffic,
-        habits: Habits,
+        usual: UsualStart,
         *,
         recovery_s: float,
     ) -> None:
-        self._programs, self._faults = programs, faults
-        self._traffic, self._habits = traffic, habits
+        self._application, self._programs, self._faults = application, programs, faults
+        self._traffic, self._usual = traffic, usual
         self._recovery_s = recovery_s
+        self.launched_ns = 0
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
 
-    async def run(self, application: Application, *, may_preload: bool) -> None:
+    async def run(
+        self, *, may_preload: bool, from_snapshot: bool, omitted_setups: Collection[str]
+    ) -> None:
         """Return when the test can begin, or raise NodeFailed if a program fails without a fault."""
-        await application.start(self._start_service, may_preload=may_preload)
-        if nodes := application.programs:  # a program may continue to start after a setup
-            if await self._settle(nodes, self._habits.prelude, GAP_S):
+        await self._application.start(
+            self._start_service,
+            may_preload=may_preload,
+            from_snapshot=from_snapshot,
+            omitted_setups=omitted_setups,
+        )
+        if nodes := self._programs.launched:  # a program may continue to start after a setup
+            if await self._settle(nodes, self._usual.prelude, GAP_S):
                 self._programs.forget_exits()
-            self._learn(nodes, self._habits.prelude)
+            self._learn(nodes, self._usual.prelude)
+        if not self._has_fault:
+            for node, took_s in self._programs.took_s.items():
+                self._usual.took_s[node] = max(self._usual.took_s.get(node, 0), took_s)
         self._traffic.end_startup()
 
+    def summary(self) -> Start:
+        """Describe the start so far."""
+        traffic, application = self._traffic, self._application
+        first_writes: dict[Name, int] = {}
+        for call in filter(is_write, traffic.all_calls):
+            first_writes.setdefault(call.name, call.replied_ns or call.sent_ns)
+        written_ns = max(first_writes.values(), default=self.launched_ns)
+        with_files = filter(application.has_files, application.programs)
+        setups_with_files = [
+            name
+            for name in application.setups
+            if any(map(application.has_files, application.services[name]))
+        ]
+        return Start(
+            calls=list(traffic.all_calls),
+            startup_calls=traffic.startup_calls,
+            took_s=dict(self._programs.took_s),
+            writing_s=(written_ns - self.launched_ns) / 1e9,
+            has_files=frozenset(
+                [*(traffic.service_of[node] for node in with_files), *setups_with_files]
+            ),
+        )
+
+    async def await_end_of_writes(self, quiet_s: float) -> None:
+        """Wait for work that continues after the start, so that a snapshot does not interrupt it.
+
+        Heartbeats may be unknown yet, so repeated writes prolong this only up to a limit.
+        """
+        traffic, programs = self._traffic, self._programs
+        began_s = time.monotonic()
+        while True:
+            now_s, since_ns = time.monotonic(), traffic.time_ns() - quiet_s * 1e9
+            is_writing = any(
+                call.may_write and not call.is_idle for call in traffic.pending.values()
+            ) or any(
+                (call.replied_ns or call.sent_ns) > since_ns
+                for call in filter(is_write, traffic.all_calls)
+            )
+            if not (is_writing or await self._application.is_busy(programs.launched)):
+                return
+            progress_s = max(began_s, *traffic.migrated_s.values(), 0)
+            limit_s = min(progress_s + PATIENCE * self._recovery_s, began_s + _LONGEST_S)
+            if now_s > limit_s:
+                return
+            await asyncio.sleep(4 * POLL_S)
+
     async def _start_service(self, launches: Mapping[str, Launch]) -> bool:
+        self.launched_ns = self.launched_ns or self._traffic.time_ns()
         self._traffic.starting.update(launches)
         for node, launch in launches.items():
             self._programs.launch(node, launch)
-        is_ready = await self._settle(launches, self._habits.startup, 0)
-        self._learn(launches, self._habits.startup)
+        is_ready = await self._settle(launches, self._usual.startup, 0)
+        self._learn(launches, self._usual.startup)
         self._traffic.starting.difference_update(launches)
         return is_ready
 
     def _learn(self, nodes: Collection[str], usual: dict[str, set[Name]]) -> None:
-        for node in () if self._has_fault else nodes:
+        if self._has_fault:
+            return
+        for node in nodes:
             seen = self._traffic.first_requests[node].keys()
             usual.setdefault(node, set(seen)).intersection_update(seen)
 
@@ -71,6 +136,8 @@ class Startup:
         Return False if a fault has left one of them unable to start.
         """
         programs, faults, seen = self._programs, self._faults, self._traffic.first_requests
+        service_of, passive = self._traffic.service_of, self._application.passive
+        active = [node for node in nodes if service_of[node] not in passive]
         began_s = time.monotonic()
         while True:
             are_ready = await programs.are_ready(nodes)
@@ -80,9 +147,13 @@ class Startup:
             if faults.is_active:
                 await asyncio.sleep(POLL_S)
             elif are_ready:
-                last_s = max([calm_s, *(s for node in nodes for s in seen[node].values())])
-                is_usual = all(it in usual and usual[it] <= seen[it].keys() for it in nodes)
-                has_gap = now_s >= min(last_s, calm_s + READY_S) + gap_s
+                last_s = max([calm_s, *(s for node in active for s in seen[node].values())])
+                is_usual = all(
+                    node in usual and usual[node] <= seen[node].keys() for node in active
+                )
+                progress_s = max([calm_s, *(self._traffic.migrated_s[node] for node in active)])
+                limit_s = min(progress_s + READY_S, calm_s + _LONGEST_S)
+                has_gap = now_s >= min(last_s, limit_s) + gap_s
                 if (is_usual or has_gap) and now_s >= self._recovered_s(nodes):
                     return True
                 await asyncio.sleep(POLL_S)

@@ -10,7 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import Observed, Step
+from splitbrain.campaigns.sweep.calls import Observed, Schedule, Step
 from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID
@@ -33,8 +33,11 @@ def store_attempt(
 ) -> StoredResult:
     """Write the directory. Unless the attempt has passed, it gets its part of the sweep's logs."""
     history = History(attempt.ops)
-    traffic, shows_startup = attempt.traffic, attempt.schedule.is_startup
-    events = [_event(call) for call in traffic.startup_calls * shows_startup + traffic.calls]
+    calls = attempt.traffic.calls
+    # A report compares a startup that has had a fault with that of a recording.
+    if attempt.schedule.is_startup or attempt.schedule == Schedule():
+        calls = attempt.traffic.startup_calls + calls
+    events = [_event(call) for call in calls]
     result = AttemptChecker().check(history, {}, Budget())
     sentence, details = attempt_text(result, history, events)
     stored = with_fields(result, sentence=sentence, details=details)

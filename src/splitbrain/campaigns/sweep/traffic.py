@@ -12,11 +12,28 @@ from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, UNPARSED, Observed
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
+from splitbrain.campaigns.sweep.snapshot import Snapshot
 from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 
 _CLEANUP_S: Final = 0.1
 """How long after answering a check a service may still make calls on its behalf."""
+_DATABASES: Final = ("postgres", "mysql", "mongodb")
+
+
+@dataclass
+class UsualStart:
+    """What each node does in every start of one kind.
+
+    Attributes:
+        startup: the calls that it makes before it is ready.
+        prelude: the calls that it makes before the test, including those of its setup.
+        took_s: the longest time for which it has worked before it was ready.
+    """
+
+    startup: dict[str, set[Name]] = field(default_factory=dict)
+    prelude: dict[str, set[Name]] = field(default_factory=dict)
+    took_s: dict[str, float] = field(default_factory=dict)
 
 
 @dataclass
@@ -28,8 +45,8 @@ class Habits:
         work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
         unprompted: the signatures of calls that can coincide with a check, which does not cause them.
-        startup: the calls that each program makes before it is ready.
-        prelude: the calls that each program makes before the test, including those of its setup.
+        first_start: a start from the data after the servers' setup.
+        later_start: a start from the snapshot.
         failed_preparations: the test's calls that fail before its first action.
         writes: the calls of the test that have, or may have, an effect.
     """
@@ -40,8 +57,9 @@ class Habits:
     work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)
-    startup: dict[str, set[Name]] = field(default_factory=dict)
-    prelude: dict[str, set[Name]] = field(default_factory=dict)
+    first_start: UsualStart = field(default_factory=UsualStart)
+    later_start: UsualStart = field(default_factory=UsualStart)
+    snapshot: Snapshot = field(default_factory=Snapshot)
     failed_preparations: set[Name] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
 
@@ -61,6 +79,8 @@ class Traffic:
         failed_preparations: the test's calls that have failed before its first action.
         pending: the calls that have no reply yet, by their number.
         first_requests: for each node, when it first made each request since it was started.
+        migrated_s: for each node, when it last sent a new kind of write to a database.
+        answered_s: for each node, when it last got a reply other than an error.
         armed_s: the monotonic time at which the first action began, or 0 before that.
         actions: the number of actions in progress.
         is_inspected: whether the test has made a call since its latest action.
@@ -87,6 +107,8 @@ class Traffic:
         self.failed_preparations: set[Name] = set()
         self.pending: dict[int, Observed] = {}
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
+        self.migrated_s = defaultdict[str, float](float)
+        self.answered_s = defaultdict[str, float](float)
         self.is_inspected = self.is_watching = self.has_fault = False
         self.actions = self.stage = 0
         self.armed_s = self.active_s = self.novel_s = 0.0
@@ -143,8 +165,10 @@ class Traffic:
     def _observe_request(self, held: HeldCall, call: Observed) -> list[Point]:
         if held.shape == CONNECT:
             call.status = "connected"
-        else:
-            self.first_requests[call.node].setdefault(call.name, held.time_ns / 1e9)
+        elif call.name not in self.first_requests[call.node]:
+            self.first_requests[call.node][call.name] = held.time_ns / 1e9
+            if call.protocol in _DATABASES and (call.writes or call.may_write):
+                self.migrated_s[call.node] = held.time_ns / 1e9
         if call.has_reply:
             self.pending[held.number] = call
         if not self._is_swept(call):
@@ -161,6 +185,8 @@ class Traffic:
         if held.side == "abandoned":
             return []
         call.outcome, call.status = held.outcome, held.status
+        if held.outcome != "error":
+            self.answered_s[call.node] = held.time_ns / 1e9
         call.writes, call.may_write = held.writes, held.may_write
         call.reply_digests, call.replied_ns = held.reply_digests, held.time_ns - self._began_ns
         call.is_idle = self.habits.idle.includes(call)

@@ -11,17 +11,22 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Schedule
+from splitbrain.campaigns.sweep.depths import FULL
 from splitbrain.campaigns.sweep.ledger import REPEATED, Entry
 from splitbrain.campaigns.sweep.plan import Plan
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.results.attempts import FAULT_NOUNS, faults_text
-from splitbrain.results.sweeps import AttemptRecord
+from splitbrain.results.sweeps import DEPTHS, AttemptRecord
 from splitbrain.results.text import and_list, plural, visible
 
 _LABEL_WIDTH: Final = 10
 _EXAMPLES_MAX: Final = 3
+_SAMPLED: Final = {
+    False: "resembling earlier or idle ones",
+    True: "seen only in parallel attempts",
+}
 
 
 @dataclass
@@ -46,7 +51,13 @@ class Findings:
         doubts: the reasons for an unknown verdict, each with its attempt.
         obstacle: a reason and a text, if the sweep could not begin or continue.
         gaps: the same for each possible write that got no fault, although the sweep was completed.
+        complete_depth: for an unfinished sweep, the greatest depth at which it would be valid.
+        passed_alone: the parallel attempts that have not passed until they were repeated alone.
+        parallel: how many attempts ran beside others, at most ``jobs`` at once.
+        shared_logs: describes the logs to which all copies append.
+        missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: the label and text of further lines.
+        has_active_programs: whether any program is not declared passive.
         unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
         retried: how many attempts ended with an error, but passed when they were repeated.
@@ -61,8 +72,16 @@ class Findings:
     obstacle: tuple[str, str] | None = None
     gaps: list[tuple[str, str]] = field(default_factory=list)
     remarks: list[tuple[str, str]] = field(default_factory=list)
+    complete_depth: int | None = None
+    passed_alone: list[AttemptRecord] = field(default_factory=list)
+    parallel: int = 0
+    shared_logs: Sequence[str] = ()
+    jobs: int = 1
+    missing: str = ""
     has_race: bool = False
     has_programs: bool = False
+    has_active_programs: bool = False
+    uses_snapshot: bool = False
     is_single: bool = False
     unrepeated: int = 0
     unsettled: int = 0
@@ -81,39 +100,52 @@ def conclude(
 ) -> tuple[Verdict, str | None, str, list[str]]:
     """Return the verdict, the reason for an unknown one, the headline and the evidence."""
     if failure := findings.failure:
-        evidence = (*failure.details, *_confirmation(findings))
-        roles = [_line(label, text) for label, text in findings.remarks if label == "roles"]
+        evidence = (*_evidence(findings), *_confirmation(findings))
+        roles = [labeled(label, text) for label, text in findings.remarks if label == "roles"]
         return INVALID, None, failure.sentence, [*evidence, *roles]
-    lines = [_line(label, text) for label, text in _coverage(findings, plan, settings)]
+    lines = [labeled(label, text) for label, text in _coverage(findings, plan, settings)]
     reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
     reasons += [findings.obstacle] if findings.obstacle else []
     reasons += findings.gaps
     if not reasons:
         return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
-    others = [_line("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
+    others = [labeled("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
     if more := len(reasons[1 + _EXAMPLES_MAX :]):
-        others.append(_line("", f"and {more} more"))
+        others.append(labeled("", f"and {more} more"))
     if reasons[0][0] == "unconfirmed" and findings.has_programs and settings.preload:
-        others.append(_line("cause", "timing, or the preloading of libraries (preload)"))
-    evidence = findings.shown.details if findings.shown else ()
+        others.append(labeled("cause", "timing, or the preloading of libraries (preload)"))
+    if reasons[0][0] == "unconfirmed" and findings.uses_snapshot:
+        text = (
+            "or the snapshot: the failure followed a second start, and neither the confirmations "
+            "nor the repeat command do; snapshot=False tests only first starts"
+        )
+        others.append(labeled("cause", text))
     headline = f"UNKNOWN: {visible(reasons[0][1])}"
-    return UNKNOWN, reasons[0][0], headline, [*evidence, *others, *lines]
+    return UNKNOWN, reasons[0][0], headline, [*_evidence(findings), *others, *lines]
 
 
-def _line(label: str, text: str) -> str:
+def _evidence(findings: Findings) -> Iterator[str]:
+    if findings.shown:
+        yield from findings.shown.details
+    if findings.missing:
+        yield labeled("missing", findings.missing)
+
+
+def labeled(label: str, text: str) -> str:
+    """Format a line of the verdict."""
     return f"  {label:{_LABEL_WIDTH}}{visible(text)}"
 
 
 def _confirmation(findings: Findings) -> Iterator[str]:
     assert findings.failure is not None
     if (waited_s := findings.failure.waited_s) >= 1:
-        yield _line(
+        yield labeled(
             "waited",
             f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
             f"(the limit is {PATIENCE} times as long)",
         )
     if findings.repetitions > 1:
-        yield _line("timing", f"it recurred in only 1 of {findings.repetitions} repetitions")
+        yield labeled("timing", f"it recurred in only 1 of {findings.repetitions} repetitions")
 
 
 def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
@@ -143,12 +175,54 @@ def _achievement(findings: Findings, plan: Plan) -> str:
     if findings.has_race:
         orders = 1 + sum(not schedule.steps for schedule in findings.passed)
         parts.append(f"in {plural(orders, 'order')} of its race")
-    return f"the test passed {' and '.join(parts)}"
+    depth = "" if plan.depth == FULL else f", at the depth {DEPTHS[plan.depth]}"
+    return f"the test passed {' and '.join(parts)}{depth}"
+
+
+def _depth_text(findings: Findings, plan: Plan, settings: SweepSettings) -> str:
+    """Name the depth that the sweep has reached, and count what lies beyond it."""
+    depth = findings.complete_depth if findings.obstacle else plan.depth
+    if depth is None:
+        return f"{DEPTHS[plan.depth]}, which is not complete"
+    text: str = DEPTHS[depth]
+    if findings.obstacle:
+        text += f' is complete and has passed; depth="{text}" accepts that'
+    beyond = []
+    for deeper in range(depth + 1, len(DEPTHS)):
+        number = plan.count(deeper) - plan.count(deeper - 1)
+        more = plural(number, "attempt") if number else "nothing"
+        has_second_faults = deeper == FULL and settings.max_faults > 1
+        if number and (has_second_faults or findings.has_race):
+            more = f"at least {more}"
+        elif has_second_faults:
+            more = "only second faults"
+        beyond.append(f"{DEPTHS[deeper]} would add {more}")
+    return f"{text}; {', and '.join(beyond)}" if beyond else text
+
+
+def _parallelism(findings: Findings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
+    if findings.jobs > 1 and findings.parallel:
+        attempts = plural(findings.parallel, "attempt")
+        yield "parallel", f"{attempts} ran beside others, up to {findings.jobs} at once"
+        text = "the parallel copies share no state"
+        if findings.shared_logs:
+            logs = and_list(findings.shared_logs[:_EXAMPLES_MAX])
+            text += f", and nothing reads {logs}, to which they all append"
+        yield "assumed", text
+    elif settings.jobs != 1 and findings.passed and not findings.is_single:
+        yield "parallel", "none: no copy was worthwhile, usable or ready in time"
+    for record in findings.passed_alone[:_EXAMPLES_MAX]:
+        problem = record.text or "it had a call outside the proxy, or one by a passive service"
+        yield "warning", f"attempt {record.number} passed only when repeated alone: {problem}"
+    if more := len(findings.passed_alone[_EXAMPLES_MAX:]):
+        yield "", f"and {more} more"
 
 
 def _coverage(
     findings: Findings, plan: Plan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
+    if plan.ledger.entries and not findings.is_single:
+        yield "depth", _depth_text(findings, plan, settings)
     links = Counter(_link(entry.call) for entry in _covered(plan))
     if links:
         yield "calls", ", ".join(f"{link}: {count}" for link, count in links.items())
@@ -162,6 +236,7 @@ def _coverage(
         early = sum(schedule.is_startup for schedule in findings.passed)
         suffix += f"; {early} struck{DURING_STARTUP}" if early else ""
         yield "faults", and_list(list(nouns)) + suffix
+    yield from _parallelism(findings, settings)
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")
         yield "ignored", f"an assertion inside an action, which failed in {attempts}"
@@ -185,12 +260,16 @@ def _limits(
                 "unparsed",
                 f"{links} used {name}, so each exchange of bytes counted as a call",
             )
-    if reduced := [entry for entry in covered if entry.is_reduced]:
-        calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
-        yield "sampled", f"{calls}, resembling earlier or idle ones, got two faults at most"
+    for is_parallel, kind in _SAMPLED.items():
+        reduced = [
+            entry for entry in covered if entry.is_reduced and entry.is_parallel == is_parallel
+        ]
+        if reduced:
+            calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
+            yield "sampled", f"{calls}, {kind}, got two faults at most"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
-    if findings.has_programs:
+    if findings.has_active_programs:
         quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
         yield "assumed", f"the application has finished when it has made {quiet},"
         longer_s = max(settings.quiet_s, settings.recovery_s)

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, ClassVar, Final
 
 from splitbrain.checkers.bank import BankChecker, balances_of
 from splitbrain.checkers.file_models.base import (
@@ -31,6 +31,7 @@ from splitbrain.checkers.observations import (
     require_observed,
 )
 from splitbrain.checkers.result_text import acknowledged, excerpt
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
@@ -39,6 +40,7 @@ from splitbrain.history.op import Op
 _ACCOUNTS_MAX: Final = 1_000_000
 
 
+@declare_scope("key")
 class Bank(FileModel):
     """Transfers between accounts never change the total balance.
 
@@ -52,6 +54,7 @@ class Bank(FileModel):
 
     noun = "a bank"
     functions = ("transfer", "read")
+    value_members: ClassVar = {"transfer": ("from", "to", "amount")}
 
     def __init__(
         self,
@@ -94,7 +97,7 @@ class Bank(FileModel):
         value = invoke.value
         if not (
             isinstance(value, Mapping)
-            and value.keys() == {"from", "to", "amount"}
+            and value.keys() >= {"from", "to", "amount"}
             and is_integral(value["amount"])
             and all(is_name(value[side]) for side in ("from", "to"))
         ):

@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import healed_ns
+from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.observations import (
     all_of,
     shortfalls,
@@ -84,12 +85,18 @@ class FileModel:
         has_structured_values: valid values may look like ``[key value]`` or mix numbers and
             strings, so the heuristics that detect those mistakes are skipped.
         handles_keys: ``_check`` receives the whole history instead of one key at a time.
+        has_keys: each key is a separate object, so a missing key changes the verdict.
+        extra_fields: the nonstandard fields that the model reads.
+        value_members: for each function whose value is a map, the members that the model reads.
     """
 
     noun: ClassVar[str]
     functions: ClassVar[tuple[str, ...]]
     has_structured_values: ClassVar[bool] = False
     handles_keys: ClassVar[bool] = False
+    has_keys: ClassVar[bool] = True
+    extra_fields: ClassVar[tuple[str, ...]] = ()
+    value_members: ClassVar[dict[str, tuple[str, ...]]] = {}
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         """Check a history, and return the notes in the result's ``assumed``.
@@ -166,7 +173,7 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
         for found in part.anomalies
     ]
     count = sum(part.stats.get("anomalies", len(part.anomalies)) for part in results.values())
-    listed = tuple(anomalies[:LISTED_MAX])
+    listed = keep_examples(anomalies, LISTED_MAX)
     summary = key_prefix(key) + decider.summary
     if verdict == VALID and len(results) > 1:
         summary = f"no anomaly was found on any of the {len(results)} keys"

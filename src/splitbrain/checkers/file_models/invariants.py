@@ -135,6 +135,7 @@ class Monotonic(FileModel):
 
     noun = "monotonic"
     functions = ("inc", "read", "timestamp")
+    extra_fields = ("commit_ts",)
     handles_keys = True
 
     def __init__(self, level: str | None = None) -> None:

@@ -49,6 +49,8 @@ class Kafka(FileModel):
 
     noun = "kafka"
     functions = (*_DATA_FUNCTIONS, *_CONSUMER_FUNCTIONS, "read", "crash", _DEBUG)
+    has_keys = False
+    extra_fields = (_REBALANCES, "seek-to-beginning?")
     has_structured_values = True
     handles_keys = True
 

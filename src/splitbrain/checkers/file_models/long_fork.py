@@ -46,6 +46,7 @@ class LongFork(FileModel):
 
     noun = "long-fork"
     functions = ("read", "write", "txn")
+    has_keys = False
     has_structured_values = True
     handles_keys = True
 

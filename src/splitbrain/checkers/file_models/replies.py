@@ -30,6 +30,7 @@ class Echo(FileModel):
 
     noun = "echo"
     functions = ("echo",)
+    has_keys = False
     has_structured_values = True
     handles_keys = True
 

@@ -27,6 +27,7 @@ from splitbrain.checkers.file_models.base import (
     require_no_result,
 )
 from splitbrain.checkers.result_text import acknowledged
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import UNPAIRED_EVENTS, History
@@ -34,6 +35,7 @@ from splitbrain.history.op import Op
 
 DEFAULT_WAIT_S: Final = 10.0
 """The default for ``converge-seconds``. Maelstrom also waits this long before its final reads."""
+_FINAL_MARKS: Final = ("final?", "final")
 
 
 def final_reads(history: History, wait_s: float | None, context: Context) -> FinalReads | None:
@@ -117,9 +119,7 @@ def _is_known_to_runs(event: Op) -> bool:
 
 
 def _is_marked(invoke: Op, end: Op | None) -> bool:
-    return invoke.f == "read" and (
-        has_flag("final?", invoke, end) or has_flag("final", invoke, end)
-    )
+    return invoke.f == "read" and any(has_flag(mark, invoke, end) for mark in _FINAL_MARKS)
 
 
 def _last_of_each(reads: Iterable[Op]) -> frozenset[int]:
@@ -147,6 +147,7 @@ def _note_nil_reads(history: History, context: Context) -> None:
         context.notes.append("a read that returned nil is treated as a read of the empty set")
 
 
+@declare_scope("key")
 class SetFull(_Set):
     """No element of a set is lost, duplicated or fabricated (Jepsen's set-full).
 
@@ -168,12 +169,15 @@ class SetFull(_Set):
         )
 
 
+@declare_scope("key")
 class GrowOnlySet(_Set):
     """Every node's final read includes every element that was added at any node.
 
     Args:
         converge_seconds: how long replicas may take to converge; see ``final_reads``.
     """
+
+    extra_fields = _FINAL_MARKS
 
     def __init__(self, converge_seconds: float | None = None) -> None:
         self._wait_s = converge_seconds
@@ -189,6 +193,7 @@ class GrowOnlySet(_Set):
         return checker.check(history, {}, context.budget)
 
 
+@declare_scope("key")
 class Broadcast(GrowOnlySet):
     """Every node's final read includes every message that was broadcast from any node."""
 
@@ -200,6 +205,7 @@ class Broadcast(GrowOnlySet):
         return {op.index: msgspec.structs.replace(op, f="add") for op in broadcasts}
 
 
+@declare_scope("key")
 class PnCounter(FileModel):
     """Every node's final read equals the sum of all adds (negative adds are allowed).
 
@@ -209,6 +215,7 @@ class PnCounter(FileModel):
 
     noun = "a counter"
     functions = ("add", "read")
+    extra_fields = _FINAL_MARKS
 
     def __init__(self, converge_seconds: float | None = None) -> None:
         self._wait_s = converge_seconds
@@ -239,6 +246,7 @@ class PnCounter(FileModel):
         return checker.check(history, {}, context.budget)
 
 
+@declare_scope("key")
 class GCounter(PnCounter):
     """Every node's final read equals the sum of all adds (negative adds are not allowed)."""
 

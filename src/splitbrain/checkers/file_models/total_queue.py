@@ -29,6 +29,7 @@ from splitbrain.checkers.file_models.base import (
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
 from splitbrain.checkers.result_text import excerpt, show
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import BadOperation, UnknownName
 from splitbrain.history.contradictions import with_replaced
@@ -52,6 +53,7 @@ class _Copy(msgspec.Struct, frozen=True):
         return f"{show(self.element)} (copy {self.number})"
 
 
+@declare_scope("key")
 class TotalQueue(FileModel):
     """No enqueued element is lost, and no dequeued element is fabricated (Jepsen's total-queue).
 
@@ -62,6 +64,7 @@ class TotalQueue(FileModel):
 
     noun = "a queue"
     functions = ("enqueue", "dequeue", "drain")
+    extra_fields = ("commit_ts", TAKEN)
     handles_keys = True
 
     def __init__(self, promise: str | None = None) -> None:

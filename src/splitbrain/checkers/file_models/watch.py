@@ -26,6 +26,7 @@ class ChangeFeed(FileModel):
 
     noun = "a change feed"
     functions = (*WRITE_FUNCTIONS, *WATCH_FUNCTIONS)
+    extra_fields = ("revision",)
     has_structured_values = True
     handles_keys = True
 

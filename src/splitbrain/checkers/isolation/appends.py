@@ -19,9 +19,10 @@ search:
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import chain, compress
+from itertools import chain, compress, repeat
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -645,57 +646,81 @@ def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
     ...     print(lost.words)
     {0}'s append of 1 to key x was acknowledged before {1} began, but reads show {1}'s 2 without it
     """
-    transactions = appends.transactions
-    nodes = {history.at(transaction.invoke).node for transaction in transactions}
-    only_node = nodes.pop() if len(nodes) == 1 else None
-    reads: dict[Any, list[_Read]] = {}
-    for reader, key, length in zip(
-        appends.read_by, appends.read_key, appends.read_to, strict=True
-    ):
-        reads.setdefault(key, []).append(_Read(transactions[reader].invoke, reader, length))
-    for key, writers in appends.writers.items():
-        key_reads = reads.get(key, [])
-        # Reads that contradict each other or themselves are reported as other anomalies.
-        if key not in appends.conflicting and all(read.length >= 0 for read in key_reads):
-            yield from _lost_appends_of_key(appends, only_node, key, writers, key_reads)
+    losses = _Losses(appends, history)
+    # Reads that contradict each other or themselves are reported as other anomalies.
+    contradicted = {appends.read_key[read] for read in appends.last_elements}
+    for key in appends.writers:
+        if key not in contradicted:
+            yield from losses.of_key(key)
 
 
-def _lost_appends_of_key(
-    appends: Appends,
-    only_node: str | None,
-    key: Any,
-    writers: dict[Any, int],
-    reads: Sequence[_Read],
-) -> Iterator[Violation]:
-    transactions, order = appends.transactions, appends.orders.get(key, ())
-    last_seen = dict(zip(order, _last_seen(len(order), reads), strict=True))
-    last_read = max(reads, default=None) if only_node else None
-    last_writer = max(
-        (writers[element] for element in order if writers.get(element, -1) >= 0),
-        key=lambda number: transactions[number].invoke,
-        default=None,
-    )
-    for element, writer in writers.items():
-        if writer < 0 or (end := transactions[writer].end) < 0:
-            continue
-        text_start = (
-            f"{{0}}'s append of {element} to key {key} was acknowledged before {{1}} began"
-        )
-        if last_read is not None and last_read.begin > max(end, last_seen.get(element, -1)):
-            text = f"{text_start}, but {{1}} did not see it, although both ran on {only_node}"
-            yield Violation("lost-write", key, (writer, last_read.reader), text)
-        elif (
-            element not in last_seen
-            and last_writer is not None
-            and transactions[last_writer].invoke > end
-        ):
-            later_element = next(
-                candidate
-                for candidate in reversed(order)
-                if writers.get(candidate) == last_writer
+class _Losses:
+    """Finds the lost appends of each key. It decodes no events unless an append is missing."""
+
+    def __init__(self, appends: Appends, history: History) -> None:
+        # Imported here because it loads numpy.
+        from splitbrain.history.tables import TableHistory
+
+        self._appends, self._history = appends, history
+        if isinstance(history, TableHistory):
+            self._invokes, self._ends = history.invoke.tolist(), history.end.tolist()
+        else:
+            self._invokes = [txn.invoke for txn in appends.transactions]
+            self._ends = [txn.end for txn in appends.transactions]
+        self._reads: dict[Any, list[int]] = defaultdict(list)
+        for read, key in enumerate(appends.read_key):
+            self._reads[key].append(read)
+
+    @cached_property
+    def _only_node(self) -> str | None:
+        nodes = (self._history.at(invoke).node for invoke in self._invokes)
+        first = next(nodes)
+        return first if first is not None and all(node == first for node in nodes) else None
+
+    def _read(self, read: int) -> _Read:
+        reader = self._appends.read_by[read]
+        return _Read(self._invokes[reader], reader, self._appends.read_to[read])
+
+    def of_key(self, key: Any) -> Iterator[Violation]:
+        if not self._reads[key]:
+            return
+        writers, order = self._appends.writers[key], self._appends.orders.get(key, ())
+        last_read = self._read(self._reads[key][-1])
+        last_writer = max(map(writers.get, order, repeat(_NOBODY)), default=_NOBODY)
+        last_begin = self._invokes[max(last_read.reader, last_writer)]
+        missing = {
+            element
+            for element in writers.keys() - order[: last_read.length]
+            if writers[element] >= 0 and 0 <= self._ends[writers[element]] < last_begin
+        }
+        if not missing:
+            return
+        reads = [self._read(read) for read in self._reads[key]]
+        last_seen = dict(zip(order, _last_seen(len(order), reads), strict=True))
+        for element in filter(missing.__contains__, writers):
+            writer = writers[element]
+            end = self._ends[writer]
+            text_start = (
+                f"{{0}}'s append of {element} to key {key} was acknowledged before {{1}} began"
             )
-            text = f"{text_start}, but reads show {{1}}'s {later_element} without it"
-            yield Violation("lost-write", key, (writer, last_writer), text)
+            if last_read.begin > max(end, last_seen.get(element, -1)) and self._only_node:
+                text = (
+                    f"{text_start}, but {{1}} did not see it, although both ran on "
+                    f"{self._only_node}"
+                )
+                yield Violation("lost-write", key, (writer, last_read.reader), text)
+            elif (
+                element not in last_seen
+                and last_writer >= 0
+                and self._invokes[last_writer] > end
+            ):
+                later_element = next(
+                    candidate
+                    for candidate in reversed(order)
+                    if writers.get(candidate) == last_writer
+                )
+                text = f"{text_start}, but reads show {{1}}'s {later_element} without it"
+                yield Violation("lost-write", key, (writer, last_writer), text)
 
 
 def _last_seen(length: int, reads: Sequence[_Read]) -> list[int]:

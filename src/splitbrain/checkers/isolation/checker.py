@@ -24,6 +24,7 @@ from splitbrain.checkers.isolation.rows_decision import RowDecider
 from splitbrain.checkers.observations import (
     successful_reads,
 )
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
@@ -70,6 +71,7 @@ class IsolationChecker:
             name: self._decider(database, budget) for name, database in databases.items()
         }
         are_decided = [decider.decide(level) for decider in deciders.values()]
+        has_time_left = budget.why() != "time"
         if any(level in decider.evidence.ruled_out for decider in deciders.values()):
             for decider in deciders.values():
                 decider.decide_weaker(level)
@@ -80,13 +82,16 @@ class IsolationChecker:
         if self._counts_missing:
             merged.missing_count = sum(it.coverage.missing for it in deciders.values())
         advice = self.advice if all(are_decided) else None
+        result = result_of(
+            merged, level, self._assumed, advice=advice, is_out_of_memory=has_time_left
+        )
         is_read = {
             key if single_database else (name, key): read
             for name, decider in deciders.items()
             for key, read in decider.coverage.is_read.items()
         }
         return msgspec.structs.replace(
-            result_of(merged, level, self._assumed, advice=advice),
+            result,
             observations=(
                 successful_reads(sum(it.coverage.reads for it in deciders.values())),
                 keys_read(is_read),
@@ -97,6 +102,7 @@ class IsolationChecker:
         raise NotImplementedError
 
 
+@declare_scope("round", prefixes=True)
 class ListAppendChecker(IsolationChecker):
     """Checks the isolation level of transactions that append to lists and read them.
 
@@ -114,6 +120,7 @@ class ListAppendChecker(IsolationChecker):
         return ListDecider(history, self.level)
 
 
+@declare_scope("round", prefixes=True)
 class RwRegisterChecker(IsolationChecker):
     """Checks the isolation level of transactions that write and read registers.
 
@@ -150,6 +157,7 @@ class RwRegisterChecker(IsolationChecker):
         return RegisterDecider(registers, history, budget)
 
 
+@declare_scope("round", prefixes=True)
 class PredicateChecker(IsolationChecker):
     """Checks the isolation level of transactions that write rows and select them by a condition.
 

@@ -153,8 +153,8 @@ def layers(size: int, sources: Ints, targets: Ints) -> Iterator[Ints]:
         layer = layer[remaining[layer] == marks]
 
 
-def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
-    """Return a mask of the vertices that may be on a cycle."""
+def _forward_positions(sources: Ints, targets: Ints, times: Ints) -> tuple[Ints, bool]:
+    """Move the targets of backward edges. Return the positions, and True if no such edge remains."""
     positions = times * (2 * _ROUNDS_MAX)
     edges = np.flatnonzero(positions[sources] >= positions[targets])
     visits_left = (_VISITS_PER_EDGE_MAX - 1) * len(sources) + len(edges)
@@ -164,11 +164,19 @@ def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
             break
         edges = edges[positions[sources[edges]] >= positions[targets[edges]]]
         if not len(edges):
-            return np.zeros(len(times), bool)
+            return positions, True
         moved = np.zeros(len(times), bool)
         moved[targets[edges]] = True
         np.maximum.at(positions, targets[edges], positions[sources[edges]] + 1)
         edges = np.flatnonzero(moved[sources])
+    return positions, False
+
+
+def _cycle_candidates(sources: Ints, targets: Ints, times: Ints) -> Mask:
+    """Return a mask of the vertices that may be on a cycle."""
+    positions, is_acyclic = _forward_positions(sources, targets, times)
+    if is_acyclic:
+        return np.zeros(len(times), bool)
     leads_back = positions[sources] >= positions[targets]
     low, high = positions[targets[leads_back]], positions[sources[leads_back]]
     order = np.argsort(low)
@@ -231,6 +239,10 @@ _BITS_MAX: Final = 1 << 31
 """The approximate limit on the number of bits held in memory."""
 _COLUMNS_MAX: Final = 1 << 13
 """The maximum size of a vertex's bit set."""
+_NEAR_COLUMNS: Final = 1 << 10
+"""The size of the bit sets for queries about vertices that are close in time."""
+_NEAR_DISTANCE: Final = 1 << 12
+"""The maximum number of vertices between the two of such a query."""
 
 
 def sorted_vertices(size: int, source: Ints, target: Ints) -> list[int]:
@@ -248,6 +260,34 @@ def sorted_vertices(size: int, source: Ints, target: Ints) -> list[int]:
     return order
 
 
+def sorted_by_time(size: int, source: Ints, target: Ints, times: Ints) -> Ints:
+    """Like ``sorted_vertices``, but keep the order of the times as far as the edges allow.
+
+    >>> sorted_by_time(4, np.array([3]), np.array([1]), np.array([0, 1, 2, 3])).tolist()
+    [0, 2, 3, 1]
+    """
+    times, is_acyclic = _forward_positions(source, target, times)
+    if is_acyclic:
+        return sorting(times)
+    begins, edges = rows(size, source)
+    targets = target[edges].tolist()
+    # Each vertex waits for its predecessors and for its own time.
+    remaining = (np.bincount(target, minlength=size) + 1).tolist()
+    order = []
+    for due in sorting(times).tolist():
+        remaining[due] -= 1
+        if remaining[due]:
+            continue
+        ready = [due]
+        for vertex in ready:  # the list grows during the loop
+            for successor in targets[begins[vertex] : begins[vertex + 1]]:
+                remaining[successor] -= 1
+                if not remaining[successor]:
+                    ready.append(successor)
+        order += ready
+    return np.array(order, np.int64)
+
+
 class Reach:
     """Answers reachability queries with one bit set per vertex.
 
@@ -256,31 +296,54 @@ class Reach:
     >>> reach.before(np.array([0, 2, 3]), np.array([2, 0, 1])).tolist()
     [True, False, False]
 
+    Args:
+        times: the approximate time of each vertex. It speeds up queries about nearby vertices.
+
     Attributes:
         cyclic: whether the graph has a cycle, in which case queries are not supported.
+        position: the position of each vertex in a topological order, if there is one.
     """
 
-    def __init__(self, size: int, source: Ints, target: Ints) -> None:
+    def __init__(
+        self, size: int, source: Ints, target: Ints, times: Ints | None = None
+    ) -> None:
         self._size = size
-        self._order = sorted_vertices(size, source, target)
-        self.cyclic = len(self._order) < size
-        self._begins, edges = rows(size, target)
-        self._sources = source[edges].tolist()
+        if times is None:
+            order = np.array(sorted_vertices(size, source, target), np.int64)
+        else:
+            order = sorted_by_time(size, source, target, times)
+        self.cyclic = len(order) < size
+        if not self.cyclic:
+            self.position = np.empty(size, np.int64)
+            self.position[order] = np.arange(size)
+            self._begins, edges = rows(size, self.position[target])
+            self._sources = self.position[source[edges]].tolist()
+            self._bits = [0] * size
 
     def before(self, source: Ints, target: Ints) -> Mask:
         """Return whether each source reaches, or equals, the target at the same index."""
         reaches = np.zeros(len(source), bool)
-        position = np.empty(self._size, np.int64)
-        position[self._order] = np.arange(self._size)
-        column_positions, column = np.unique(position[source], return_inverse=True)
-        width = min(_COLUMNS_MAX, max(64, _BITS_MAX // max(1, self._size)))
-        order = np.argsort(column, kind="stable")
+        source, target = self.position[source], self.position[target]
+        is_far = target - source > _NEAR_DISTANCE
+        is_near = (source <= target) & ~is_far
+        far_width = min(_COLUMNS_MAX, max(64, _BITS_MAX // max(1, self._size)))
+        if is_far.sum() > is_near.sum():  # a separate pass would save nothing
+            is_far, is_near = is_far | is_near, np.zeros(len(source), bool)
+        for queries, width in ((is_near, _NEAR_COLUMNS), (is_far, far_width)):
+            reaches[queries] = self._reaches(source[queries], target[queries], width)
+        return reaches
+
+    def _reaches(self, source: Ints, target: Ints, width: int) -> Mask:
+        """Answer queries about topological positions, for ``width`` sources at a time."""
+        reaches = np.zeros(len(source), bool)
+        column_positions, column = np.unique(source, return_inverse=True)
+        order = sorting(column)
         bounds = np.searchsorted(
             column[order], np.arange(0, len(column_positions) + width, width)
         )
         for number, (low, high) in enumerate(pairwise(bounds.tolist())):
             queries = order[low:high]
-            row_positions, row = np.unique(position[target[queries]], return_inverse=True)
+            row_positions, row = np.unique(target[queries], return_inverse=True)
             batch = column_positions[number * width : (number + 1) * width].tolist()
             table = self._table(batch, row_positions.tolist())
             bit = column[queries] - number * width
@@ -293,17 +356,16 @@ class Reach:
         Vertices are identified by their topological positions. Only the vertices between the first
         column and the last queried vertex are visited.
         """
-        bits = [0] * self._size
-        for number, position in enumerate(columns):
-            bits[self._order[position]] = 1 << number
-        begins, sources = self._begins, self._sources
-        for vertex in self._order[columns[0] : vertices[-1] + 1]:
+        bits, begins, sources = self._bits, self._begins, self._sources
+        for number, vertex in enumerate(columns):
+            bits[vertex] = 1 << number
+        first, end = columns[0], vertices[-1] + 1
+        for vertex in range(first, end):
             vertex_bits = bits[vertex]
             for source in sources[begins[vertex] : begins[vertex + 1]]:
                 vertex_bits |= bits[source]
             bits[vertex] = vertex_bits
         width = len(columns) + 7 >> 3
-        table = b"".join(
-            [bits[self._order[position]].to_bytes(width, "little") for position in vertices]
-        )
+        table = b"".join([bits[vertex].to_bytes(width, "little") for vertex in vertices])
+        bits[first:end] = [0] * (end - first)
         return np.frombuffer(table, np.uint8).reshape(len(vertices), width)

@@ -40,8 +40,9 @@ _TIME_KINDS: Final = (0, PROCESS, REALTIME)
 _SHOWN_MAX: Final = 5
 _CYCLIC_SHARE_MAX: Final = 0.5
 """If a larger fraction of the vertices is already on cycles, time orders are not searched."""
-_VISITS_MAX: Final = 1_000_000
-"""The approximate number of edge visits allowed when searching a component for a short cycle."""
+_VISITS: Final = 200_000
+_VISITS_PER_EDGE: Final = 2
+"""The search for a shorter cycle ends after that many visits, plus this many per edge."""
 
 
 class Step(msgspec.Struct, frozen=True):
@@ -280,13 +281,14 @@ def _shortest_cycle(edges: Edges, graph: Graph) -> Cycle:
     targets, edge = graph.target.tolist(), graph.edge.tolist()
     # Only edges that leave a transaction have a cost. Begin-to-commit and stop edges are free.
     costs = ((graph.edge >= 0) & (edges.source[graph.edge] < edges.transactions)).tolist()
-    tries = max(4, _VISITS_MAX // len(targets))
+    visits_left = _VISITS + _VISITS_PER_EDGE * len(targets)
     best: list[int] | None = None
-    for start in _start_candidates(edges, graph)[:tries]:
+    for start in _start_candidates(edges, graph):
         limit = graph.size + 1 if best is None else sum(map(costs.__getitem__, best))
-        if limit == 2:
+        if limit == 2 or visits_left < 0:
             break
-        best = _shortest_path_back(start, limit, begins, targets, costs) or best
+        path, visits = _shortest_path_back(start, limit, begins, targets, costs)
+        best, visits_left = path or best, visits_left - visits
     assert best is not None  # every vertex of a strongly connected component is on a cycle
     return _cycle_of(edges, [edge[index] for index in best])
 
@@ -314,19 +316,23 @@ def _start_candidates(edges: Edges, graph: Graph) -> list[int]:
 
 def _shortest_path_back(
     start: int, limit: int, begins: list[int], targets: list[int], costs: list[bool]
-) -> list[int] | None:
-    """Return the cheapest path from ``start`` back to itself, if it costs less than ``limit``."""
+) -> tuple[list[int] | None, int]:
+    """Return the cheapest path from ``start`` back to itself, and the number of edges visited.
+
+    The path is None unless it costs less than ``limit``.
+    """
     distance = {start: 0}
     edge_to: dict[int, int] = {}
     previous: dict[int, int] = {}
     queue = deque([(0, start)])
-    shortest = limit
+    shortest, visits = limit, 0
     while queue:
         vertex_cost, vertex = queue.popleft()
         if vertex_cost >= shortest:
             break
         if vertex_cost > distance[vertex]:
             continue
+        visits += begins[vertex + 1] - begins[vertex]
         for edge in range(begins[vertex], begins[vertex + 1]):
             target, cost = targets[edge], vertex_cost + costs[edge]
             if target == start:
@@ -339,12 +345,12 @@ def _shortest_path_back(
                 else:
                     queue.append((cost, target))
     if start not in edge_to:
-        return None
+        return None, visits
     path, vertex = [edge_to[start]], previous[start]
     while vertex != start:
         path.append(edge_to[vertex])
         vertex = previous[vertex]
-    return path[::-1]
+    return path[::-1], visits
 
 
 def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[Step, list[int]]]:

@@ -18,6 +18,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
+from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.isolation.appends import Appends, lost_appends
 from splitbrain.checkers.isolation.appends_columns import appends_of
 from splitbrain.checkers.isolation.components import Ints, better_times
@@ -47,8 +48,9 @@ from splitbrain.checkers.isolation.levels import (
     weaker,
     weakest,
 )
-from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers
-from splitbrain.checkers.isolation.registers_solve import contradiction
+from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, sessions_of
+from splitbrain.checkers.isolation.registers_shortcuts import Shortcuts
+from splitbrain.checkers.isolation.registers_solve import Reason
 from splitbrain.checkers.isolation.registers_versions import known_graph
 from splitbrain.checkers.isolation.registers_weak import (
     Orders,
@@ -65,6 +67,10 @@ from splitbrain.history.history import History
 _SHOWN_MAX: Final = 5
 """The maximum number of anomalies shown for each kind."""
 _OVERLAPS_MAX: Final = 200
+_CLOCK_SESSIONS_MAX: Final = 100
+_WEAKER_SECONDS: Final = 1.0
+_WEAKER_SHARE: Final = 0.5
+"""After a violation, weaker levels get that much CPU time, plus this share of the verdict's."""
 _SNAPSHOTS: Final = tuple(CYCLES[SNAPSHOT, time] for time in range(3))
 SEARCHES: Final[Mapping[str, tuple[bool, int]]] = {
     "strong-serializable": (False, 2),
@@ -208,13 +214,14 @@ class RegisterDecider(LevelDecider):
     def __init__(self, registers: Registers, history: History, budget: Budget) -> None:
         self._registers = registers
         self._budget = budget
+        self._verdict_s = 0.0
+        """The CPU time that ``decide`` has used."""
         edges = known_graph(registers).edges(registers.keys)
         self._edges = msgspec.structs.replace(
             edges, times=better_times(edges.source, edges.target, edges.times)
         )
         self._explainer = RegisterExplainer(registers, history)
-        self._session_starts: dict[bool, set[int]] = {False: set(), True: set()}
-        """Transactions that cannot follow their client's earlier ones, keyed by ``snapshot``."""
+        self._shortcuts = Shortcuts(registers, self._edges.times)
         super().__init__(registers, self._edges, self._explainer)
         evidence = self.evidence
         # A transaction that reads two different values from a register violates repeatable read.
@@ -225,16 +232,18 @@ class RegisterDecider(LevelDecider):
         self._prove([level for (kind, _), level in CYCLES.items() if kind < SNAPSHOT])
 
     def decide(self, level: str) -> bool:
+        started_s = self._budget.used_cpu_s()
         try:
             self._decide(level)
         except OutOfBudget:
             return False
+        finally:
+            self._verdict_s += self._budget.used_cpu_s() - started_s
         return True
 
     def decide_weaker(self, level: str) -> None:
-        """Decide weaker levels, spending at most as much time again as has been spent so far."""
-        budget = self._budget
-        self._budget = budget.part(max(1.0, budget.seconds - budget.remaining_s()))
+        """Decide weaker levels with limited effort. The rest are neither proven nor ruled out."""
+        self._budget = self._budget.effort(_WEAKER_SECONDS + _WEAKER_SHARE * self._verdict_s)
         try:
             # Start with the weakest: if a level is violated, all stronger ones are as well.
             for lower_level in reversed([*SEARCHES, *_VIOLATION_KINDS]):
@@ -246,19 +255,12 @@ class RegisterDecider(LevelDecider):
     def _decide(self, level: str) -> None:
         if self.evidence.decides([level]):
             return
+        if self._budget.exceeded():
+            raise OutOfBudget
         if level in _VIOLATION_KINDS:
             self._decide_weak(level)
         elif level in SEARCHES:
-            snapshot, time = SEARCHES[level]
-            # A stronger time order constrains the search, so it finds a version order sooner.
-            for higher_level in SEARCHES:
-                if (
-                    SEARCHES[higher_level][0] == snapshot
-                    and time < SEARCHES[higher_level][1] <= self._useful_time
-                ):
-                    self._decide(higher_level)
-            if not self.evidence.decides([level]):
-                self._search(level)
+            self._decide_order(level)
         else:
             for higher_level in reversed([*SEARCHES]):
                 if level in weaker(higher_level) and level not in self.evidence.proven:
@@ -267,6 +269,19 @@ class RegisterDecider(LevelDecider):
                 if lower_level in weaker(level) and not self.evidence.decides([level]):
                     self._decide(lower_level)
 
+    def _decide_order(self, level: str) -> None:
+        snapshot, time = SEARCHES[level]
+        # A stronger time order constrains the search, so it finds a version order sooner.
+        for higher_level, (higher_snapshot, higher_time) in SEARCHES.items():
+            if higher_snapshot == snapshot and time < higher_time <= self._useful_time:
+                self._decide(higher_level)
+                if self.evidence.decides([level]):
+                    return
+                if reason := self._shortcuts.refute_window(snapshot, time, self._budget):
+                    self._rule_out(level, reason)
+                    return
+        self._search(level)
+
     @cached_property
     def _useful_time(self) -> int:
         """The strongest time order worth trying. Real time needs a choice per overlapping pair."""
@@ -274,14 +289,23 @@ class RegisterDecider(LevelDecider):
         overlaps = np.searchsorted(invoke, end[end >= 0]) - np.flatnonzero(end >= 0)
         return 1 if overlaps.sum() > _OVERLAPS_MAX * len(invoke) else 2
 
+    @cached_property
+    def _has_few_sessions(self) -> bool:
+        """Whether vector clocks are the best method. Each timeout usually starts a new session."""
+        session_count = int(sessions_of(self._registers).number.max(initial=0)) + 1
+        return session_count <= _CLOCK_SESSIONS_MAX or self._useful_time < 2
+
     def _search(self, level: str) -> None:
         snapshot, time = SEARCHES[level]
-        starts = self._session_starts[snapshot]
-        reason = contradiction(self._registers, snapshot, time, self._budget, starts=starts)
+        reason = self._shortcuts.contradiction(
+            snapshot, time, self._budget, may_relax=self._useful_time == 2
+        )
         if reason is None:
             self.evidence.proven |= weaker(level)
-            return
-        starts.update(step.target for cycle in reason for step in cycle if step.kind == PROCESS)
+        else:
+            self._rule_out(level, reason)
+
+    def _rule_out(self, level: str, reason: Reason) -> None:
         kind = kind_of(reason)
         self._add_anomalies(kind, 1, [self._explainer.reason(kind, reason)])
         assert level in self.evidence.ruled_out
@@ -314,10 +338,11 @@ class RegisterDecider(LevelDecider):
     def _orders(self, level: str, source: Ints, target: Ints) -> Orders:
         if level.endswith("view"):
             return monotonic(self._registers)
-        if level == "causal":
-            return causal_by_reads(self._registers, (source, target), self._budget)
-        if level.endswith("causal"):
+        if level == "strong-session-causal" and self._has_few_sessions:
             return causal(self._registers, (source, target), self._budget)
+        if level.endswith("causal"):
+            times = self._edges.times[: self._edges.transactions]
+            return causal_by_reads(self._registers, (source, target), self._budget, times)
         return atomic(self._registers, sessions=level.startswith("strong"))
 
 
@@ -402,6 +427,7 @@ def result_of(
     assumed: tuple[str, ...],
     *,
     advice: str | None = "check a different level",
+    is_out_of_memory: bool = False,
 ) -> Result:
     """Return the verdict for a level.
 
@@ -426,22 +452,32 @@ def result_of(
         anomalies, forbidden = evidence.against(level)
         if forbidden.total() > len(anomalies):
             stats["anomalies"] = forbidden.total()
+        anomalies = list(with_kind_counts(anomalies, forbidden))
         best = f"; it does satisfy {' and '.join(holds)}" if holds else ""
         verdict, summary = (
             INVALID,
             f"the history violates {level} ({_counts_text(forbidden)}){best}",
         )
         if evidence.lost:
-            anomalies = [*evidence.lost, *anomalies]
+            lost = with_kind_counts(evidence.lost, {"lost-write": evidence.lost_count})
+            anomalies = [*lost, *anomalies]
             stats["lost_count"] = evidence.lost_count
             summary += f"; {_writes_text(evidence.lost_count)} lost"
     elif level not in evidence.proven:
         verdict, reason = UNKNOWN, "undecided"
+        if advice is not None and "incompatible-order" in counts:
+            advice = (
+                "the reads of a list disagree on the order of its appends, so check "
+                "read-committed or a stronger level"
+            )
         summary = f"no anomaly violates {level}, but the level could not be proven; {advice}"
         if advice is None:
             reason = "budget"
+            problem = (
+                "the checker ran out of memory" if is_out_of_memory else "the budget ran out"
+            )
             summary = (
-                f"the budget ran out before {level} was decided; increase the budget, or "
+                f"{problem} before {level} was decided; increase the budget, or "
                 "check a weaker level"
             )
     if evidence.missing_count is not None:

@@ -365,14 +365,16 @@ class Explainer:
         The start of a transaction gets a separate line only if a real-time dependency relies on it.
         """
         starts = {step.target for step in steps if step.kind == EDGE_NAMES[REALTIME]}
+        cited: dict[int, set[int | None]] = {}
+        for step in steps:
+            cited.setdefault(step.source, set()).add(step.from_micro)
+            cited.setdefault(step.target, set()).add(step.to_micro)
         lines = []
         for index, txn in enumerate(txns):
             process, name = f"process {txn.begin.process}", f"T{index + 1}"
             if index in starts and txn.end is not None:
                 lines.append(event_line(txn.begin, f"{process} began {name}"))
-            cited = {step.from_micro for step in steps if step.source == index}
-            cited |= {step.to_micro for step in steps if step.target == index}
-            actions = self._actions(txn, keys, cited)
+            actions = self._actions(txn, keys, cited.get(index, ()))
             if txn.outcome == "ok":
                 text = f"{process} committed {name}"
             elif txn.outcome == "fail":
@@ -419,16 +421,22 @@ class Explainer:
 
     def _steps(self, edges: Iterable[Edge], txns: list[Participant]) -> list[Step]:
         """Explain each edge, and add its transactions to ``txns``."""
-        return [
-            self._step(
-                edge.kind,
-                self._keys[edge.key] if edge.key >= 0 else None,
-                txns,
-                self._txn_index(edge.source, txns),
-                self._txn_index(edge.target, txns),
-            )
-            for edge in edges
-        ]
+        indexes: dict[int, int] = {}  # a cycle can have thousands of transactions
+
+        def index_of(number: int) -> int:
+            for index in range(len(indexes), len(txns)):
+                indexes[txns[index].number] = index
+            if number not in indexes:
+                indexes[number] = len(txns)
+                txns.append(self._txn(number))
+            return indexes[number]
+
+        steps = []
+        for edge in edges:
+            key = self._keys[edge.key] if edge.key >= 0 else None
+            source, target = index_of(edge.source), index_of(edge.target)
+            steps.append(self._step(edge.kind, key, txns, source, target))
+        return steps
 
     def _step(
         self, kind: int, key: Any, txns: list[Participant], source: int, target: int

@@ -155,8 +155,32 @@ class TransactionColumns(Lazy[Transaction]):
         self.history = history
 
 
+class Selection(Lazy[Transaction]):
+    """Some of the transactions, renumbered, and optionally with other times or processes.
+
+    Args:
+        numbers: the old number of each selected transaction, in ascending order.
+        replaced: new columns for ``invoke``, ``end`` or ``process``.
+    """
+
+    def __init__(
+        self, transactions: Sequence[Transaction], numbers: Ints, **replaced: Ints
+    ) -> None:
+        def transaction(number: int) -> Transaction:
+            fields = {name: int(values[number]) for name, values in self.columns.items()}
+            return Transaction(**fields, micros=transactions[int(numbers[number])].micros)
+
+        super().__init__(len(numbers), transaction)
+        self.columns = {
+            name: replaced[name] if name in replaced else column(transactions, name)[numbers]
+            for name in ("invoke", "end", "process")
+        }
+
+
 def column(transactions: Sequence[Transaction], name: str) -> Ints:
     """Return one attribute of all transactions as an array."""
+    if isinstance(transactions, Selection):
+        return transactions.columns[name]
     if isinstance(transactions, TransactionColumns):
         return np.asarray(getattr(transactions.history, name))
     return np.fromiter(map(attrgetter(name), transactions), np.int64, len(transactions))

@@ -8,6 +8,8 @@ time. A client is guaranteed to see its own writes only at ``strong-session-read
     ['read-committed', 'serializable']
     >>> level_of("strict-serializable"), level_of("Read Committed")
     ('strong-serializable', 'read-committed')
+    >>> level_of(":PL-SI"), level_of("strong-session-PL-2")
+    ('snapshot-isolation', 'strong-session-read-committed')
 """
 
 from __future__ import annotations
@@ -59,7 +61,48 @@ _ALIASES: Final[Mapping[str, str]] = {
     "serializability": "serializable",
     "si": "snapshot-isolation",
     "psi": "parallel-snapshot-isolation",
+    # Adya's names, and Elle's variants of them.
+    "pl-1": "read-uncommitted",
+    "pl-2": "read-committed",
+    "pl-cs": "cursor-stability",
+    "pl-2+": "consistent-view",
+    "pl-2.99": "repeatable-read",
+    "pl-si": "snapshot-isolation",
+    "pl-3": "serializable",
+    "pl-ss": STRONGEST,
+    "strong-session-pl-1": "strong-session-read-uncommitted",
+    "strong-session-pl-2": "strong-session-read-committed",
+    "strong-pl-1": "strong-read-uncommitted",
+    "strong-pl-2": "strong-read-committed",
+    # Elle's other names. Clients cannot distinguish the three kinds of serializability, because the
+    # checkers accept any version order that explains the reads.
+    "causal-cerone": "causal",
+    "rola": "update-atomic",
+    "conflict-serializable": "serializable",
+    "view-serializable": "serializable",
+    "1sr": "serializable",
+    "session-serializable": "strong-session-serializable",
 }
+
+_NEAREST: Final[Mapping[str, tuple[str | None, str]]] = {
+    name: (below, above)
+    for names, below, above in (
+        ("pl-2l monotonic-view", "read-committed", "consistent-view"),
+        ("pl-msr monotonic-snapshot-read", "read-committed", "snapshot-isolation"),
+        ("pl-fcv forward-consistent-view", "consistent-view", "snapshot-isolation"),
+        ("pl-3u update-serializable", "consistent-view", "serializable"),
+        ("read-your-writes", None, "strong-session-read-atomic"),
+        ("monotonic-reads monotonic-writes", None, "strong-session-causal"),
+        ("pram writes-follow-reads", None, "strong-session-causal"),
+        ("sequential", None, "strong-session-serializable"),
+        ("linearizable", None, STRONGEST),
+    )
+    for name in names.split()
+}
+"""The nearest weaker and stronger level for each of Elle's models that is not one of the levels.
+
+The models without a weaker level are defined for single operations instead of transactions.
+"""
 
 CYCLE_KINDS: Final = ("G0", "G1c", "G-single", "G2-item")
 CYCLES: Final[Mapping[tuple[int, int], str]] = {
@@ -176,9 +219,31 @@ def predicate_kind(kind: str) -> str:
     return kind.replace("G2-item", "G2")
 
 
+class UnsupportedLevel(UnknownName):
+    """A consistency model of Elle does not correspond to any level."""
+
+    def __init__(self, name: str, below: str | None, above: str) -> None:
+        super().__init__("level", name, ())
+        if below is None:
+            message = (
+                f"level {name!r} describes single operations, not transactions; check {above}, "
+                "which is the nearest stronger isolation level"
+            )
+        else:
+            message = (
+                f"level {name!r} is not supported; check the nearest weaker level, {below}, or "
+                f"the nearest stronger level, {above}"
+            )
+        self.args = (message,)
+
+
+def _normalized(name: str) -> str:
+    return name.strip().removeprefix(":").lower().replace(" ", "-").replace("_", "-")
+
+
 def with_canonical_name(name: str) -> str:
     """Return the canonical name of a level. The name of any other guarantee is unchanged."""
-    canonical = name.strip().lower().replace(" ", "-").replace("_", "-")
+    canonical = _normalized(name)
     canonical = _ALIASES.get(canonical, canonical)
     return canonical if canonical in _BELOW else name
 
@@ -190,6 +255,8 @@ def level_of(name: str) -> str:
         UnknownName: the level does not exist.
     """
     canonical = with_canonical_name(name)
+    if _normalized(name) in _NEAREST:
+        raise UnsupportedLevel(name, *_NEAREST[_normalized(name)])
     if canonical not in _BELOW:
         raise UnknownName("level", name, (*LEVELS, "strict-serializable"))
     return canonical

@@ -15,31 +15,34 @@ The search assumes client order even for levels that do not require it, because 
 leaves far fewer orders open. If a contradiction depends on client order, the assumption is dropped
 for the transactions involved and the search restarts.
 
-If no version order exists, the proof is a minimal set of cycles such that every order closes at
+If no version order exists, the proof is a small set of cycles such that every order closes at
 least one of them.
 """
 
 from __future__ import annotations
 
-import heapq
 from collections.abc import Collection, Iterable
+from functools import cached_property
 from typing import Final
 
 import msgspec
 import numpy as np
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.isolation.components import Ints, Mask, Reach, rows, spread
-from splitbrain.checkers.isolation.cycles import SNAPSHOT, Graph, Step, graph_of, steps_of
+from splitbrain.checkers.isolation.components import Ints, Mask, Reach, sorted_by_time
+from splitbrain.checkers.isolation.cycles import SNAPSHOT, Step, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, Edges
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, sessions_of
+from splitbrain.checkers.isolation.registers_paths import PathFinder
 from splitbrain.checkers.isolation.registers_saturation import Pairs, Spans, saturate, schedule
 from splitbrain.checkers.isolation.registers_versions import (
+    NEAR_PAIRS,
     Choices,
     add_chains,
     add_choices,
     choices_between,
     known_graph,
+    near_choices,
 )
 
 _ANY_CYCLE: Final = 3
@@ -51,16 +54,18 @@ _RESTARTS_MAX: Final = 8
 """The number of restarts after which client order is dropped for all transactions."""
 _SESSIONS: Final = 500
 """With at least this many sessions, every pair of chains is compared."""
-_NEAR_CHAINS: Final = 4
-"""The number of following chains that a chain is compared with to find a contradiction early."""
 _CONFLICTS_MAX: Final = 20_000
 """The number of solver conflicts between budget checks."""
 _VISITS_MAX: Final = 1_000_000
 """The approximate number of edges that the cycle search may visit between solver calls."""
 _EXPENSIVE_PRICE: Final = 1_000
 """The cost of an edge that depends on a choice or on client order. Other edges cost 1."""
+_MINIMIZED_MAX: Final = 60
+"""The maximum number of cycles in a proof that is minimized, which takes quadratic time."""
 _TRIES_MAX: Final = 50
 """The maximum number of start edges to try when searching for a short cycle."""
+_SHORTENING_VISITS_MAX: Final = 50_000
+"""The number of edge visits after which no further start edge is tried."""
 
 
 Reason = tuple[tuple[Step, ...], ...]
@@ -92,7 +97,7 @@ def contradiction(
         return _Search(registers, snapshot, time, budget).reason()
     if time == _CLIENT_ORDER:
         return _Search(registers, snapshot, time, budget, starts=()).reason()
-    reason = _Search(registers, snapshot, time, budget, near=True).forced_reason()
+    reason = quick_contradiction(registers, snapshot, time, budget)
     if reason is not None:
         return reason
     # Most transactions follow client order even if the level does not require it.
@@ -110,6 +115,14 @@ def contradiction(
     return _Search(registers, snapshot, time, budget).reason()
 
 
+def quick_contradiction(
+    registers: Registers, snapshot: bool, time: int, budget: Budget, *, pairs: int = NEAR_PAIRS
+) -> Reason | None:
+    """Like ``contradiction``, but only derives the orders of nearby writes. None proves nothing."""
+    near_pairs = None if time == _REAL_TIME else pairs
+    return _Search(registers, snapshot, time, budget, near_pairs=near_pairs).forced_reason()
+
+
 class _Search:
     """One search for a version order.
 
@@ -117,7 +130,8 @@ class _Search:
         time: the time order, as in ``contradiction``.
         starts: transactions that need not follow their client's earlier ones, or None to use no
             sessions.
-        near: whether to compare only chains that were written at about the same time.
+        near_pairs: if given, compare only about this many pairs of chains, which were written at
+            about the same time.
     """
 
     def __init__(
@@ -127,7 +141,7 @@ class _Search:
         time: int,
         budget: Budget,
         starts: Collection[int] | None = None,
-        near: bool = False,
+        near_pairs: int | None = None,
     ) -> None:
         self._budget = budget
         self._dependencies, self._time = SNAPSHOT if snapshot else _ANY_CYCLE, time
@@ -136,11 +150,8 @@ class _Search:
         pairs: Pairs | None = None
         choices: Choices | None = None
         sessions = None if starts is None else sessions_of(registers, starts)
-        if near:
-            first = np.arange(1, len(chains.key) + 1)
-            end = np.searchsorted(chains.key, chains.key, side="right")
-            end = np.minimum(end, first + _NEAR_CHAINS)
-            choices = choices_between(chains, *spread(first, end))
+        if near_pairs is not None:
+            choices = near_choices(chains, builder.invoke, near_pairs)
         elif sessions is None or sessions.number.max(initial=0) >= _SESSIONS:
             choices = add_choices(builder, registers, chains, time, budget.bytes_max)
         edges = builder.edges(registers.keys)
@@ -166,6 +177,11 @@ class _Search:
             np.append(edges.kind, 0)[self._graph.edge] == PROCESS
         )
         self._price: Ints = np.where(is_expensive, _EXPENSIVE_PRICE, 1)
+        # A step in real time costs the same, however many stops it passes.
+        is_passing = (edges.kind == REALTIME) & (
+            np.minimum(edges.source, edges.target) >= edges.transactions
+        )
+        self._price[np.append(is_passing, False)[self._graph.edge]] = 0
         self._round: Ints = np.zeros(len(choices.first), np.int64)
         """The round in which each choice was derived, or 0."""
         if pairs is not None:
@@ -208,13 +224,15 @@ class _Search:
     def _derive_orders(self) -> bool:
         """Derive orders from the known edges. Return False if they contradict each other."""
         graph, round_number = self._graph, 0
+        times = graph.times
         while True:
             self._check_budget()
             round_number += 1
             active = self._active_edges(self._known_literals)
-            reach = Reach(graph.size, graph.source[active], graph.target[active])
+            reach = Reach(graph.size, graph.source[active], graph.target[active], times)
             if reach.cyclic:
                 return False
+            times = reach.position
             undecided = np.flatnonzero(
                 (self._choice > 0) & (self._known_literals[self._choice] == 0)
             )
@@ -230,6 +248,20 @@ class _Search:
         """Return a mask of the edges that exist under these choices."""
         active: Mask = literals[self._choice] == self._literal
         return active
+
+    def _positions(self, edges: Ints | Mask) -> Ints:
+        """Number the vertices so that none of these edges leads to a lower number."""
+        graph = self._graph
+        order = sorted_by_time(
+            graph.size, graph.source[edges], graph.target[edges], graph.times
+        )
+        positions = np.full(graph.size, graph.size)
+        positions[order] = np.arange(len(order))
+        return positions
+
+    @cached_property
+    def _known_positions(self) -> Ints:
+        return self._positions(self._active_edges(self._known_literals))
 
     # --- the remaining orders -----------------------------------------------------------------------
 
@@ -284,7 +316,11 @@ class _Search:
         ]
 
     def _closed_cycles(self, literals: Ints) -> list[list[int]]:
-        """Return cycles that these choices close, preferring cycles that involve few choices."""
+        """Return cycles that these choices close, preferring cycles that involve few choices.
+
+        Known edges lead forward, so the last vertex of a cycle is left by a choice that leads back.
+        It is enough to start at such edges, and to search only the vertices before them.
+        """
         graph = self._graph
         active = np.flatnonzero(self._active_edges(literals))
         active = active[graph.part(active).on_cycles()]
@@ -293,62 +329,74 @@ class _Search:
         has_choice = (self._choice[active] > 0) & (
             self._known_literals[self._choice[active]] == 0
         )
-        paths = _PathFinder(graph, active, np.where(has_choice, _EXPENSIVE_PRICE, 1))
+        prices, positions = np.where(has_choice, _EXPENSIVE_PRICE, 1), self._known_positions
+        paths = PathFinder(graph, active, prices, positions=positions)
+        leads_back = positions[graph.source[active]] > positions[graph.target[active]]
         cycles: dict[tuple[int, ...], list[int]] = {}
-        for edge in active[has_choice].tolist():
+        for edge in active[leads_back].tolist():
             if cycles and paths.visits > _VISITS_MAX:
                 break
-            path = paths.cheapest_path(int(graph.target[edge]), int(graph.source[edge]))
-            assert path is not None  # both endpoints are in the same component
-            cycle = [edge, *path]
-            cycles.setdefault(tuple(self._blocking_clause(cycle)), cycle)
+            if cycle := paths.cheapest_cycle(edge):
+                cycles.setdefault(tuple(self._blocking_clause(cycle)), cycle)
         assert cycles, "the known edges contain a cycle that was not detected earlier"
         return list(cycles.values())
 
-    # --- the proof
-    # ----------------------------------------------------------------------------------
+    # --- the proof ----------------------------------------------------------------------------------
 
     def _known_cycle(self) -> list[int]:
         """Return a short cycle that follows from the known edges."""
         graph = self._graph
         active = np.flatnonzero(self._active_edges(self._known_literals))
         active = active[graph.part(active).on_cycles()]
-        paths = _PathFinder(graph, active, self._price[active])
+        paths = PathFinder(graph, active, self._price[active])
         order = np.argsort(self._round[self._choice[active]], kind="stable")
-        cycles = []
-        for edge in active[order].tolist()[:_TRIES_MAX]:
-            path = paths.cheapest_path(int(graph.target[edge]), int(graph.source[edge]))
-            assert path is not None
-            cycles.append([edge, *path])
-        return min(cycles, key=lambda cycle: int(self._price[cycle].sum()))
+        start_edges = active[order[:_TRIES_MAX]].tolist()
+        if len(active) > _TRIES_MAX:
+            # The edge that leads farthest back in time usually belongs to the stale read.
+            age = graph.times[graph.source[active]] - graph.times[graph.target[active]]
+            start_edges.insert(0, int(active[age.argmax()]))
+        best = paths.cheapest_cycle(start_edges[0])
+        assert best is not None
+        for edge in start_edges[1:]:
+            if paths.visits > _SHORTENING_VISITS_MAX:
+                break
+            limit = int(self._price[best].sum() - self._price[edge])
+            best = paths.cheapest_cycle(edge, limit=limit) or best
+        return best
 
     def _proof(self, cycles: list[list[int]]) -> Reason:
         """Extend the cycles with those that justify the derived orders, and minimize the set."""
-        active = np.flatnonzero(self._active_edges(self._known_literals))
-        rounds = self._round[self._choice[active]]
-        paths = _PathFinder(self._graph, active, self._price[active], rounds)
+        paths: PathFinder | None = None
         explained = {0}
         for cycle in cycles:  # the list grows during the loop
             for literal in {int(self._literal[edge]) for edge in cycle} - explained:
                 if self._known_literals[abs(literal)] == literal:
+                    self._check_budget()
                     explained.add(literal)
+                    paths = paths or self._derivation_paths()
                     cycles.append(self._refutation(-literal, paths))
         clauses = [
             sorted({-int(self._literal[edge]) for edge in cycle} - {0}) for cycle in cycles
         ]
         return tuple(self._steps_of(cycles[index]) for index in _minimal_core(clauses))
 
-    def _refutation(self, literal: int, paths: _PathFinder) -> list[int]:
+    def _derivation_paths(self) -> PathFinder:
+        """Return a path finder for the edges from which orders were derived."""
+        active = np.flatnonzero(self._active_edges(self._known_literals))
+        rounds = self._round[self._choice[active]]
+        is_used = rounds < self._round.max()
+        active, rounds = active[is_used], rounds[is_used]
+        prices, positions = self._price[active], self._positions(active)
+        return PathFinder(self._graph, active, prices, rounds=rounds, positions=positions)
+
+    def _refutation(self, literal: int, paths: PathFinder) -> list[int]:
         """Return the cycle that ruled out a literal when its negation was derived."""
-        graph, round_number = self._graph, int(self._round[abs(literal)])
+        round_number = int(self._round[abs(literal)])
         candidates = []
         for edge in np.flatnonzero(self._literal == literal).tolist():
-            path = paths.cheapest_path(
-                int(graph.target[edge]), int(graph.source[edge]), round_number
-            )
-            if path is not None:
-                price = int(self._price[path].sum())
-                candidates.append((price, [edge, *path]))
+            cycle = paths.cheapest_cycle(edge, round_number)
+            if cycle is not None:
+                candidates.append((int(self._price[cycle].sum()), cycle))
         return min(candidates)[1]
 
     def _steps_of(self, cycle: list[int]) -> tuple[Step, ...]:
@@ -371,51 +419,6 @@ class _Search:
         return tuple(steps)
 
 
-class _PathFinder:
-    """Finds cheapest paths in a subset of a graph's edges.
-
-    Args:
-        edges: the indexes of the edges.
-        rounds: the round in which each edge was derived.
-    """
-
-    def __init__(
-        self, graph: Graph, edges: Ints, prices: Ints, rounds: Ints | None = None
-    ) -> None:
-        self._begins, order = rows(graph.size, graph.source[edges])
-        self._targets: list[int] = graph.target[edges][order].tolist()
-        self._edge: list[int] = edges[order].tolist()
-        self._price: list[int] = prices[order].tolist()
-        self._round = [0] * len(edges) if rounds is None else rounds[order].tolist()
-        self.visits = 0
-
-    def cheapest_path(self, start: int, goal: int, round_number: int = 1) -> list[int] | None:
-        """Return a cheapest path as edge indexes, using edges derived before ``round_number``."""
-        cost = {start: 0}
-        edge_to: dict[int, tuple[int, int]] = {}
-        queue = [(0, start)]
-        while queue:
-            vertex_cost, vertex = heapq.heappop(queue)
-            if vertex == goal:
-                path = []
-                while vertex != start:
-                    edge, vertex = edge_to[vertex]
-                    path.append(edge)
-                return path[::-1]
-            if vertex_cost > cost[vertex]:
-                continue
-            low, high = self._begins[vertex], self._begins[vertex + 1]
-            self.visits += high - low
-            for index in range(low, high):
-                target, target_cost = self._targets[index], vertex_cost + self._price[index]
-                if self._round[index] < round_number and target_cost < cost.get(
-                    target, target_cost + 1
-                ):
-                    cost[target], edge_to[target] = target_cost, (self._edge[index], vertex)
-                    heapq.heappush(queue, (target_cost, target))
-        return None
-
-
 def _unsat_core(clauses: list[list[int]]) -> list[int]:
     """Return the indexes of an unsatisfiable subset of the clauses."""
     from pysat.solvers import Solver
@@ -429,8 +432,10 @@ def _unsat_core(clauses: list[list[int]]) -> list[int]:
 
 
 def _minimal_core(clauses: list[list[int]]) -> list[int]:
-    """Return the indexes of a minimal unsatisfiable subset of the clauses."""
+    """Return the indexes of an unsatisfiable subset of the clauses, which is minimal if small."""
     core = _unsat_core(clauses)
+    if len(core) > _MINIMIZED_MAX:
+        return core
     for index in sorted(core, key=lambda index: -len(clauses[index])):
         others = [other for other in core if other != index]
         smaller_core = _unsat_core([clauses[other] for other in others])

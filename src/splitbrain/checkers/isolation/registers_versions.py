@@ -37,6 +37,10 @@ from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Regist
 
 _REAL_TIME: Final = 2
 """The number of the real-time order, as defined in ``cycles``."""
+_NEAR_CHAINS: Final = 4
+"""The number of following chains that a chain is compared with to find a contradiction early."""
+NEAR_PAIRS: Final = 30_000
+"""By default, more chains are compared as long as there are fewer pairs than this."""
 PAIR_BYTES: Final = 1_000
 """The memory needed for an unordered pair of chains and everything derived from it."""
 
@@ -69,12 +73,14 @@ class Chains(msgspec.Struct, frozen=True, eq=False):
         last: the writer of the last version.
         end: a stop that follows all readers of the last version that did not overwrite it, or -1 if
             there are none.
+        used: the latest invocation among the last version's writer and those readers.
     """
 
     key: Ints
     first: Ints
     last: Ints
     end: Ints
+    used: Ints
 
     def at(self, places: Ints | Mask) -> Chains:
         return Chains(*(getattr(self, name)[places] for name in self.__struct_fields__))
@@ -109,12 +115,14 @@ def add_chains(builder: GraphBuilder, registers: Registers) -> Chains:
     tail = tail[np.bincount(version_key[tail], minlength=keys)[version_key[tail]] > 1]
     end: Ints = np.full(len(codes), -1)
     read_tails = np.intersect1d(tail, version)
-    end[read_tails] = builder.stops(len(read_tails))
+    invoke = np.append(builder.invoke, -1)
+    end[read_tails] = builder.stops(len(read_tails), np.maximum(invoke[writer[read_tails]], 0))
     reads_tail = end[version] >= 0
     builder.add(RW, reader[reads_tail], end[version[reads_tail]], key[reads_tail])
 
-    chains = Chains(version_key[tail], writer[head[tail]], writer[tail], end[tail])
-    invoke = np.append(builder.invoke, -1)
+    used = invoke[writer]
+    np.maximum.at(used, version, invoke[reader])
+    chains = Chains(version_key[tail], writer[head[tail]], writer[tail], end[tail], used[tail])
     chains = chains.at(np.lexsort((invoke[chains.first], chains.key)))
     is_initial = chains.first == INITIAL
     initial_chains, other_chains = chains.at(is_initial), chains.at(~is_initial)
@@ -167,6 +175,27 @@ def add_choices(
     return choices_between(chains, *spread(np.arange(1, count + 1), ends))
 
 
+def near_choices(chains: Chains, invoke: Ints, pairs: int) -> Choices:
+    """Create choices only for the pairs of chains that are most likely to contradict each other.
+
+    Each chain is paired with the next few chains of its key. The chains that were read longest after
+    that are also paired with all chains that began in the meantime. Each of the two rules adds
+    about ``pairs`` pairs, or more in a long history.
+    """
+    following = np.arange(1, len(chains.key) + 1)
+    key_end = np.searchsorted(chains.key, chains.key, side="right")
+    near_count = max(_NEAR_CHAINS, pairs // (len(following) + 1))
+    end = np.minimum(key_end, following + near_count)
+    stride = invoke.max(initial=0) + 1
+    begin_codes = chains.key * stride + invoke[chains.first]
+    unused = np.searchsorted(begin_codes, chains.key * stride + chains.used, side="right")
+    extra = np.maximum(np.minimum(key_end, unused + _NEAR_CHAINS) - end, 0)
+    order = np.argsort(-extra, kind="stable")
+    extended = order[np.cumsum(extra[order]) <= len(following) + pairs]
+    end[extended] += extra[extended]
+    return choices_between(chains, *spread(following, end))
+
+
 def choices_between(chains: Chains, first: Ints, second: Ints) -> Choices:
     """Create a choice for each given pair of chain indexes."""
     number = np.arange(1, len(first) + 1)
@@ -187,7 +216,11 @@ def _add_realtime_order(
 ) -> Ints:
     """Connect the readers of a chain's last version to the chains that began after it ended.
 
-    Return the first such chain for each chain.
+    For each chain, return the first chain from which on all chains of the key are known to follow it.
+
+    A writer with an unknown outcome has no end, but it committed before any of its readers ended.
+    Its chain therefore precedes every chain that began after that, which a choice will establish.
+    The chains that follow one of those in real time need no choice.
     """
     invoke, end = builder.invoke, column(registers.transactions, "end")
     stride = max(invoke.max(initial=0), end.max(initial=0)) + 2
@@ -200,6 +233,14 @@ def _add_realtime_order(
     builder.add(REALTIME, stops[:-1][same_key], stops[1:][same_key], chains.key[1:][same_key])
     has_later = (chains.end >= 0) & (later < ends)
     builder.add(REALTIME, chains.end[has_later], stops[later[has_later]], chains.key[has_later])
+
+    committed = np.full(len(end) + 1, stride - 1)  # the last entry belongs to INITIAL
+    np.minimum.at(committed, registers.read_from, end[registers.read_by])
+    unknown = np.flatnonzero(end[chains.last] < 0)
+    committed_codes = chains.key[unknown] * stride + committed[chains.last[unknown]]
+    following = np.searchsorted(begin_codes, committed_codes, side="right")
+    earliest_later = np.minimum.accumulate(np.append(later, len(later))[::-1])[::-1]
+    later[unknown] = np.minimum(later[unknown], earliest_later[following])
     return later
 
 

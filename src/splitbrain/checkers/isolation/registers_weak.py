@@ -32,6 +32,7 @@ from splitbrain.checkers.isolation.components import (
     matches,
     offsets,
     search,
+    sorted_by_time,
     sorting,
     spread,
 )
@@ -161,22 +162,58 @@ def _reads_of_known_writers(registers: Registers) -> tuple[Ints, Ints, Ints]:
 # --- causal -----------------------------------------------------------------------------------------
 
 
-def causal_by_reads(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> Orders:
-    """Return the orders implied by paths of reads, whose sources and targets are in ``before``.
+def causal_by_reads(
+    registers: Registers, before: tuple[Ints, Ints], budget: Budget, times: Ints | None = None
+) -> Orders:
+    """Return enough of the orders that paths imply to decide whether all of them form a cycle.
+
+    A long history has too many pairs of a read and a write to the same key. The transactions are
+    therefore sorted, and each read is paired only with the writes between its writer and itself.
+    Other writes cannot be visible to it, or already precede its writer. If no paired write is
+    visible, the sorted order satisfies all implied orders. Otherwise the transactions are sorted
+    again with the new orders.
+
+    Args:
+        before: the sources and targets of the reads, and optionally of client order. They must be
+            acyclic.
+        times: the approximate time of each transaction; by default its number.
 
     Raises:
-        OutOfBudget: there are too many pairs of a read and a write to the same key.
+        OutOfBudget: the time or memory budget ran out.
     """
-    order = np.argsort(registers.write_key, kind="stable")
-    ends = np.searchsorted(registers.write_key[order], np.arange(len(registers.keys) + 1))
-    low, high = ends[registers.read_key], ends[registers.read_key + 1]
-    if (high - low).sum() * _PAIR_BYTES > budget.bytes_max:
+    count = len(registers.transactions)
+    position = np.arange(count) if times is None else times
+    reach = Reach(count, *before, position)
+    is_assumed = registers.older != INITIAL
+    source = np.append(before[0], registers.older[is_assumed])
+    target = np.append(before[1], registers.newer[is_assumed])
+    reads, writers = np.zeros((2, 0), np.int64)
+    while len(order := sorted_by_time(count, source, target, position)) == count:
+        position = np.empty(count, np.int64)
+        position[order] = np.arange(count)
+        read, writer = _skipped_writes(registers, position, budget)
+        is_visible = reach.before(writer, registers.read_by[read])
+        read, writer = read[is_visible], writer[is_visible]
+        reads, writers = np.append(reads, read), np.append(writers, writer)
+        if not len(read) or (registers.read_from[read] == INITIAL).any():
+            break
+        source, target = np.append(source, writer), np.append(target, registers.read_from[read])
+    return _orders(registers, reads, writers)
+
+
+def _skipped_writes(registers: Registers, position: Ints, budget: Budget) -> tuple[Ints, Ints]:
+    """Pair each read with the other writers of its key between its own writer and its reader."""
+    stride = len(position) + 1
+    position = np.append(position + 1, 0)  # the last entry belongs to INITIAL
+    codes = registers.write_key * stride + position[registers.write_by]
+    order = sorting(codes)
+    codes, key_code = codes[order], registers.read_key * stride
+    low = search(codes, key_code + position[registers.read_from] + 1)
+    high = search(codes, key_code + position[registers.read_by])
+    if budget.exceeded() or (high - low).sum() * _PAIR_BYTES > budget.bytes_max:
         raise OutOfBudget
     read, write = spread(low, high)
-    writer, reader = registers.write_by[order[write]], registers.read_by[read]
-    reach = Reach(len(registers.transactions), *before)
-    visible = (writer != reader) & reach.before(writer, reader)
-    return _orders(registers, read[visible], writer[visible])
+    return read, registers.write_by[order[write]]
 
 
 def causal(registers: Registers, before: tuple[Ints, Ints], budget: Budget) -> Orders:

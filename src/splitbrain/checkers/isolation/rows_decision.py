@@ -12,9 +12,8 @@ proven only by one definite set of them that committed.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from contextlib import suppress
-from itertools import combinations
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Final
 
 import msgspec
@@ -34,10 +33,11 @@ from splitbrain.checkers.isolation.levels import (
     weaker,
 )
 from splitbrain.checkers.isolation.registers import OutOfBudget
-from splitbrain.checkers.isolation.rows import Chains, Select, gather_rows, order_versions
+from splitbrain.checkers.isolation.rows import Chains, gather_rows, order_versions
 from splitbrain.checkers.isolation.rows_explain import RowExplainer
 from splitbrain.checkers.isolation.rows_graph import RowGraph, item_versions, row_graph
 from splitbrain.checkers.isolation.rows_missing import count_missing_rows
+from splitbrain.checkers.isolation.rows_outcomes import commit_guesses
 from splitbrain.checkers.isolation.rows_search import contradiction
 from splitbrain.checkers.isolation.rows_views import RULES, Visibility
 from splitbrain.checkers.verdict import Anomaly
@@ -47,8 +47,10 @@ ROWS_PER_SELECT_MAX = 200
 """With larger groups, the absences that real time explains are omitted at first."""
 _ITEM_VIEWS: Final = ("cursor-stability",)
 """The levels of ``views`` that ignore absent rows."""
-_SUBSETS_OF_MAX: Final = 4
-"""The maximum number of uncertain transactions for which every combination is tried."""
+EXTRA_SHARE = 0.5
+"""The CPU time for levels that the verdict does not need, relative to the time for the verdict."""
+EXTRA_SECONDS = 0.25
+"""The CPU time that those levels get in any case."""
 
 
 class RowDecider(LevelDecider):
@@ -56,6 +58,7 @@ class RowDecider(LevelDecider):
 
     def __init__(self, history: History, budget: Budget) -> None:
         self._history, self._budget = history, budget
+        started_s = budget.used_cpu_s()
         self._data = data = gather_rows(history)
         self._chains = chains = order_versions(data, data.uncertain)
         data.findings += chains.findings
@@ -66,6 +69,8 @@ class RowDecider(LevelDecider):
         sizes = Counter(row.group for row in data.rows.values())
         pairs = sum(sizes[select.condition.group] for select in data.selects)
         self._begin(real_time=pairs > ROWS_PER_SELECT_MAX * len(data.selects))
+        self._verdict_s = budget.used_cpu_s() - started_s
+        self._extra_s = 0.0
 
     def _begin(self, *, real_time: bool) -> None:
         """Build the graph. With ``real_time``, only levels that respect it may be searched."""
@@ -110,6 +115,7 @@ class RowDecider(LevelDecider):
         )
 
     def decide(self, level: str) -> bool:
+        started_s = self._budget.used_cpu_s()
         try:
             if self._real_time:
                 self._search(self._sufficient(level)[0])
@@ -127,24 +133,38 @@ class RowDecider(LevelDecider):
                     self._decide_rule(other)
         except OutOfBudget:
             return False
-        with suppress(OutOfBudget, BudgetExhausted):  # only for the list of levels that hold
-            self._decide_rule("repeatable-read")
+        self._verdict_s += self._budget.used_cpu_s() - started_s
+        if level not in self.evidence.ruled_out:
+            with self._extra_effort():
+                self._decide_rule("repeatable-read")
         return True
 
     def decide_weaker(self, level: str) -> None:
-        """Decide weaker levels, spending at most as much time again as has been spent so far."""
-        budget = self._budget
-        self._budget = budget.part(max(1.0, budget.seconds - budget.remaining_s()))
-        try:
+        """Decide as many weaker levels as a fraction of the time for the verdict allows."""
+        with self._extra_effort():
             for other in reversed([*SEARCHES]):
                 if other in weaker(level):
+                    self._require_budget()
                     self._search(other)
             self._decide_item_views(level)
             for other in RULES:
-                if other in weaker(level):
+                if other in weaker(level) or other == "repeatable-read":
                     self._decide_rule(other)
-        except (OutOfBudget, BudgetExhausted):
-            return  # the verdict does not depend on this
+
+    @contextmanager
+    def _extra_effort(self) -> Iterator[None]:
+        """Limit work that only adds to the lists of levels. Its levels may remain undecided."""
+        budget = self._budget
+        allowed_s = EXTRA_SECONDS + EXTRA_SHARE * self._verdict_s
+        self._budget = budget.effort(allowed_s - self._extra_s)
+        with suppress(OutOfBudget, BudgetExhausted):
+            yield
+        self._extra_s += self._budget.used_cpu_s()
+        self._budget = budget
+
+    def _require_budget(self) -> None:
+        if self._budget.exceeded():
+            raise OutOfBudget
 
     @staticmethod
     def _sufficient(level: str) -> list[str]:
@@ -154,6 +174,7 @@ class RowDecider(LevelDecider):
 
     def _decide_item_views(self, level: str) -> None:
         if self._chains.is_complete and "read-committed" in self.evidence.proven:
+            self._require_budget()
             versions = item_versions(self._data, self._chains)
             self._decide_views(self._graph.items, versions, self._explainer, level, _ITEM_VIEWS)
 
@@ -163,6 +184,7 @@ class RowDecider(LevelDecider):
             return
         if not self._chains.is_complete or "read-committed" not in evidence.proven:
             return
+        self._require_budget()
         self._searched.add(level)
         view = Visibility(data, self._chains, self._graph, rule, assumes=False)
         proof = view.violation(self._budget)
@@ -201,55 +223,16 @@ class RowDecider(LevelDecider):
     def _outcomes(self) -> Iterator[tuple[Chains, RowGraph]]:
         """Yield the graphs for some sets of uncertain transactions that may have committed."""
         data = self._data
-        likely = self._likely_commits()
-        candidates: list[Sequence[int]] = [likely, ()] if likely else [()]
-        if len(data.uncertain) <= _SUBSETS_OF_MAX:
-            for size in range(1, len(data.uncertain) + 1):
-                candidates += combinations(data.uncertain, size)
-        for committed in candidates:
-            if self._budget.exceeded():
-                raise OutOfBudget
+        if not data.uncertain:
+            self._require_budget()
+            if not self._chains.findings:
+                yield self._chains, self._graph
+            return
+        for committed in commit_guesses(data, self._chains):
+            self._require_budget()
             chains = order_versions(data, data.uncertain.keys() - committed)
             if not chains.findings:
                 yield chains, row_graph(data, chains, real_time=self._real_time)
-
-    def _likely_commits(self) -> list[int]:
-        """Return the uncertain transactions that agree with the last selects of their rows."""
-        data = self._data
-        selects: dict[int, list[Select]] = {}
-        for select in data.selects:
-            selects.setdefault(select.condition.group, []).append(select)
-
-        def is_missing(row: int, value: int | None, since: int) -> bool:
-            for select in reversed(selects.get(data.rows[row].group, ())):
-                if data.transactions[select.txn].end > since and select.condition.matches(
-                    value
-                ):
-                    return all(number != row for number, _ in select.result)
-            return False
-
-        def may_be_replaced(row: int, value: int | None) -> bool:
-            return any(
-                w.old == value and w.txn in data.uncertain for w in data.rows[row].writes
-            )
-
-        values = {row: line[-1].new for row, line in self._chains.versions.items()}
-        committed: list[int] = []
-        for txn, writes in data.uncertain.items():
-            since = data.transactions[txn].invoke
-            first_writes = {write.row: write for write in reversed(writes)}.values()
-            new_values = {write.row: write.new for write in writes}
-            if (
-                all(write.old == values.get(write.row) for write in first_writes)
-                and any(is_missing(write.row, write.old, since) for write in first_writes)
-                and not any(
-                    is_missing(row, value, since) and not may_be_replaced(row, value)
-                    for row, value in new_values.items()
-                )
-            ):
-                committed.append(txn)
-                values |= new_values
-        return committed
 
 
 def _is_fractured(cycle: Cycle) -> bool:

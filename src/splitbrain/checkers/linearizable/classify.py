@@ -39,7 +39,15 @@ from splitbrain.checkers.linearizable.model import NIL, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, soonest_ends
 from splitbrain.checkers.result_text import because, counted, show, step
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import INVALID, Step
+from splitbrain.checkers.verdict import (
+    ACKNOWLEDGED,
+    FAILED,
+    INDETERMINATE,
+    INVALID,
+    Step,
+    WriteOutcome,
+)
+from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -62,6 +70,7 @@ class Diagnosis(NamedTuple):
     explanation: str
     calls: Calls
     steps: tuple[Step, ...] = ()
+    write_outcome: WriteOutcome | None = None
 
 
 class _Key:
@@ -77,6 +86,26 @@ class _Key:
 
     def writers(self, value: Any) -> list[Call]:
         return [call for call in self.writes if call.action[-1] == value]
+
+    def write_outcome(self, call: Call) -> WriteOutcome | None:
+        """Return the outcome of a write, or of the write that a read saw, unless it is ambiguous."""
+        writes = self._sources(call) if call.action[0] == "read" else [call]
+        outcomes = {outcome_of([write.completion]) for write in writes}
+        return outcomes.pop() if len(outcomes) == 1 else None
+
+    def _sources(self, read: Call) -> list[Call]:
+        """Return the writes of a read's value that had begun, and were not yet overwritten."""
+        value = read.action[1]
+        other_reads = [call for call in self.reads if call.action[1] != value]
+        replaced_at = max(
+            (call.begin for call in (*self.writes, *other_reads) if call.end < read.begin),
+            default=-1,
+        )
+        return [
+            write
+            for write in self.writers(value)
+            if write.begin < read.end and write.end > replaced_at
+        ]
 
     def find_overwrite(self, observer: Call) -> _Overwrite | None:
         """Find the calls that show that an observed value was overwritten before the observer began."""
@@ -228,7 +257,7 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
             step(failed, f"{attempt}, but the {failed.f} failed"),
             call_step(observer, key.model),
         )
-        return Diagnosis("failed-write-visible", text, (observer,), steps)
+        return Diagnosis("failed-write-visible", text, (observer,), steps, FAILED)
     later_failure = key.failed_write(value)
     first = min(
         [*invocations, *([later_failure] if later_failure else [])],
@@ -243,7 +272,8 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     text = f"{observation}. Only later, at {when(first)}, {first_write}"
     writes = [call for call in key.writes if call.invoke is first]
     steps = (call_step(observer, key.model), step(first, first_write))
-    return Diagnosis("future-read", text, (observer, *writes), steps)
+    outcome = key.write_outcome(writes[0]) if writes else FAILED
+    return Diagnosis("future-read", text, (observer, *writes), steps, outcome)
 
 
 def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
@@ -251,9 +281,11 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     if overwrite is None:
         return None
     model, newest = key.model, overwrite.newest
+    if not overwrite.newer_writes:
+        newest = _most_harmful_miss(overwrite.newer_reads, key)
     earlier = [call for call in (overwrite.origin, newest) if call is not None]
     if not overwrite.newer_writes:
-        return _stale_read(observer, model, earlier)
+        return _stale_read(observer, key, earlier)
     first_begins = {newer.action[-1]: newer.begin for newer in reversed(overwrite.newer_writes)}
     witnesses = [
         call
@@ -262,7 +294,7 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     ]
     if witnesses:
         witness = min(witnesses, key=lambda call: abs(call.end - observer.begin))
-        return _stale_read(observer, model, earlier, witness)
+        return _stale_read(observer, key, earlier, witness)
     new_value = newest.action[-1]
     is_reused = any(call.action[1] == new_value for call in key.observations)
     never_read = f"no {'later read' if is_reused else 'read ever'} returned {show(new_value)}"
@@ -272,13 +304,23 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
             _acknowledged_step(newest, model),
             call_step(observer, model, f"; {never_read}"),
         )
-        return Diagnosis("lost-write", text, (*earlier, observer), steps)
-    stale = _stale_read(observer, model, earlier)
+        return Diagnosis("lost-write", text, (*earlier, observer), steps, ACKNOWLEDGED)
+    stale = _stale_read(observer, key, earlier)
     older = "" if observer.action[1] == NIL else ", an older value"
     remark = f"{older}; {never_read}, which may have been lost"
     return stale._replace(
         explanation=text, steps=(*stale.steps[:-1], call_step(observer, model, remark))
     )
+
+
+def _most_harmful_miss(newer_reads: list[Call], key: _Key) -> Call:
+    """Return the newest read that may have seen an acknowledged write, or else the newest read."""
+    by_value = {read.action[1]: read for read in sorted(newer_reads, key=lambda read: read.end)}
+    newest_first = sorted(by_value.values(), key=lambda read: -read.end)
+    for read in newest_first[:OBSERVERS_MAX]:
+        if key.write_outcome(read) != INDETERMINATE:
+            return read
+    return newest_first[0]
 
 
 def _causes_text(observer: Call) -> str:
@@ -311,7 +353,7 @@ def _is_lost(observer: Call, overwrite: _Overwrite, key: _Key) -> bool:
 
 
 def _stale_read(
-    observer: Call, model: Model, earlier: Calls, witness: Call | None = None
+    observer: Call, key: _Key, earlier: Calls, witness: Call | None = None
 ) -> Diagnosis:
     """Diagnose a stale read.
 
@@ -320,6 +362,7 @@ def _stale_read(
         witness: a call that observed a newer value.
     """
     *others, newer = earlier
+    model = key.model
     text = _overwritten_text(observer, newer, model)
     steps = [call_step(call, model) for call in others]
     steps.append(
@@ -337,7 +380,7 @@ def _stale_read(
         remark = f", although {show(observer.action[1])} had been overwritten"
     steps += [start_step(observer), call_step(observer, model, remark)]
     calls = (*earlier, observer, *([witness] if witness else []))
-    return Diagnosis("stale-read", text, calls, tuple(steps))
+    return Diagnosis("stale-read", text, calls, tuple(steps), key.write_outcome(newer))
 
 
 def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
@@ -365,7 +408,7 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     )
     model, origin = key.model, origins[0]
     if newer_read is not None:
-        return _stale_read(observer, model, (origin, first_read, last_write), newer_read)
+        return _stale_read(observer, key, (origin, first_read, last_write), newer_read)
     text = (
         f"the only write of {show(value)}, by process {origin.invoke.process}, was visible both "
         "before and after another write. "
@@ -386,9 +429,8 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
             "later write was lost"
         ),
     )
-    return Diagnosis(
-        "write-applied-twice", text, (origin, first_read, last_write, observer), steps
-    )
+    calls = (origin, first_read, last_write, observer)
+    return Diagnosis("write-applied-twice", text, calls, steps, key.write_outcome(origin))
 
 
 # --- violations that two or three calls prove -------------------------------------------------

@@ -2,41 +2,82 @@
 
 ``jit`` keeps several configurations at each step, although the first guess is usually right. This
 search follows one guess, and backtracks only a little. It ignores crashed calls, and can only prove
-calls valid. If it gives up, ``jit`` decides.
+calls valid. If it gives up, ``jit`` decides. That depends only on its steps: when the budget ends,
+the search is suspended.
 """
 
 from __future__ import annotations
 
 from bisect import insort
+from collections.abc import Generator, Iterator
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.classify import contradiction
+from splitbrain.checkers.linearizable.jit import jit_outcomes
 from splitbrain.checkers.linearizable.model import Model
-from splitbrain.checkers.linearizable.prepare import OPEN, Calls
+from splitbrain.checkers.linearizable.prepare import (
+    OPEN,
+    Calls,
+    Limits,
+    Outcome,
+    advance,
+    is_linearization,
+)
+from splitbrain.checkers.verdict import UNKNOWN, VALID
 
 _STEPS_FIRST, _STEPS_PER_CALL = 100, 6
 """The search may take this many steps, and this many more for each call that it has reached."""
 _STUCK_MAX: Final = 20_000
 """It also ends after this many steps that reach no further call."""
+_LONG: Final = 2_000
+"""With more calls than this, a violation is first sought among two or three calls."""
 
 _Open = tuple[int, int, str, Any, Any]
 """A call that has begun but has no place yet: its end, number, kind, operand and new value."""
 
 
-def find_order(calls: Calls, model: Model, budget: Budget) -> tuple[int, ...] | None:
+def check_depth_first(
+    calls: Calls, model: Model, budget: Budget, steps_max: int | None = None
+) -> Outcome:
+    """Decide the calls by this search, or else by ``jit``, to which ``steps_max`` applies."""
+    limits = Limits(budget, steps_max)
+    return advance(_outcomes(calls, model, limits), limits, budget, steps_max)
+
+
+def _outcomes(calls: Calls, model: Model, limits: Limits) -> Iterator[Outcome]:
+    order = yield from _find_order(calls, model, limits)
+    if order is not None and is_linearization(calls, order, model):
+        yield Outcome(verdict=VALID, engine="jit", order=order, explored=len(order))
+        return
+    violation = contradiction(calls, model) if len(calls) > _LONG else None
+    if violation is None:
+        yield from jit_outcomes(calls, model, limits)
+    else:
+        yield violation
+
+
+def _find_order(
+    calls: Calls, model: Model, limits: Limits
+) -> Generator[Outcome, None, tuple[int, ...] | None]:
     """Return the numbers of the completed calls in a linearization, or None if none was found."""
     completed = [call for call in calls if call.end != OPEN]
     if any(call.action[0] == "append" for call in completed):
         return None  # a wrong order of appends shows too late
     begins = [call.begin for call in completed] + [OPEN]
-    rows = [(it.end, it.number, it.action[0], it.action[1], it.action[-1]) for it in completed]
+    rows = [
+        (call.end, call.number, call.action[0], call.action[1], call.action[-1])
+        for call in completed
+    ]
     order: list[int] = []
     choices: list[tuple[int, int, list[_Open], list[_Open]]] = []
     failed: set[tuple[Any, ...]] = set()
     state, begun, reached, steps, steps_max = model.init(), 0, 0, 0, _STEPS_FIRST
     waiting: list[_Open] = []
-    while steps < steps_max and (steps % 1024 or not budget.exceeded()):
+    while steps < steps_max:
         steps += 1
+        if steps % 1024 == 0 and (why := limits.budget.why()):
+            yield Outcome(verdict=UNKNOWN, engine="jit", why=why)
         candidates, waiting = waiting, []
         while candidates or begins[begun] < (waiting[0][0] if waiting else OPEN):
             if candidates:

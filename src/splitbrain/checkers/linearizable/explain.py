@@ -45,6 +45,7 @@ from splitbrain.checkers.linearizable.classify import (
     contradiction,
     start_step,
 )
+from splitbrain.checkers.linearizable.classify_appends import classify_appends
 from splitbrain.checkers.linearizable.jit import check_jit, reachable_values, useful_crashed
 from splitbrain.checkers.linearizable.longest_order import calls_until
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
@@ -57,6 +58,7 @@ from splitbrain.history.history import History
 OPS_MAX: Final = 12
 SECONDS: Final = 5.0
 STATES_SECONDS: Final = 2.0
+SHRINK_SHARE: Final = 3 / 4
 STATES_MAX: Final = 10
 WITNESS_MAX: Final = 8
 ORDER_MAX: Final = 60
@@ -65,10 +67,15 @@ TEXT_MAX: Final = 200
 CONTEXT_STEPS_MAX: Final = 5
 COMPLETED_STEPS_MIN: Final = 3
 NAMED_STATES_MAX: Final = 3
+WHOLE_CALLS_MAX: Final = 2_000
+"""If more calls precede the violation, the states are computed from the shrunk calls only."""
+SUMS_CALLS_MAX: Final = 300
+"""The possible sums of a counter depend on all earlier calls, so only short histories list them."""
 
 NO_STATES_REASONS: Final[Mapping[str | None, str]] = {
     "time": "the checker ran out of time before it could compute the possible states",
     "size": "there are too many possible orders to list the resulting states",
+    "long": "the possible states depend on all earlier operations, and there are too many of them",
     None: "the violation could not be traced to a single operation",
 }
 
@@ -86,17 +93,22 @@ def explain(
 ) -> Anomaly:
     """Explain why the calls of ``key`` are not linearizable, given the engine's ``outcome``.
 
-    This takes at most SECONDS, and stays within the budget.  The diagram data takes longest to
-    compute, and is omitted unless ``pictured`` is true.  ``others`` is ignored.
+    The searches take at most SECONDS of CPU time, and stay within the budget.  If they are cut short,
+    the explanation is less specific.  The diagram data takes longest to compute, and is omitted
+    unless ``pictured`` is true.  ``others`` is ignored.
     """
-    budget = budget.part(SECONDS)
+    budget = budget.effort(SECONDS)
     if outcome.reason is None:
-        few = _shrunk_calls(calls, model, outcome, budget)
-        kind, explanation, named, steps = classify(few, calls, history, model)
+        few = _shrunk_calls(
+            calls, model, outcome, budget.effort(budget.remaining_cpu_s() * SHRINK_SHARE)
+        )
+        diagnosis = classify_appends(few, calls, model) or classify(few, calls, history, model)
+        kind, explanation, named, steps, write_outcome = diagnosis
     else:
-        calls = few = renumbered(calls[number] for number in outcome.blamed)
+        few = renumbered(calls[number] for number in outcome.blamed)
         named = few[-OPS_MAX:]
         kind, explanation, steps = "not-linearizable", outcome.reason, ()
+        write_outcome = None
     # Show the calls that the explanation names, then those closest to the end.
     by_index = {call.begin: call for call in named}
     for call in sorted(few, key=lambda call: -call.begin):
@@ -108,7 +120,7 @@ def explain(
         picture = {
             "ops": [call_picture(call, model) for call in shown],
             "hidden": max(0, len(few) - len(shown)),
-            **states_picture(calls, few, shown, model, budget),
+            **_states_of(outcome, calls, few, shown, model, budget),
         }
     return Anomaly(
         kind=kind,
@@ -117,7 +129,24 @@ def explain(
         key=key,
         picture=picture,
         steps=steps or _generic_steps(shown, model, outcome.reason, picture),
+        write_outcome=write_outcome,
     )
+
+
+def _states_of(
+    outcome: Outcome, calls: Calls, few: Calls, shown: Calls, model: Model, budget: Budget
+) -> dict[str, Any]:
+    """Return the ``states_picture`` of the calls from which the engine's violation follows."""
+    if outcome.engine == "transactions":  # the blamed calls depend on others
+        return {"states": [], "unstated": NO_STATES_REASONS["size"]}
+    if outcome.engine != "sums":
+        return states_picture(
+            calls if outcome.reason is None else few, few, shown, model, budget
+        )
+    if len(calls) > SUMS_CALLS_MAX:
+        return {"states": [], "unstated": NO_STATES_REASONS["long"]}
+    picture = states_picture(calls, calls, shown, model, budget)
+    return {**picture, "scope": "whole"} if "scope" in picture else picture
 
 
 _TIME: Final = re.compile(r" at (\d+\.\d{9} s|event \d+)\b")
@@ -142,6 +171,8 @@ def _generic_steps(
     conclusion = (
         f"{model.describe(failed.action)} is impossible in every order of the operations"
     )
+    if "scope" not in picture:  # no search has confirmed that this call is the cause
+        conclusion = "no order of the operations up to this point explains their results"
     states = picture.get("states", ())
     is_exact = picture.get("scope") == "whole" and not picture.get("left_out")
     can_change = any(
@@ -168,10 +199,8 @@ def _shrunk_calls(calls: Calls, model: Model, outcome: Outcome, budget: Budget) 
     if contradictory is not None:
         return renumbered(calls[number] for number in contradictory.blamed)
     if outcome.blamed:
-        few, final = shrink([calls[number] for number in outcome.blamed], model, budget)
-    else:
-        few, final = shrink(calls, model, budget, outcome.failed_at)
-    return few if final.verdict == INVALID else tuple(cut(calls, outcome))
+        return shrink([calls[number] for number in outcome.blamed], model, budget)[0]
+    return shrink(calls, model, budget, outcome.failed_at)[0]
 
 
 def unexplained(key: Any, calls: Calls, outcome: Outcome) -> Anomaly:
@@ -221,11 +250,14 @@ def states_picture(
         shown: the calls that the diagram shows.  They must include the failing call.
         budget: the budget, of which at most STATES_SECONDS are used.
     """
-    budget = budget.part(STATES_SECONDS)
+    budget = budget.effort(STATES_SECONDS)
     shown_begins = {call.begin for call in shown}
+    if len(few) < WHOLE_CALLS_MAX < sum(call.begin < shown[-1].begin for call in calls):
+        calls = few
     scope, examined = "few" if calls is few else "whole", calls
     shown_numbers = {call.number for call in examined if call.begin in shown_begins}
-    possibilities = possible_states(examined, model, budget, shown_numbers)
+    first_attempt = budget if calls is few else budget.effort(budget.remaining_cpu_s() / 2)
+    possibilities = possible_states(examined, model, first_attempt, shown_numbers)
     if possibilities.failed not in shown_numbers and calls is not few:
         scope, examined = "few", few
         shown_numbers = {call.number for call in examined if call.begin in shown_begins}
@@ -333,9 +365,9 @@ def shrink(
     previous_count = len(shrinker.calls) + 1
     if shrinker.outcome.verdict != INVALID:
         return shrinker.calls, shrinker.outcome
+    shrinker.drop_later()
     while len(shrinker.calls) < previous_count and not budget.exceeded():
         previous_count = len(shrinker.calls)
-        shrinker.drop_later()
         shrinker.begin_at_write()
         useful = set(useful_crashed(shrinker.calls))
         shrinker.try_fewer(
@@ -343,6 +375,7 @@ def shrink(
         )
         shrinker.drop_values()
         shrinker.drop_observations()
+        shrinker.drop_later()
     return shrinker.calls, shrinker.outcome
 
 
@@ -373,8 +406,10 @@ class _Shrinker:
 
     def try_fewer(self, remaining: Iterable[Call]) -> bool:
         """Keep only these calls if there are fewer of them and they are still not linearizable."""
+        if self.budget.exceeded():
+            return False
         fewer = renumbered(remaining)
-        if self.budget.exceeded() or len(fewer) >= len(self.calls):
+        if len(fewer) >= len(self.calls):
             return False
         outcome = check_jit(fewer, self.model, self.budget)
         if outcome.verdict == INVALID:
@@ -394,6 +429,8 @@ class _Shrinker:
         for write in reversed(self.calls):
             if write.action[0] != "write" or write.crashed:
                 continue
+            if self.budget.exceeded():
+                return
             remaining = [call for call in self.calls if call.end >= write.begin]
             overlapping = [
                 call for call in remaining if call.begin < write.end and not call.crashed
@@ -408,6 +445,8 @@ class _Shrinker:
         if len(self.calls) <= CALLS_MIN:
             return  # fewer calls would not show which write replaced the value
         for value in dict.fromkeys(call.action[-1] for call in self.calls):
+            if self.budget.exceeded():
+                return
             cas_pairs = [call.action[1:] for call in self.calls if call.action[0] == "cas"]
             dropped_values = reachable_values({value}, cas_pairs)
             self.try_fewer(
@@ -420,6 +459,8 @@ class _Shrinker:
         size = len(observations)
         while size >= 1:
             for start in range(0, len(observations), size):
+                if self.budget.exceeded():
+                    return
                 dropped_begins = set(observations[start : start + size])
                 self.try_fewer(call for call in self.calls if call.begin not in dropped_begins)
             size //= 2

@@ -18,7 +18,9 @@ def final_states(calls: Calls, model: Model, outcome: Outcome) -> tuple[Any, ...
     A write and the calls up to the next write do not depend on the earlier state, and no later call
     depends on them. They can move to the end unless one ended before a later call began.
     """
-    order = zones_order(calls, model) if outcome.engine == "zones" else outcome.order
+    order = outcome.order
+    if order is None and outcome.engine == "zones":
+        order = zones_order(calls, model)
     if order is None:
         return ()
     states = []

@@ -486,10 +486,11 @@ def check_jit(
 ) -> Outcome:
     """Decide the calls by this search.  ``steps_max`` limits the configurations explored."""
     limits = Limits(budget, steps_max)
-    return advance(_outcomes(calls, model, limits), limits, budget, steps_max)
+    return advance(jit_outcomes(calls, model, limits), limits, budget, steps_max)
 
 
-def _outcomes(calls: Calls, model: Model, limits: Limits) -> Iterator[Outcome]:
+def jit_outcomes(calls: Calls, model: Model, limits: Limits) -> Iterator[Outcome]:
+    """Run the search in the form that ``advance`` expects."""
     search = _Search(calls, model, limits)
     if not (yield from search.run()):
         failed_number = None if search.failed_call is None else search.failed_call.number
@@ -538,10 +539,14 @@ def useful_crashed(calls: Calls) -> list[Action]:
 
 def reachable_values(values: set[State], pairs: Sequence[tuple[State, State]]) -> set[State]:
     """Return the values, plus all values that are reachable from them through (from, to) pairs."""
-    closure, size = set(values), -1
-    while size < len(closure):
-        size = len(closure)
-        closure.update(after for before, after in pairs if before in closure)
+    targets: dict[State, list[State]] = {}
+    for before, after in pairs:
+        targets.setdefault(before, []).append(after)
+    closure, unvisited = set(values), list(values)
+    while unvisited:
+        for target in targets.pop(unvisited.pop(), ()):
+            closure.add(target)
+            unvisited.append(target)
     return closure
 
 

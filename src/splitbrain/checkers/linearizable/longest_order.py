@@ -53,7 +53,7 @@ def longest_order(
     while high - low > 1:
         count = high - 1 if high_is_known else (low + high) // 2
         prefix = calls_until(calls, completed[count - 1].end, model)
-        outcome = decide(prefix, model, budget=budget.part(budget.remaining_s() / 4))
+        outcome = decide(prefix, model, budget=budget.effort(budget.remaining_cpu_s() / 4))
         order = None
         if outcome.verdict == VALID:
             order = order_of(prefix, model, outcome.order, budget)

@@ -39,6 +39,7 @@ from collections.abc import Collection, Hashable, Iterator, Mapping
 from typing import Any, Final, Literal, Protocol
 
 from splitbrain.checkers.result_text import excerpt, show, unknown_function
+from splitbrain.checkers.scope import splits_by_key
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -182,6 +183,7 @@ class Register:
             return ("not", as_state(_pair(invoke)[0]))
         return None
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         """Split by key, because registers are independent (locality, Herlihy & Wing 1990)."""
         return history.by_key()

@@ -26,7 +26,8 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.checker import STEPS_FIRST, decide
+from splitbrain.checkers.linearizable.engines import decide
+from splitbrain.checkers.linearizable.keys import STEPS_FIRST
 from splitbrain.checkers.linearizable.model import OBSERVING, Model, State
 from splitbrain.checkers.linearizable.prepare import Call, calls_of, renumbered
 from splitbrain.checkers.result_text import show

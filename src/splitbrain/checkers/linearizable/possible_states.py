@@ -44,6 +44,9 @@ from splitbrain.checkers.result_text import show
 
 CONFIGURATIONS_MAX: Final = 50_000
 """The search gives up if one event has more configurations than this."""
+STRINGS_MAX: Final = 1_000
+"""The limit if there are many appends.  Each order is another state, and few can be listed."""
+FEW_APPENDS: Final = 8
 
 
 class Possibility(NamedTuple):
@@ -124,6 +127,10 @@ class _Search:
         self.crashed: dict[Action, list[Call]] = {}
         self.open: dict[int, Call] = {}
         self.blind_writes = self.steps = 0
+        self.size_max = CONFIGURATIONS_MAX
+        appends = sum(call.action[0] == "append" for call in calls)
+        if model.family == "register" and appends > FEW_APPENDS:
+            self.size_max = min(self.size_max, STRINGS_MAX)
         self.configurations = _Configurations(self.counts)
         self.configurations.insert((model.init(), 0, 0), 0, None, 0)
 
@@ -246,7 +253,7 @@ class _Search:
 
     def count_step(self, size: int) -> None:
         self.steps += 1
-        if size > CONFIGURATIONS_MAX:
+        if size > self.size_max:
             raise _BoundReached("size")
         if self.steps % 64 == 0 and self.budget.exceeded():
             raise _BoundReached("time")
@@ -307,9 +314,8 @@ def _order(path: _Path | None, calls: Calls) -> tuple[int, ...]:
     for step in reversed(steps):
         position = len(order)
         if step.absorbed:
-            position = max(
-                n for n, number in enumerate(order) if calls[number].action[0] == "write"
-            )
+            backwards = reversed(range(len(order)))
+            position = next(n for n in backwards if calls[order[n]].action[0] == "write")
         order.insert(position, step.call)
     return tuple(order)
 

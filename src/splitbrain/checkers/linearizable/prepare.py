@@ -73,6 +73,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         order: if valid, the numbers of the calls in a linearization, if the engine has one.
         needed: if valid, the numbers of the crashed calls that must have taken effect.
         blamed: if invalid, the numbers of calls that are not linearizable together, if known.
+            For ``sums``, they are only the calls that ``reason`` refers to.
         failed_at: if invalid, the number of the first call without a linearization point, if known.
         states: if invalid, the possible states before ``failed_at``, if known.
         reason: if invalid, a sentence that describes the contradiction, if the engine has one.

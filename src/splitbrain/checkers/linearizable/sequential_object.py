@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 
 from splitbrain.checkers.linearizable.model import NIL, Action, State
 from splitbrain.checkers.result_text import excerpt, show, unknown_function
+from splitbrain.checkers.scope import splits_by_key
 from splitbrain.env.plugin_attributes import BaseAttributes, declarations
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text
@@ -164,6 +165,7 @@ class SequentialObject:
             None if invoke.f in self.observing else (invoke.f, self.as_value(invoke.value), ANY)
         )
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         """Split the history by key, because each key is a separate object."""
         return history.by_key()

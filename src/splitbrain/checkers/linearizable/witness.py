@@ -20,13 +20,14 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.linearizable.chains import check_chains
 from splitbrain.checkers.linearizable.classify import contradiction
 from splitbrain.checkers.linearizable.explain import call_picture
 from splitbrain.checkers.linearizable.longest_order import order_of
 from splitbrain.checkers.linearizable.model import Model, State
 from splitbrain.checkers.linearizable.prepare import Call, Calls, renumbered
 from splitbrain.checkers.linearizable.wgl import check_wgl
-from splitbrain.checkers.linearizable.zones import zones_apply
+from splitbrain.checkers.linearizable.zones import check_zones, zones_apply
 from splitbrain.checkers.verdict import INVALID
 
 UNCERTAIN_TRIED_MAX: Final = 20
@@ -48,12 +49,12 @@ def witness(
     ``order`` is the order that the engine found, if any.
     """
     key = calls[0].invoke.key if calls else None
-    has_distinct_writes = zones_apply(calls, model)
     order = order_of(calls, model, order, budget)
     if order is None:
         return None
     minimal_order = _minimal_order([calls[number] for number in order], model, budget)
     uncertain = {call.begin: call for call in minimal_order if call.crashed}.values()
+    observed = _observed_crashed(calls, model) if uncertain else ()
     return {
         "key": key,
         "order": [[call.invoke.index, model.describe(call.action)] for call in minimal_order],
@@ -61,12 +62,23 @@ def witness(
             {
                 **call_picture(call, model),
                 "error": call.last.error,
-                "needed": has_distinct_writes
+                "needed": call.begin in observed
                 or (i < UNCERTAIN_TRIED_MAX and _is_needed(call, calls, model, budget)),
             }
             for i, call in enumerate(uncertain)
         ],
     }
+
+
+def _observed_crashed(calls: Calls, model: Model) -> set[int]:
+    """Return the begins of the indeterminate updates that are the only origin of an observed value."""
+    if model.family != "register":
+        return set()
+    fewer = renumbered(call for call in calls if call.action[0] != "not")
+    outcome = (
+        check_zones(fewer, model) if zones_apply(fewer, model) else check_chains(fewer, model)
+    )
+    return set() if outcome is None else {fewer[number].begin for number in outcome.needed}
 
 
 def _minimal_order(order: list[Call], model: Model, budget: Budget) -> list[Call]:

@@ -37,7 +37,7 @@ from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome
 from splitbrain.checkers.verdict import INVALID, VALID
 
-BEFORE_ALL = -1
+BEFORE_ALL = -OPEN
 
 
 class Cluster(msgspec.Struct, gc=False):

@@ -21,7 +21,7 @@ CREATE INDEX by_part ON operations (part);
 CREATE TABLE keys (
     name BLOB PRIMARY KEY, part INTEGER, may_hold BLOB, written DEFAULT -1, read DEFAULT -1
 );
-CREATE TABLE readers (name BLOB, node TEXT, PRIMARY KEY (name, node)) WITHOUT ROWID;
+CREATE TABLE readers (name BLOB, node TEXT, read INTEGER, PRIMARY KEY (name, node)) WITHOUT ROWID;
 """
 _ENCODE: Final = msgspec.json.Encoder().encode
 _DECODE: Final = msgspec.json.Decoder(list[Operation]).decode
@@ -98,10 +98,12 @@ class Archive:
                 accesses.written.get(key, -1), max(reads.values(), default=-1), _ENCODE(key),
             )  # fmt: skip
             for node, index in reads.items():
-                if final_index is not None and index > max(
-                    final_index, accesses.written.get(key, -1)
-                ):
-                    self._execute("REPLACE INTO readers VALUES (?, ?)", _ENCODE(key), str(node))
+                if final_index is not None and index > final_index:
+                    self._execute(
+                        "INSERT INTO readers VALUES (?, ?, ?) "
+                        "ON CONFLICT (name, node) DO UPDATE SET read = max(read, excluded.read)",
+                        _ENCODE(key), str(node), index,
+                    )  # fmt: skip
 
     def keys_read(self, after: int = -1, reason: str | None = None) -> Observation:
         """Count the written keys, and those that were read after their last write and ``after``."""
@@ -113,7 +115,12 @@ class Archive:
         )
         return unread_keys(written, unread, name and msgspec.json.decode(name), reason)
 
-    def complete_readers(self) -> int:
-        """Count the nodes that served a final read of every key that had one."""
-        ((keys,),) = self._execute("SELECT count(DISTINCT name) FROM readers")
-        return self._execute("SELECT count(*) FROM readers GROUP BY node").count((keys,))
+    def complete_readers(self, after: int) -> int:
+        """Count the nodes that read every key that any node read after the event ``after``."""
+        ((keys,),) = self._execute(
+            "SELECT count(DISTINCT name) FROM readers WHERE read > ?", after
+        )
+        counts = self._execute(
+            "SELECT count(*) FROM readers WHERE read > ? GROUP BY node", after
+        )
+        return counts.count((keys,))

@@ -55,15 +55,23 @@ class ByKey(SplitCheck):
         raise NotImplementedError
 
     def _batches(self, parts: Iterator[int]) -> Iterator[tuple[list[int], list[Operation]]]:
-        """Load several parts at a time."""
+        """Load several parts at a time.
+
+        A short remainder joins the last batch. Some models infer the meaning of a file's values,
+        such as the owners of locks, and need enough operations to infer the same in every batch.
+        """
         numbers: list[int] = []
         batch: list[Operation] = []
+        full_parts = full_length = 0
         for part, operations in self._unsettled(parts):
             numbers.append(part)
             batch += operations
-            if len(batch) >= BATCH_OPERATIONS:
-                yield numbers, batch
-                numbers, batch = [], []
+            if len(batch) - full_length < BATCH_OPERATIONS:
+                continue
+            if full_parts:
+                yield numbers[:full_parts], batch[:full_length]
+                del numbers[:full_parts], batch[:full_length]
+            full_parts, full_length = len(numbers), len(batch)
         if batch:
             yield numbers, batch
 

@@ -11,10 +11,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import chain
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.compose import compose
 from splitbrain.checkers.durability import OtherParts
 from splitbrain.checkers.early import early_anomaly
-from splitbrain.checkers.final_reads import OTHER_PARTS
+from splitbrain.checkers.final_reads import OTHER_PARTS, keys_read_by
 from splitbrain.checkers.observations import observed_too_little
 from splitbrain.checkers.split.archive import State
 from splitbrain.checkers.split.keys import ByKey
@@ -39,7 +41,11 @@ class ObjectCheck(ByKey):
         return self._has_early_anomaly
 
     def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
-        own = [it for it in operations if it[0].key is not None or it[0].f != "dump"]
+        own = [
+            (invoke, end)
+            for invoke, end in operations
+            if invoke.key is not None or invoke.f != "dump"
+        ]
         super()._advance(own, is_last=is_last)
 
     def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
@@ -74,15 +80,19 @@ class ObjectCheck(ByKey):
         checker, faults = compose(self._checkers), self.sampler.nemesis_events
         for numbers, batch in self._batches(parts):
             others.was_needed = False
-            merged = self._run(
-                checker, self._history(batch, faults), batch, {OTHER_PARTS: others}
-            )
+            history = self._history(batch, faults)
+            merged = self._run(checker, history, batch, {OTHER_PARTS: others})
             if others.was_needed and not is_last and merged.verdict != INVALID:
                 for part in numbers:  # later parts may show that the node is not merely lagging
                     self._archive.reopen(part)
                 continue
             for name, result in merged.checkers.items():
-                self._totals[name].add(result)
+                if result.reason == "vacuous" and not result.observations:
+                    # Other parts may make the verdict valid, which must then state this gap.
+                    unread = keys_read_by(history.by_key(), ())
+                    self._totals[name].add(replace(result, observations=(unread,)))
+                else:
+                    self._totals[name].add(result)
                 if not observed_too_little(result):
                     self._report(name, result, batch)
 

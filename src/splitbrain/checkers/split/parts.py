@@ -15,6 +15,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.final_reads import LastAccesses
 from splitbrain.checkers.observations import require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
@@ -53,7 +54,9 @@ class Failures:
         first = next(iter(self.invalid), self.unknown)
         if first is None:
             return require_observed(valid)
-        anomalies = tuple(each for it in self.invalid for each in it.anomalies[:LISTED_MAX])
+        anomalies = tuple(
+            each for part in self.invalid for each in keep_examples(part.anomalies, LISTED_MAX)
+        )
         found = sum(it.stats.get("anomalies", len(it.anomalies)) for it in self.invalid)
         stats = {**valid.stats, **total_stats(found, len(anomalies))}
         stats["lost_count"] = sum(it.stats.get("lost_count", 0) for it in self.invalid)
@@ -85,6 +88,7 @@ class SplitCheck:
 
     Attributes:
         first_failure: the first invalid result of any part. No later event can make it valid.
+        notes: messages about the values in a file.
     """
 
     noun: str
@@ -101,6 +105,7 @@ class SplitCheck:
     ) -> None:
         self.sampler, self._archive = Sampler(concurrency), Archive()
         self.first_failure: Result | None = None
+        self.notes: tuple[str, ...] = ()
         self._name = next(iter(checkers))
         self._checkers: Mapping[str, Any] = checkers
         self._options, self._budget, self._part_s = options, budget, part_s
@@ -120,13 +125,18 @@ class SplitCheck:
         self._advance(self.sampler.add(self._buffer) + self.sampler.end(), is_last=True)
         self._failed_checks = 0
         self._check_again()
-        if self.first_failure and not any(it.invalid for it in self._failures.values()):
-            self._failures[self._name].add(
-                self.first_failure
-            )  # its second check ran out of time
-        results = {name: self._failures[name].merged(it) for name, it in self._valid().items()}
-        for name, result in results.items() if self._skipped else ():
-            rest = f"{counted(self._skipped, f'more {self.noun}')}: skipped after the first anomalies"
+        if self.first_failure and not any(each.invalid for each in self._failures.values()):
+            # Its second check ran out of time.
+            self._failures[self._name].add(self.first_failure)
+        results = {
+            name: self._failures[name].merged(valid) for name, valid in self._valid().items()
+        }
+        if not self._skipped:
+            return results
+        rest = (
+            f"{counted(self._skipped, f'more {self.noun}')}: skipped after the first anomalies"
+        )
+        for name, result in results.items():
             if result.verdict == VALID:
                 result = Result(verdict=UNKNOWN, reason="undecided", summary=rest)
             results[name] = replace(result, undecided=(*result.undecided, rest))
@@ -183,7 +193,12 @@ class SplitCheck:
             [*events_of(operations), *(nemesis_events or self.sampler.phases.values())]
         )
         if self._options.get("file") and not self._options.get("structured"):
-            find_contradictions(history, transactions=self.transactions)
+            notes = find_contradictions(
+                history,
+                transactions=self.transactions,
+                exact_results=bool(self._options.get("exact-results")),
+            )
+            self.notes = self.notes or notes
         return history
 
     def _check(self, operations: list[Operation], **options: Any) -> Result:
@@ -212,7 +227,7 @@ class SplitCheck:
 
     def _report(self, name: str, result: Result, operations: list[Operation]) -> None:
         self._failures[name].add(result)
-        self.sampler.keep_evidence(operations, result.anomalies[:LISTED_MAX])
+        self.sampler.keep_evidence(operations, keep_examples(result.anomalies, LISTED_MAX))
 
     def _note_accesses(self, operations: list[Operation]) -> None:
         accesses = LastAccesses(operations, transactions=self.transactions)

@@ -3,6 +3,18 @@
 A *round* ends where no transaction is open, and no later one uses its keys. The exception is a
 read-only transaction on the keys of a single earlier round, such as a final read, which joins that
 round. Rounds are inferred from the history, and every later transaction is tested against them.
+
+A dependency through data needs a common key, so it stays within a round. A cycle can span rounds only
+through the order of real time or of a client:
+
+- Real time is an interval order, so a cycle with two of its edges has a shortcut with one, and that
+  lies within a round. A level in real time therefore holds if it holds in each round.
+- A client's order has no such shortcut. But a cycle must return to an earlier round, and it can do so
+  only through a late read that some write of that round follows. If there is no such *stale* read, or
+  if every round is *current* (valid in real time), a ``strong-session-`` level also holds.
+
+Otherwise the rounds are *linked*. A cycle among some of them is an anomaly of the history. Without
+one, the cycle may pass through any other round, so only the whole history can be found valid.
 """
 
 from __future__ import annotations
@@ -10,13 +22,19 @@ from __future__ import annotations
 import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import accumulate, chain
+from itertools import accumulate, chain, zip_longest
 from typing import Any, Final
 
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.durability import DURABILITY, OtherParts, Write, node_observations
+from splitbrain.checkers.durability import (
+    DURABILITY,
+    DurabilityChecker,
+    OtherParts,
+    Write,
+    node_observations,
+)
 from splitbrain.checkers.final_reads import OTHER_PARTS
 from splitbrain.checkers.isolation.checker import ListAppendChecker, PredicateChecker
 from splitbrain.checkers.isolation.decision import Evidence, result_of
@@ -26,14 +44,17 @@ from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.split.archive import State
 from splitbrain.checkers.split.parts import STATES, SplitCheck
 from splitbrain.checkers.transactions.transactions import OTHER
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.op import Op
 
 ROUND_MIN, LOOKAHEAD, SEARCH_FROM, ROUND_MAX = 5_000, 1_000, 15_000, 120_000
 """In transactions: the smallest round, how many must follow it on other keys, how many are collected
 before its end is sought, and the largest round."""
+_LINKED_MAX: Final = 50_000
+"""The most transactions of linked rounds that are checked together."""
 
+_NEVER: Final = 1 << 62
 _CURRENT_LEVELS: Final = ("strong-serializable", "strong-snapshot-isolation")
 _SESSION_LEVELS: Final = frozenset(it for it in LEVELS if it.startswith("strong-session-"))
 
@@ -41,6 +62,18 @@ _SESSION_LEVELS: Final = frozenset(it for it in LEVELS if it.startswith("strong-
 class RoundCheck(SplitCheck):
     noun = "round"
     transactions = True
+
+    @staticmethod
+    def supports(checkers: Mapping[str, Checker], options: Mapping[str, Any]) -> bool:
+        """Return whether an isolation checker, and those after it, can be checked in rounds."""
+        first_name, *other_names = checkers
+        # Only a run is known to use each row number in one group.
+        if options.get("file") and isinstance(checkers[first_name], PredicateChecker):
+            return False
+        return all(
+            name == DURABILITY and type(checkers[name]) is DurabilityChecker
+            for name in other_names
+        )
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
@@ -52,6 +85,9 @@ class RoundCheck(SplitCheck):
         self._bounds: dict[int, tuple[Op, int]] = {}
         """The first invocation and the last event of each round, without the reads that joined it."""
         self._stats: dict[int, Mapping[str, Any]] = {}
+        self._linked_stats: Mapping[str, Any] = {}
+        self._last_write = -1
+        """The last event of the transactions that may have written."""
         self._committed = self._acknowledged = 0
         self._others = OtherParts()
         self._lagging: Counter[str] = Counter()
@@ -85,6 +121,8 @@ class RoundCheck(SplitCheck):
         if invoke.key is not None:
             raise Unsplittable("its transactions belong to several databases")
         self._committed += bool(keys and end and end.type == "ok")
+        if not _only_reads(micros) and end is not None and end.type != "fail":
+            self._last_write = end.index
         if not last_uses.keys() >= keys:
             for key in keys:
                 self._archive.require_plain(key)
@@ -101,14 +139,19 @@ class RoundCheck(SplitCheck):
     def _round_length(self) -> int:
         """Return the number of waiting transactions in the first round, or 0 if it has not ended."""
         waiting = self._waiting
-        opened = min((op.index for op in self.sampler.open.values()), default=1 << 62)
+        first_open = min((op.index for op in self.sampler.open.values()), default=_NEVER)
         begins = (invoke.index for invoke, _ in reversed(waiting))
-        next_begins = list(accumulate(begins, min, initial=opened))[::-1]
-        needed = 0
+        # For each position, the first invocation among the transactions from there on.
+        next_begins = list(accumulate(begins, min, initial=first_open))[::-1]
+        last_use = 0
+        # The latest transactions cannot end a round, because their keys may still be in use.
         for length, operation in enumerate(waiting[:-LOOKAHEAD], start=1):
             for _, key, _ in _micros(operation):
-                needed = max(needed, self._last_uses[key])
-            if needed < length >= ROUND_MIN and _last_index(operation) < next_begins[length]:
+                last_use = max(last_use, self._last_uses[key])
+            shares_no_key = last_use < length
+            # The transactions are in the order of their completions, so this one ended last.
+            precedes_the_rest = _last_index(operation) < next_begins[length]
+            if length >= ROUND_MIN and shares_no_key and precedes_the_rest:
                 return length
         return 0
 
@@ -154,23 +197,24 @@ class RoundCheck(SplitCheck):
             return {}
         if isinstance(self._checkers[self._name], ListAppendChecker):
             return _complete_lists(operations)
-        if not self._is_current(result):
+        if not self._is_current(result.stats):
             return {}
         has_rows = isinstance(self._checkers[self._name], PredicateChecker)
         return _current_values(
             operations, (_indeterminate if has_rows else _observed_indeterminate)(operations)
         )
 
-    def _is_current(self, result: Result) -> bool:
-        """Whether a valid round also satisfies the level in real time."""
+    def _is_current(self, stats: Mapping[str, Any]) -> bool:
+        """Whether the statistics of a round show that it also satisfies the level in real time."""
+        holding = stats.get("holds", ())
         return any(
-            self._level in weaker(it) for it in _CURRENT_LEVELS if it in result.stats["holds"]
+            self._level in weaker(level) for level in _CURRENT_LEVELS if level in holding
         )
 
     def _check_again(self) -> None:
         # Later rounds come first, because their data shows that a node is not merely lagging.
         unchecked = sorted(self._archive.parts_in(State.UNCHECKED), reverse=True)
-        has_stale_read = False
+        stale_rounds = []
         for part, operations in self._unsettled(
             chain(self._archive.parts_in(State.INVALID), unchecked)
         ):
@@ -179,29 +223,62 @@ class RoundCheck(SplitCheck):
             self._report(self._name, result, operations)
             if DURABILITY in self._checkers:
                 self._check_durability(operations)
-            if (
-                self._level in _SESSION_LEVELS
-                and result.verdict == VALID
-                and not self._is_current(result)
-            ):
-                values = self._final_values(operations, result)
-                has_stale_read |= any(
-                    key not in values or values[key] != value
-                    for invoke, end in _succeeded(operations)
-                    if invoke.index > self._bounds[part][1]
-                    for _, key, value in _steps(end.value)
-                )
-        if has_stale_read and not self._failed_checks:
+            if self._level in _SESSION_LEVELS and self._may_be_stale(part, operations, result):
+                stale_rounds.append(part)
+        if stale_rounds and not self._failed_checks:
+            self._check_linked(stale_rounds)
+
+    def _may_be_stale(self, part: int, operations: list[Operation], result: Result) -> bool:
+        """Whether a write of a round may follow one of the reads that joined it."""
+        values = self._final_values(operations, result)
+        return any(
+            key not in values or values[key] != value
+            for invoke, end in _succeeded(operations)
+            if invoke.index > self._bounds[part][1]
+            for _, key, value in _steps(end.value)
+        )
+
+    def _check_linked(self, stale_rounds: list[int]) -> None:
+        """Look for a cycle that spans rounds, first in those that are most likely to have one."""
+        latest_first = sorted(self._stats, reverse=True)
+        not_current = [part for part in latest_first if not self._is_current(self._stats[part])]
+        if not not_current:
+            return
+        alternating = chain.from_iterable(zip_longest(stale_rounds, not_current))
+        candidates = dict.fromkeys([*filter(None, alternating), *latest_first])
+        operations: list[Operation] = []
+        is_complete = True
+        for part in candidates:
+            more = self._archive.operations(part)
+            if len(operations) + len(more) > _LINKED_MAX:
+                is_complete = False
+                break
+            operations += more
+        result = self._check(operations)
+        if result.verdict != INVALID and not is_complete:
             raise Unsplittable(f"a late read may be stale, which links rounds at {self._level}")
+        self._linked_stats = result.stats
+        self._report(self._name, result, operations)
 
     def _check_durability(self, operations: list[Operation]) -> None:
         self._others.nodes = self.sampler.nodes
+        markers = dict(self.sampler.phases)
+        is_own = any(_last_index(each) == self._last_write for each in operations)
+        if "final" in markers and not is_own:  # show the checker when the final reads began
+            markers["final"] = replace(markers["final"], index=self._final_reads_index)
         result = self._checkers[DURABILITY].check(
-            self._history(operations), {OTHER_PARTS: self._others}, self._budget
+            self._history(operations, list(markers.values())),
+            {OTHER_PARTS: self._others},
+            self._budget,
         )
         self._failed_checks += result.verdict == INVALID
         self._lagging.update(result.stats.get("lagging", {}))
         self._report(DURABILITY, result, operations)
+
+    @property
+    def _final_reads_index(self) -> int:
+        """The event after which reads are final. As in ``Ledger``, a write to any key delays it."""
+        return _NEVER if self._final_index is None else max(self._final_index, self._last_write)
 
     def _valid(self) -> Mapping[str, Result]:
         evidence = Evidence(
@@ -213,6 +290,9 @@ class RoundCheck(SplitCheck):
             evidence.counts.update(stats.get("kinds", {}))
             if "missing_writes" in stats:
                 evidence.missing_count = (evidence.missing_count or 0) + stats["missing_writes"]
+        evidence.ruled_out |= stronger(self._linked_stats.get("ruled_out", ()))
+        evidence.counts.update(self._linked_stats.get("kinds", {}) if self.has_anomaly else {})
+        evidence.proven -= evidence.ruled_out
         evidence.proven -= _SESSION_LEVELS - {self._level}  # they may fail across rounds
         result = result_of(evidence, self._level, self._assumed)
         rounds = f"{counted(self._archive.parts, 'round')}, each checked separately"
@@ -228,12 +308,14 @@ class RoundCheck(SplitCheck):
         return results
 
     def _durable(self) -> Result:
-        read, nodes = (
-            self._archive.keys_read(self._final_index or 1 << 62, "unread"),
-            len(self.sampler.nodes),
-        )
+        read = self._archive.keys_read(self._final_reads_index, "unread")
+        nodes = len(self.sampler.nodes)
         every_node = self._checkers[DURABILITY].durability.every_node
-        unread = nodes - self._archive.complete_readers() if every_node else None
+        unread = (
+            nodes - self._archive.complete_readers(self._final_reads_index)
+            if every_node
+            else None
+        )
         stats: dict[str, Any] = {"acknowledged": self._acknowledged}
         stats |= {} if read.problem else {"lost_count": 0}
         stats |= {"lagging": dict(sorted(self._lagging.items()))} if self._lagging else {}

@@ -25,6 +25,7 @@ _NOT_ADDITIVE: Final = (
 _LISTED_MAX: Final = 100
 _NOTES_MAX: Final = 10
 _COUNTS: Final = re.compile(r"^[\d,]+ of [\d,]+ ")
+_ONE_KEY: Final = re.compile(r"key \S+: ")
 
 
 class Totals:
@@ -32,6 +33,8 @@ class Totals:
         self._parts = 0
         self._stats: dict[str, Any] = {}
         self._observations: dict[tuple[str, str | None], Observation] = {}
+        self._by_key: list[Observation] = []
+        """The first shortfalls of single keys, which cannot be added up."""
         self._headlines: dict[bool, str] = {}
         """The common first clause of the summaries, by whether a part had allowed anomalies."""
         self._assumed: tuple[str, ...] = ()
@@ -44,7 +47,9 @@ class Totals:
         if self._example is None or self._example.reason == "vacuous":
             self._example = replace(result)
         for entry in result.observations:
-            if entry.reason != "vacuous":
+            if _ONE_KEY.match(entry.problem):
+                self._by_key = [*self._by_key, entry][:_NOTES_MAX]
+            elif entry.reason != "vacuous":
                 name = entry.subject, entry.reason
                 earlier = self._observations.get(name)
                 self._observations[name] = _combined(earlier, entry) if earlier else entry
@@ -70,7 +75,7 @@ class Totals:
             stats=self._stats,
             kernel=self._example.kernel,
             assumed=self._assumed,
-            observations=tuple(self._observations.values()),
+            observations=(*self._observations.values(), *self._by_key),
         )
 
 

@@ -30,6 +30,7 @@ trivially valid, and the timestamp replay decides whether that is acceptable.
 from __future__ import annotations
 
 from bisect import bisect_right
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import pairwise
@@ -38,9 +39,11 @@ from typing import Any, Final, Self
 import msgspec
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import because, counted, show
 from splitbrain.checkers.result_text import step as event_line
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.transactions.evidence import (
     Dump,
     LockRecord,
@@ -91,6 +94,7 @@ _RULES: Final = {
 """Each invariant in a few words, for the last line of the evidence."""
 
 
+@declare_scope(prefixes=True)
 class InvariantChecker:
     """Checks that the stored locks, write records and timestamps obey Percolator's rules."""
 
@@ -115,7 +119,7 @@ class InvariantChecker:
         return Result(
             verdict=INVALID if inspection.anomalies else VALID,
             summary=summary,
-            anomalies=tuple(inspection.anomalies),
+            anomalies=with_kind_counts(inspection.anomalies, inspection.counts),
             stats={
                 **stats,
                 "not_seen": [name for name in NAMES if not inspection.checked[name]],
@@ -170,6 +174,7 @@ class Inspection:
     ) -> None:
         self.checked, self.broken = dict.fromkeys(NAMES, 0), dict.fromkeys(NAMES, 0)
         self.anomalies: list[Anomaly] = []
+        self.counts = Counter[str]()
         self.transactions, self.by_record, self.replicas = transactions, by_record, replicas
         self.fresh = [replica for replica in replicas if replica.part.fresh]
         self._history = History()
@@ -217,11 +222,13 @@ class Inspection:
 
     def breach(self, name: str, text: str, key: str | None, *ops: int, kind: str = "") -> None:
         self.broken[name] += 1
-        if self.broken[name] <= LISTED_MAX:
+        kind = kind or NAMES[name]
+        self.counts[kind] += 1
+        if self.broken[name] <= LISTED_MAX or self.counts[kind] == 1:
             key_text = "" if key is None else f"key {key}: "
             self.anomalies.append(
                 Anomaly(
-                    kind=kind or NAMES[name],
+                    kind=kind,
                     explanation=f"{key_text}{text} (invariant {name})",
                     ops=tuple(sorted(set(ops))),
                     key=key,

@@ -21,13 +21,15 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from splitbrain.checkers import verdict
+from splitbrain.checkers.examples import Group
 from splitbrain.checkers.result_text import anomaly, because, show
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.transactions.evidence import WRITES, Step, within
 from splitbrain.checkers.transactions.timelines import Timelines, Version
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction
-from splitbrain.checkers.verdict import Anomaly
+from splitbrain.checkers.verdict import Anomaly, WriteOutcome
+from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import freeze
 
 NOTHING = Version(0, -1, None)
@@ -272,6 +274,11 @@ class ReadClassifier:
             if not (past and future):
                 self._future_votes[bad.reader] += (future is not None) - (past is not None)
 
+    def group(self, bad: BadRead) -> Group:
+        """Return the kind of a wrong read, and the outcome of the write that it is about."""
+        kind, _, writer, _ = self._classify(bad)
+        return kind, _write_outcome(writer)
+
     def anomaly(self, bad: BadRead) -> Anomaly:
         reader = self._transactions[bad.reader]
         kind, reason, writer, write = self._classify(bad)
@@ -299,6 +306,7 @@ class ReadClassifier:
             steps=(*events, because(reason)),
             key=bad.key,
             culprit=reader.ops[-1],
+            write_outcome=_write_outcome(writer),
             at=bad.at,
             seen=show(bad.value),
             versions=[[v.commit_ts, show(v.value)] for v in nearby],
@@ -440,6 +448,10 @@ class ReadClassifier:
         else:
             kind, reason = "aborted-read", "no store has a record of that transaction's commit"
         return Classification(kind, reason, writer, writer.write_line(bad.key, bad.value))
+
+
+def _write_outcome(writer: Transaction | None) -> WriteOutcome | None:
+    return None if writer is None else outcome_of([writer.end])
 
 
 def _version_text(version: Version) -> str:

@@ -28,13 +28,17 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.examples import Group, examples_of, keep_examples
 from splitbrain.checkers.observations import at_least_one, require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, because
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import (
+    Clash,
     allowed_clashes,
     clash_anomaly,
     late_starts,
@@ -75,18 +79,19 @@ class _Replay:
         self.anomaly_count = len(self.reads.bad) + len(self.clashes) + len(self.stray_records)
 
     def anomalies(self, end: int) -> Sequence[Anomaly]:
-        """Return the first anomalies of each rule, sorted by last event (``end`` if there is none)."""
+        """Return examples of each kind, sorted by last event (``end`` if there is none)."""
         transactions = self.gathered.transactions
         classifier = ReadClassifier(transactions, self.lines, self.reads)
-        anomalies = [classifier.anomaly(bad) for bad in self.reads.bad[:LISTED_MAX]]
-        anomalies += [
-            clash_anomaly(clash, self.gathered, self.lines)
-            for clash in self.clashes[:LISTED_MAX]
+        explain_clash = partial(clash_anomaly, gathered=self.gathered, lines=self.lines)
+        anomalies = [
+            *examples_of(self.reads.bad, classifier.group, classifier.anomaly, LISTED_MAX),
+            *examples_of(self.clashes, _clash_group, explain_clash, LISTED_MAX),
+            *keep_examples(self.stray_records, LISTED_MAX),
         ]
-        anomalies += self.stray_records[:LISTED_MAX]
         return sorted(anomalies, key=lambda anomaly: max(anomaly.ops, default=end))
 
 
+@declare_scope(prefixes=True)
 class TimestampChecker:
     """Checks that each transaction read and wrote only what its timestamps allow."""
 
@@ -133,7 +138,7 @@ class TimestampChecker:
             verdict=verdict,
             summary=summary,
             reason=reason,
-            anomalies=tuple(anomalies[:LISTED_MAX]),
+            anomalies=keep_examples(anomalies, LISTED_MAX),
             stats=stats,
             kernel="timestamps",
             assumed=(*_ASSUMED, _SUPPOSED) if supposed else _ASSUMED,
@@ -143,6 +148,10 @@ class TimestampChecker:
         return require_observed(
             result, at_least_one("transactions", stats["transactions"], problem)
         )
+
+
+def _clash_group(clash: Clash) -> Group:
+    return clash.kind, None
 
 
 def _stray_records(gathered: Gathered, lines: Timelines) -> Iterator[Anomaly]:

@@ -7,8 +7,10 @@ from typing import Any, Final
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.budget import Budget, rare_garbage_collection
+from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, result, unknown
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Observation, Result, sort_anomalies
 from splitbrain.checkers.watch.delivery import check_delivery
 from splitbrain.checkers.watch.feed import Feed, name_of
@@ -26,6 +28,7 @@ GUARANTEES: Final = {
 """The guarantees that a system can declare for its feed, from the weakest to the strongest."""
 
 
+@declare_scope(prefixes=True)
 class WatchChecker:
     """Watches deliver every change once and in order, and their progress notifications are true.
 
@@ -104,10 +107,9 @@ class WatchChecker:
         )
         return result(
             "watch",
-            sort_anomalies(findings.anomalies),
+            with_kind_counts(sort_anomalies(findings.anomalies), findings.counts),
             stats,
             summary,
-            count=findings.counts.total(),
             assumed=(GUARANTEES[self.guarantee],),
             observations=observed,
         )

@@ -11,7 +11,7 @@ overrides the method that it breaks.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import cache
 from importlib import import_module
 from pkgutil import iter_modules
@@ -27,7 +27,7 @@ C = TypeVar("C")
 
 
 @cache
-def all_bugs() -> Mapping[str, Sequence[type[SeededBug]]]:
+def all_bugs() -> dict[str, Sequence[type[SeededBug]]]:
     """Return the classes of each bug, keyed by bug name. The first class describes the bug."""
     bugs: dict[str, list[type[SeededBug]]] = {}
     for file in iter_modules(__path__):
@@ -36,7 +36,7 @@ def all_bugs() -> Mapping[str, Sequence[type[SeededBug]]]:
             is_defined_here = getattr(value, "__module__", "") == module.__name__
             if is_defined_here and getattr(value, "name", ""):
                 bugs.setdefault(value.name, []).append(value)
-    return bugs
+    return dict(bugs)
 
 
 def with_bugs(correct: type[C], bugs: Sequence[str]) -> type[C]:

@@ -69,9 +69,7 @@ from splitbrain.cluster.mvcc.codec import TS_MAX
 from splitbrain.cluster.mvcc.safe_point import is_collected
 from splitbrain.errors import Definite, Undetermined
 
-_ASYNC_KEYS_MAX = 256
 _ASYNC_KEY_BYTES_MAX = 4096
-_COMMIT_KEYS_MAX = 256
 
 
 class Committer:
@@ -208,7 +206,7 @@ class Committer:
                 txn.path = "parallel"
         elif txn.path == "async":
             size = sum(map(len, keys))
-            if len(keys) > _ASYNC_KEYS_MAX or size > _ASYNC_KEY_BYTES_MAX:
+            if len(keys) > self.regions.options.commit_keys_max or size > _ASYNC_KEY_BYTES_MAX:
                 txn.path = "parallel"
         self._decided_by_prewrite = txn.path in ("async", "one-phase")
         if self._decided_by_prewrite:
@@ -419,7 +417,7 @@ class Committer:
             return (primary,)
         covers, stored = location.region.covers, self.regions.stored_key
         other_keys = [key for key in self.keys if key != primary and covers(stored(key))]
-        return (primary, *other_keys[: _COMMIT_KEYS_MAX - 1])
+        return (primary, *other_keys[: self.regions.options.commit_keys_max - 1])
 
     async def _check_scanned(self, commit_ts: int, budget: RetryBudget) -> None:
         """Check that no key has appeared in the scanned ranges up to ``commit_ts``."""
@@ -447,13 +445,13 @@ class Committer:
             await self._commit_secondaries(list(self.keys))
 
     async def _commit_keys(self, keys: list[bytes], budget: RetryBudget) -> None:
-        txn = self.txn
+        txn, keys_max = self.txn, self.regions.options.commit_keys_max
 
         async def commit(
             location: RegionLocation, region_keys: list[bytes], region_budget: RetryBudget
         ) -> None:
-            for start in range(0, len(region_keys), _COMMIT_KEYS_MAX):
-                batch = tuple(region_keys[start : start + _COMMIT_KEYS_MAX])
+            for start in range(0, len(region_keys), keys_max):
+                batch = tuple(region_keys[start : start + keys_max])
                 await self.regions.send(
                     Commit(batch, txn.start_ts, txn.commit_ts), location, region_budget
                 )

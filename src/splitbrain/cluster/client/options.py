@@ -71,6 +71,8 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
         safe_window_ms: the limit on how far the commit timestamp of an async or one-phase commit
             may be ahead of the placement driver's clock, in milliseconds. If a store would need a
             later timestamp, the transaction falls back to two-phase commit.
+        commit_keys_max: the maximum number of keys in one commit request. A transaction with more
+            keys does not use async commit.
     """
 
     op_timeout_s: float = 2.0
@@ -89,6 +91,7 @@ class ClientOptions(msgspec.Struct, frozen=True, kw_only=True):
     group_members_max: int = 100
     group_wait_s: float = 0.1
     safe_window_ms: int = SAFE_WINDOW_MS
+    commit_keys_max: int = 256
 
 
 _TXN_CHOICES = {

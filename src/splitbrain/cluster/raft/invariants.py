@@ -31,6 +31,7 @@ from splitbrain.env.coverage import (
     Frontier,
     Privilege,
     Succession,
+    is_thorough,
     watched,
 )
 
@@ -49,7 +50,8 @@ NEVER = 0, -1
 _PROMISES_PER_CHECK = 8
 """How many promises are sent between checks that they would survive a power loss.
 
-The check reads the whole log, so it runs less often when the log is long.
+The check reads the whole log, so it runs less often when the log is long. A thorough simulation
+runs it after every write.
 """
 
 
@@ -311,7 +313,7 @@ class Member:
         """Called when a write is durable, and all promises that waited for it have been sent."""
         if self._roster is not None:
             self._check_commit()
-        if self._promises_until_check > 0:
+        if self._promises_until_check > 0 and not is_thorough():
             return
         restored = self._after_power_loss()
         self._promises_until_check = _PROMISES_PER_CHECK

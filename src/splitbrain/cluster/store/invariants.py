@@ -5,9 +5,9 @@ destroys ranges independently.
 
 The simulator keeps a reference table of all keys, and applies each write to it as soon as any
 replica has applied that write. States are compared at entries that are not writes, such as region
-changes and log compactions. The first replica to apply such an entry is compared with the table,
-and the other replicas with the first. A snapshot, split or merge that loses a key is therefore
-detected immediately, even if no client reads the key.
+changes and log compactions, or at every entry in a thorough simulation. The first replica to apply
+the entry is compared with the table, and the other replicas with the first. A snapshot, split or
+merge that loses a key is therefore detected immediately, even if no client reads the key.
 """
 
 from __future__ import annotations

@@ -96,6 +96,7 @@ from splitbrain.cluster.store.replies import (
 )
 from splitbrain.cluster.store.transactions import Transactions
 from splitbrain.cluster.store.views import RegionView
+from splitbrain.env.coverage import is_thorough
 
 APPEND, HEARTBEAT = MessageKind.APPEND, MessageKind.HEARTBEAT
 VOTES = (MessageKind.VOTE, MessageKind.PRE_VOTE)
@@ -500,10 +501,10 @@ class Peer:
             elif entry.kind is EntryKind.CONF:
                 is_applied = self.changes.apply_peers(entry)
                 outcome = DONE if is_applied else self.view.epoch_error()
-            if not isinstance(command, DataCommand):
-                compare_state(self.view, entry.index, is_first=is_first)
-            elif is_first and isinstance(outcome, Outcome):
+            if isinstance(command, DataCommand) and is_first and isinstance(outcome, Outcome):
                 self._note_write(command, entry)
+            if not isinstance(command, DataCommand) or is_thorough():
+                compare_state(self.view, entry.index, is_first=is_first)
             result = outcome if isinstance(outcome, Outcome) else type(outcome)
             invariants.RESULT.state(log_key, result)
             if has_proposals:

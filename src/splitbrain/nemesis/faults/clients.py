@@ -348,6 +348,7 @@ class LostReply(MessageFault):
     description = "Lets requests reach the server, and drops their responses."
     legend = "replies to clients lost"
     holds = "reply"
+    optional_parameters = ("share", "after_ms", "ending")
 
     @classmethod
     def _parameter_problem(cls, spec: TestSpec, parameters: Mapping[str, Any]) -> str | None:
@@ -390,6 +391,7 @@ class LateRequest(MessageFault):
     description = "Holds requests until the client has given up, and then delivers them."
     legend = "requests of clients delivered late"
     holds = "request"
+    optional_parameters = ("share", "after_ms")
 
     def describe(self, reports: Sequence[TrapReport]) -> str:
         answered_count = sum(report.answered for report in reports)
@@ -506,6 +508,8 @@ class ClientPause(_ClientFault):
         "ttls": (1.1, 50),
     }
     _defaults: ClassVar[Mapping[str, float]] = {"count": 1, "ttls": _TTLS[0]}
+    optional_parameters = ("count", "ttls")
+    recorded_parameters = ("steps",)
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:

@@ -87,6 +87,8 @@ class _ClockFault(FaultInjector):
         "period_ms": (0.001, _CENTURY_MS),
         "rate": (RATE_MIN, 1000),
     }
+    optional_parameters = ()
+    recorded_parameters = ("survives_restart",)
 
     _purpose: Purpose = "step"
 

@@ -40,6 +40,8 @@ class CpuLimit(FaultInjector):
     description = "Throttles some nodes to a small fraction of one CPU core."
     legend = "node CPU throttled"
     kind = Fault.CPU
+    required_parameters = ("cores",)
+    optional_parameters = ()
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a role and a limit of 0.02 to 0.05 cores, which is less than an idle node needs."""

@@ -81,6 +81,7 @@ class _DataFault(FaultInjector):
     """Restarts nodes on corrupted data. The stop restores the data and restarts them again."""
 
     harm = Harm.FAILING
+    optional_parameters = ("where", "alone")
 
     _positions: ClassVar[tuple[float, float]]
     """The range of relative positions at which a random fault corrupts the file."""

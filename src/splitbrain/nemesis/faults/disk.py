@@ -62,6 +62,7 @@ class _DiskFault(FaultInjector):
     """The base class of disk faults. If several are active on a node, the worst one applies."""
 
     _error: ClassVar[str | None] = None
+    optional_parameters = ()
 
     async def _apply(self, names: tuple[str, ...]) -> None:
         """Configure the disks to match the active faults."""

@@ -85,6 +85,15 @@ class _LinkFault(FaultInjector):
     harm = Harm.LINKS
     first_alone = True
     is_instant = True
+    optional_parameters: ClassVar[tuple[str, ...] | None] = (
+        *Shape.__struct_fields__,
+        "direction",
+        "links",
+        "clients",
+    )
+    parameter_choices: ClassVar[Mapping[str, tuple[str, ...]]] = {
+        "direction": ("from", "to", "both")
+    }
 
     effect: ClassVar[Fault]
     """The fault's effect on messages."""
@@ -634,6 +643,8 @@ class _ClientLinkFault(_LinkFault):
 
     harm = Harm.NONE
     is_instant = False
+    optional_parameters = (*Shape.__struct_fields__, "replies_only")
+    recorded_parameters = ("clients",)
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a magnitude at which some requests succeed and some fail."""

@@ -79,6 +79,8 @@ class ChangeMembers(RoutineFault):
     harm = Harm.FAILING | Harm.REPLACED
     runs_in_background = True
     is_instant = True
+    optional_parameters = ()
+    recorded_parameters = ("voters",)
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)

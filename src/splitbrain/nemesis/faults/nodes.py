@@ -32,6 +32,7 @@ class Kill(FaultInjector):
     kind = Fault.KILL
     harm = Harm.DEAD
     is_instant = True
+    optional_parameters = ()
 
     _rival_harm = Harm.DEAD | Harm.FAILING
     """The harm of other faults that keep a node down after this one ends."""
@@ -56,6 +57,8 @@ class Kill(FaultInjector):
         await self.undo(injection)
         proofs = []
         for name in injection.targets:
+            if name not in self.run.spec.nodes:  # a role, because the start failed
+                continue
             process = (await self.run.testbed.node(name).observe()).process
             proofs.append(self.proof(name, process == "running", f"process {process}"))
         return proofs

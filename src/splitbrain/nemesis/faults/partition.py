@@ -255,6 +255,7 @@ class Partition(FaultInjector):
     options_type = PartitionOptions
     harm = Harm.LINKS
     is_instant = True
+    optional_parameters = ("shape", "cut", "grudge", "proof")
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a random shape, most often one that deposes the leader."""

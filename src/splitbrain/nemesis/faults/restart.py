@@ -26,6 +26,7 @@ class RollingRestart(FaultInjector):
     description = "Performs a rolling restart, shutting down and restarting one node at a time."
     legend = "rolling restart"
     one_shot = True
+    optional_parameters = ()
 
     _reports_leaders = False
     """Whether the system has ever reported a leader. If not, each node only gets a fixed time."""

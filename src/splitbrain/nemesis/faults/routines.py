@@ -53,6 +53,8 @@ class Transfer(_BriefFault):
     methods = ("transfer_leader",)
     min_nodes = 2
     is_instant = True
+    optional_parameters = ("to",)
+    recorded_parameters = ("from", "region")
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
@@ -114,6 +116,7 @@ class Maintenance(_BriefFault):
     """Runs a maintenance action on each target, and reads the action's probe before and after."""
 
     role: ClassVar[str] = "one"
+    optional_parameters = ()
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:

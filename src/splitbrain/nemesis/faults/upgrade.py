@@ -56,6 +56,8 @@ class Upgrade(FaultInjector):
     one_shot = True
     harm = Harm.ENDING
     slowness = 3
+    optional_parameters = ()
+    recorded_parameters = ("upgraded", "from", "to")
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)

@@ -16,6 +16,7 @@ ALIASES: Final[Mapping[str, tuple[str, ...]]] = {
     "crash": ("power", "kill"),
     "failover": ("transfer", "power", "kill"),
     "membership": ("change-members", "move-peer"),
+    "outage": ("partition", "power", "kill", "pause"),
     "slow-replies": ("lost-reply", "client-delay"),
 }
 """Names that stand for any of several faults."""
@@ -53,6 +54,8 @@ class FaultSequence(msgspec.Struct, frozen=True, kw_only=True):
     stops_majority: bool
     spares_leader: bool
     requests: bool = False
+    leaderless: bool = False
+    reads_back: bool = False
 
     @property
     def description(self) -> str:
@@ -73,6 +76,8 @@ def sequence(
     stops_majority: bool = False,
     spares_leader: bool = False,
     requests: bool = False,
+    leaderless: bool = False,
+    reads_back: bool = False,
 ) -> Callable[[Script], FaultSequence]:
     """Declare a fault sequence: an ``async`` function that takes a ``Play``.
 
@@ -81,6 +86,7 @@ def sequence(
     Args:
         needs: the faults without which the sequence cannot be played. ``crash`` stands for
             ``power`` or ``kill``, and ``maintenance`` for any of the system's routine operations.
+            ``outage`` stands for a partition, a crash or a pause.
         uses: further faults, which the sequence injects only if ``Play.has`` them.
         min_nodes: the smallest number of nodes.
         presets: the settings that a hunt supplies if the system has them: ``small-batches``,
@@ -89,6 +95,10 @@ def sequence(
         stops_majority: whether it crashes or pauses more than a minority of the nodes at once.
         spares_leader: whether its faults affect only followers.
         requests: whether its faults wait for ``before-request`` or ``after-request``.
+        leaderless: whether it is meant for systems that report no leader. Other systems play it
+            only if the test names it.
+        reads_back: whether it ends by reading the data of the nodes that it struck. One response
+            from each node then confirms the recovery.
     """
     for name in _names(presets):
         if name not in PRESETS:
@@ -107,6 +117,8 @@ def sequence(
             stops_majority=stops_majority,
             spares_leader=spares_leader,
             requests=requests,
+            leaderless=leaderless,
+            reads_back=reads_back,
         )
 
     return declare

@@ -103,20 +103,23 @@ class SequenceFaults:
         self.injected.append(injection)
         return self.active[-1]
 
+    def may_stop(self, fault: str, nodes: Iterable[str]) -> bool:
+        """Whether the fault model allows a fault on the nodes, besides those that are down."""
+        if self.injectors[fault].kind not in minority_kinds(self._run.limits):
+            return True
+        held = set(nodes)
+        for started in self.active:
+            if self.injectors[started.injection.fault].harm & HOLDS:
+                held.update(started.injection.targets)
+        return 2 * len(held) < len(self._run.client_nodes)
+
     def _check_fault_model(self, injection: Injection) -> None:
         run, fault = self._run, self.injectors[injection.fault]
         for node in self.context.system.spared_nodes(run.spec):
             if node in injection.targets:
                 raise Abandoned(f"the service of {node} has faults=False")
-        if fault.kind in minority_kinds(run.limits):
-            held = {
-                node
-                for each in (injection, *(it.injection for it in self.active))
-                if self.injectors[each.fault].harm & HOLDS
-                for node in each.targets
-            }
-            if 2 * len(held) >= len(run.client_nodes):
-                raise Abandoned(f"the fault model allows {fault.name} only on a minority")
+        if not self.may_stop(injection.fault, injection.targets):
+            raise Abandoned(f"the fault model allows {fault.name} only on a minority")
         if fault.kind and RotationOptions.of(run.spec).targets:
             cut = injection.parameters.get("cut", ())
             for leader in self.leaders:

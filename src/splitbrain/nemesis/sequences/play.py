@@ -22,6 +22,7 @@ from splitbrain.errors import HarnessError, RequestError
 from splitbrain.nemesis.call_faults import side_problem
 from splitbrain.nemesis.events import is_request
 from splitbrain.nemesis.faults.partition import cut_between
+from splitbrain.nemesis.parameters import parameter_problems, settable_parameters
 from splitbrain.nemesis.sequences.clients import Clients
 from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
 from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
@@ -34,7 +35,10 @@ Nodes = str | Iterable[str]
 _POLL_T: Final = 0.04
 _POLL_MIN_S: Final = 0.01
 _FAILOVER_T: Final = 3.0
-"""How long to wait for a failover that cannot be observed."""
+"""The longest wait for a failover that cannot be observed."""
+_PATIENCE_SHARE: Final = 1 / 3
+"""A step that never abandons its play waits for this share of the usual limit."""
+_RETRY_T: Final = 0.1
 _BURST_FACTOR: Final = 6
 _ARM_S: Final = 0.02
 """The time that a disk or a proxy gets to set its traps."""
@@ -53,6 +57,8 @@ class Stage(msgspec.Struct, kw_only=True):
         why_impossible: returns why faults cannot wait for a trigger point, or None.
         limit_s: the longest wait for a state.
         rate_hz: the rate of operations during such a wait.
+        names_any_leader: whether a node is called the leader even if the system reports none.
+            Simulations from before version 4 need this in order to replay.
         turns: how often each name in ``usable`` was used. Its faults take turns.
     """
 
@@ -67,6 +73,7 @@ class Stage(msgspec.Struct, kw_only=True):
     rate_hz: float
     serving: tuple[str, ...] = ()
     reports_leader: bool = False
+    names_any_leader: bool = False
     turns: Counter[str] = msgspec.field(default_factory=Counter)
 
 
@@ -82,6 +89,7 @@ class Play:
         variant: a number that differs in each play of this sequence, counting from 0.
         election_ms: the system's election timeout in milliseconds.
         leader_roles: ``leader``, preceded by the roles of the system's other elected nodes.
+        random: a ``random.Random`` that depends only on the seed, the sequence and the variant.
     """
 
     def __init__(
@@ -95,7 +103,7 @@ class Play:
         self._stage, self._sequence, self._record = stage, sequence, record
         self._faults, self._run = stage.faults, stage.faults.context.run
         self._crash_points = crash_points
-        self._stream = self._run.random.stream("play", sequence.script.__name__, variant)
+        self.random = self._run.random.stream("play", sequence.script.__name__, variant)
         self._call_fault = ""
         self._parts: dict[str, str] = {}
         self.nodes, self.variant, self.leader_roles = stage.nodes, variant, stage.leader_roles
@@ -107,10 +115,29 @@ class Play:
         """Whether the test supports a fault that the sequence has declared."""
         return bool(self._usable(fault))
 
+    def accepts(self, fault: str, parameter: str) -> bool:
+        """Whether the test supports a bundled fault that has this parameter."""
+        injectors = [self._faults.injectors[name] for name in self._usable(fault)]
+        return bool(injectors) and all(
+            parameter in (settable_parameters(injector) or ()) for injector in injectors
+        )
+
+    def may_stop(self, fault: str, *nodes: Nodes) -> bool:
+        """Whether ``crash`` or ``pause`` may strike the nodes, besides those that are down."""
+        names = self._names(nodes)
+        return self.has(fault) and all(
+            self._faults.may_stop(name, names) for name in self._usable(fault)
+        )
+
+    @property
+    def reports_leader(self) -> bool:
+        """Whether the system reports one leader for all of its data."""
+        return self._stage.reports_leader and not self._run.running.has_leader_per_shard
+
     def pick(self, *values: T) -> T:
         """Return the first value in variant 0, the second in variant 1, and later a random one."""
         return (
-            values[self.variant] if self.variant < len(values) else self._stream.choice(values)
+            values[self.variant] if self.variant < len(values) else self.random.choice(values)
         )
 
     def others(self, *nodes: Nodes) -> list[str]:
@@ -124,7 +151,7 @@ class Play:
         others = [node for node in others if node not in spared]
         if not others:
             raise Abandoned(f"no node is left to be the {part}")
-        chosen = self._stream.shuffled(others)[: max(1, (len(self.nodes) - 1) // 2)]
+        chosen = self.random.shuffled(others)[: max(1, (len(self.nodes) - 1) // 2)]
         self._parts |= dict.fromkeys(chosen, part)
         return sorted(chosen)
 
@@ -135,11 +162,15 @@ class Play:
     ) -> str:
         """Wait for a leader that is not one of ``besides``. The steps call it ``part``.
 
-        If the system reports no leader, each variant takes another node for it.
+        If the system reports no leader, each variant takes another node. The system may still have
+        a leader, so the step first waits until the other nodes work without ``besides``.
         """
         excluded = self._names([besides])
-        is_sharded = self._run.running.has_leader_per_shard
-        if excluded and (is_sharded or not self._stage.reports_leader):
+        if role == "leader" and not (
+            self._stage.reports_leader or self._stage.names_any_leader
+        ):
+            return await self._any_node(excluded)
+        if excluded and not self.reports_leader:
             await self.sleep(_FAILOVER_T)
         try:
             async with asyncio.timeout(self._stage.limit_s):
@@ -156,6 +187,40 @@ class Play:
         verb = "is" if self._stage.reports_leader else "is treated as"
         self._record(text=f"{node} {verb} the {'new ' if excluded else ''}{role}")
         return node
+
+    async def _any_node(self, excluded: Sequence[str]) -> str:
+        candidates = [node for node in await self._leaders("leader") if node not in excluded]
+        if not candidates:
+            raise Abandoned("no other node is left")
+        if excluded:
+            available = list(filter(self._faults.is_available, candidates))
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_FAILOVER_T * self._run.election_s):
+                    await self.probe(2, available, of="reads")  # a write could hide a loss
+                    await self.probe(1, available, of="writes")
+        return candidates[0]
+
+    async def find_leader(
+        self, *, besides: Nodes = (), within: float | None = None, every: float = 0.12
+    ) -> str | None:
+        """Wait until the newest leader is not one of ``besides``, and return it.
+
+        Unlike ``leader``, it returns None if there is none in time, or if the system reports none.
+        By default, it waits for a few election timeouts. ``every`` is the time between two queries.
+        """
+        if not self._stage.reports_leader:
+            return None
+        excluded = self._names([besides])
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(self._patience_s(within)):
+                while True:
+                    leaders = await self._faults.query_leaders()
+                    if leaders and leaders[0] not in excluded:
+                        self._record(text=f"{leaders[0]} is the leader")
+                        return leaders[0]
+                    await asyncio.sleep(max(_POLL_MIN_S, every * self._run.election_s))
+        self._record(text=f"no {'other ' if excluded else ''}node became the leader in time")
+        return None
 
     async def _leaders(self, role: str) -> Sequence[str]:
         if role != "leader":
@@ -237,6 +302,56 @@ class Play:
         await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
         if not await clients.work_until(load, lambda: load.invoked > 0, self._stage.limit_s):
             raise self._timeout("no client was free for a burst")
+
+    async def send(self, count: int, *via: Nodes, of: Literal["reads", "writes"]) -> None:
+        """Send a burst through the clients of the nodes that are free now, which may be none."""
+        self._check_kind(of)
+        if not (count and (nodes := self._with_clients(via))):
+            return
+        rate_hz = _BURST_FACTOR * self._stage.rate_hz
+        load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
+        self._record(text=f"clients sent {of} through {self._text(nodes)}")
+        clients = self._stage.clients
+        await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
+
+    async def probe(
+        self,
+        count: int,
+        *via: Nodes,
+        of: Literal["reads", "writes"],
+        within: float | None = None,
+    ) -> bool:
+        """Send operations through the nodes until ``count`` succeed, and return whether they did.
+
+        At most ``count`` are in flight. The play continues after ``within`` election timeouts, or
+        by default after a few.
+        """
+        self._check_kind(of)
+        if not (count and (nodes := self._with_clients(via))):
+            return not count
+        loads: list[Load] = []
+
+        def missing() -> int:
+            if of == "writes":
+                return count - sum(load.acknowledged_writes for load in loads)
+            return count - sum(load.served.total() for load in loads)
+
+        def is_over() -> bool:
+            return loads[-1].completed == loads[-1].limit
+
+        patience_s, rate_hz = self._patience_s(within), _BURST_FACTOR * self._stage.rate_hz
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience_s):
+                while missing() > 0:
+                    if loads:
+                        await self.sleep(_RETRY_T)
+                    loads.append(
+                        Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=missing())
+                    )
+                    await self._stage.clients.work_until(loads[-1], is_over, 2 * patience_s)
+        successes = counted(count - missing(), of.removesuffix("s"))
+        self._record(text=f"{successes} succeeded through {self._text(nodes)}")
+        return missing() <= 0
 
     @contextlib.contextmanager
     def load(self, *, of: Literal["", "reads", "writes"] = "") -> Iterator[None]:
@@ -404,14 +519,7 @@ class Play:
     def launch(self, fault: str, *nodes: Nodes, **parameters: Any) -> Started:
         """Begin like ``inject``, but return at once, so that other faults can interrupt this one."""
         injection = self._faults.draw(self._choose(fault))
-        # Faults do not declare their optional parameters, so only a near miss is certainly wrong.
-        known = {
-            *injection.parameters,
-            *self._faults.injectors[injection.fault].parameter_ranges,
-        }
-        for name in sorted(parameters.keys() - known):
-            for meant in difflib.get_close_matches(name, sorted(known), 1, _MISSPELLING):
-                raise self._mistake(f"passes {name} to {fault}, whose parameter is {meant}")
+        self._check_parameters(fault, injection, parameters)
         injection.parameters |= parameters
         roles = tuple(it for it in nodes if isinstance(it, str) and {*it} & {":", "/"})
         is_known = roles == nodes and {*roles} <= {*self._faults.context.system.roles}
@@ -419,7 +527,7 @@ class Play:
         if (names := roles if is_known else self._names(nodes)) or at_request:
             injection.targets = names  # without any, the fault strikes the caller
         elif self._faults.injectors[injection.fault].kind and injection.targets:
-            injection.targets = names = (self._stream.choice(self.nodes),)
+            injection.targets = names = (self.random.choice(self.nodes),)
         started = self._faults.start(injection)
         given = ", ".join(f"{name}={value}" for name, value in parameters.items())
         where = f" on {self._text(names)}" if names else ""
@@ -435,6 +543,21 @@ class Play:
 
     # --- helpers ----------------------------------------------------------------------------------
 
+    def _check_parameters(
+        self, fault: str, drawn: Injection, parameters: Mapping[str, Any]
+    ) -> None:
+        injectors = self._faults.injectors
+        possible = [injectors[name] for name in self._usable(fault)]
+        for problem in parameter_problems(possible, parameters):
+            raise self._mistake(f"cannot inject {fault}: {problem}")
+        if settable_parameters(injectors[drawn.fault]) is not None:
+            return
+        # A custom fault does not declare its parameters, so only a near miss is certainly wrong.
+        known = {*drawn.parameters, *injectors[drawn.fault].parameter_ranges}
+        for name in sorted(parameters.keys() - known):
+            for meant in difflib.get_close_matches(name, sorted(known), 1, _MISSPELLING):
+                raise self._mistake(f"passes {name} to {fault}, whose parameter is {meant}")
+
     def _waits_for_request(self, fault: str, at: str | Sequence[str]) -> bool:
         """Return whether some trigger points are requests, and reject those that cannot work."""
         points = list(filter(is_request, names_of(at)))
@@ -448,6 +571,14 @@ class Play:
             if problem:
                 raise self._mistake(f"waits for an impossible event: {problem}")
         return bool(points)
+
+    def _with_clients(self, groups: Iterable[Nodes]) -> tuple[str, ...]:
+        return tuple(node for node in self._names(groups) if node in self._stage.serving)
+
+    def _patience_s(self, within: float | None) -> float:
+        if within is None:
+            return _PATIENCE_SHARE * self._stage.limit_s
+        return within * self._run.election_s
 
     def _check_kind(self, of: str) -> None:
         if of not in ("", "reads", "writes"):

@@ -42,6 +42,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     leader_roles: tuple[str, ...]
     sees_disk_calls: bool
     why_impossible: Callable[[str], str | None]
+    names_any_leader: bool
 
 
 class Player:
@@ -60,6 +61,7 @@ class Player:
             leader_roles=program.leader_roles,
             sees_disk_calls=program.sees_disk_calls,
             why_impossible=program.why_impossible,
+            names_any_leader=program.names_any_leader,
             limit_s=_WAIT_T * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
             rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
         )
@@ -90,9 +92,10 @@ class Player:
             n for n in self._run.client_nodes[: self._run.spec.concurrency] if n in stage.nodes
         ]
         load = Load(rate_hz=2 * stage.rate_hz)
+        count = max(map(_reads_per_node, self._program.sequences.values()))
 
         def is_warm() -> bool:
-            is_served = all(load.served[node] >= _READS_PER_NODE for node in nodes)
+            is_served = all(load.served[node] >= count for node in nodes)
             return is_served and load.acknowledged_writes >= _FIRST_WRITES
 
         await stage.clients.work_until(load, is_warm, stage.limit_s)
@@ -128,7 +131,7 @@ class Player:
         }
         record(problem=problem, faults=faults)
         ended_ns = self._run.testbed.time_ns()
-        has_recovered = await self._recover()
+        has_recovered = await self._recover(_reads_per_node(sequence))
         self._adapt_limit(bool(problem), (self._run.testbed.time_ns() - ended_ns) / 1e9)
         return has_recovered
 
@@ -141,7 +144,7 @@ class Player:
             self._limit_s = max(self._limit_s, min(_WAIT_MAX_S, 1.5 * waited_s))
         stage.limit_s = self._limit_s / 2 if was_abandoned and not is_slow else self._limit_s
 
-    async def _recover(self) -> bool:
+    async def _recover(self, count: int) -> bool:
         """Wait until every node serves reads, which come first because writes can hide a loss."""
         stage = self._stage
         reads = Load(rate_hz=stage.rate_hz, prefers="reads")
@@ -149,8 +152,7 @@ class Player:
 
         def is_served() -> bool:
             return all(
-                reads.served[node] + mixed.served[node] >= _READS_PER_NODE
-                for node in stage.serving
+                reads.served[node] + mixed.served[node] >= count for node in stage.serving
             )
 
         def has_crashed() -> bool:
@@ -168,6 +170,10 @@ class Player:
 
     def _status(self, node: str) -> str:
         return self._run.testbed.node(node).state().status
+
+
+def _reads_per_node(sequence: FaultSequence) -> int:
+    return 1 if sequence.reads_back else _READS_PER_NODE
 
 
 @contextmanager

@@ -21,6 +21,8 @@ from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
 from splitbrain.nemesis.targets import ROLES, SystemFaults
 
 _COPIED: Final = (
+    "optional_parameters",
+    "recorded_parameters",
     "name", "description", "legend", "harm", "one_shot", "slowness", "runs_in_background", "is_instant",
 )  # fmt: skip
 

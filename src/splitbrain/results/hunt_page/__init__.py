@@ -73,7 +73,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
         gone: the findings that no longer fail.
         commands: for each rarely reached coverage point, the command of a run that reached it.
-        faults: the number of faults that were injected into real nodes and simulated programs.
+        faults: the number of faults that were injected.
         tried: the number of runs with each value of the main settings, by setting.
         sequences: the plays of fault sequences, by system and sequence.
         left_out: why the latest hunt did not try something, by its kind and name.

@@ -13,7 +13,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.kinds import NODE_INVARIANTS, is_ranked
+from splitbrain.checkers.kinds import NODE_INVARIANTS, VANISHED_WRITE, is_ranked, kind_id
 
 
 class Advice(msgspec.Struct, frozen=True):
@@ -30,13 +30,13 @@ def _advice(means: str, cause: str, other_cause: str, *more_causes: str) -> Advi
 
 _LOSS: Final = (
     "The write was lost. Check whether writes are synced to disk and stored on a majority "
-    "before they are acknowledged, and whether a node restarted or the leader changed after "
+    "before they are acknowledged, and whether a node restarted or was partitioned after "
     "the write."
 )
 _OUTDATED_COPY: Final = (
-    "A read was served from an outdated copy. Check whether followers or caches serve reads "
-    "on their own, and whether the node that served it was partitioned, paused or newly "
-    "elected."
+    "A read was served from an outdated copy. Check whether replicas or caches serve reads "
+    "on their own, and whether the node that served it was partitioned, paused or still "
+    "catching up."
 )
 _EARLY_READ: Final = (
     "A read returned an uncommitted value. Check whether a node exposes a write before it is "
@@ -48,7 +48,7 @@ _RETRY: Final = (
 )
 _WRONG_FAILURE: Final = (
     "An operation that took effect was reported as failed. After a timeout, a lost connection "
-    "or a leader change, the outcome is unknown."
+    "or a failover, the outcome is unknown."
 )
 _WEAK_LEVEL: Final = (
     "The database ran at a weaker isolation level than the one that was checked. Check its "
@@ -65,6 +65,13 @@ _STALE: Final = _advice(
     _OUTDATED_COPY,
     _LOSS,
     _EARLY_READ,
+)
+_VANISHED: Final = _advice(
+    "A write was never acknowledged, so it did not have to take effect. But one read returned "
+    "it, and a later read did not.",
+    _EARLY_READ,
+    "The write reached only some nodes, and a later repair discarded it.",
+    _OUTDATED_COPY,
 )
 _GARBAGE: Final = _advice(
     "The system returned or stored a value that no operation in this history wrote.",
@@ -113,6 +120,8 @@ _ADVICE: Final[Mapping[str, Advice]] = {
     "stale-beyond-bound": _STALE,
     "lost-write": _LOST,
     "lost": _LOST,
+    "lost-element": _LOST,
+    "stale-element": _STALE,
     "garbage-read": _GARBAGE,
     "phantom-element": _GARBAGE,
     "failed-write-visible": _REFUSED,
@@ -167,7 +176,7 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "No order of the operations explains all of their results, even if no single pair of "
         "operations is contradictory. The diagram and the list of the key's versions show "
         "where the object changed unexpectedly.",
-        "An operation was not atomic, or two nodes acted as leader at once.",
+        "An operation was not atomic, or two nodes accepted writes independently.",
         _OUTDATED_COPY,
         _RETRY,
         _WRONG_FAILURE,
@@ -219,7 +228,7 @@ _ADVICE: Final[Mapping[str, Advice]] = {
         "seeing the other's update.",
         "A commit is accepted although a key has changed since it was read, and the read took "
         "no lock.",
-        "Two nodes acted as leader at once, or the first update was lost in a failover.",
+        "Two nodes accepted writes independently, or the first update was lost in a failover.",
         _WEAK_LEVEL,
     ),
     "internal": _advice(
@@ -278,7 +287,9 @@ _ADVICE: Final[Mapping[str, Advice]] = {
 }
 
 
-def advice_for(kind: str, checker: str = "") -> Advice | None:
+def advice_for(kind: str, checker: str = "", write: str | None = None) -> Advice | None:
+    if kind_id(kind, write) == VANISHED_WRITE:
+        return _VANISHED
     if kind.startswith(("G-", "G2-")) and kind.endswith(("-process", "-realtime")):
         return _STALE  # the cycle exists only with session or real-time order
     is_invariant = checker == NODE_INVARIANTS and not is_ranked(kind)

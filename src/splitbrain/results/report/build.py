@@ -9,8 +9,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from splitbrain.checkers.verdict import Result
-from splitbrain.results.anomalies import count_found
+import msgspec
+
+from splitbrain.checkers.saturation import saturation_of
+from splitbrain.results.anomaly_kinds import count_found
 from splitbrain.results.bands import describe, left_out_lines
 from splitbrain.results.report import (
     cards,
@@ -61,6 +63,7 @@ _MARKS_MAX = 30
 _BAND_MAX = 300
 _TIMED_STRIPS = ("rate", "latency", "percentiles", "availability")
 """Name prefixes of the strips that are omitted if the history has no timestamps."""
+_LATENCY_STRIPS = ("latency", "percentiles")
 
 
 def build_report(data: ReportData) -> str:
@@ -115,7 +118,9 @@ def _context(page: Page) -> dict[str, Any]:
         lambda: verdict_text(result, data.history, data.spec, data.faults, data.events),
         VerdictText(verdict=result.verdict, headline=result.summary),
     )
-    checkers, more_checkers = page.make_part("Checkers", lambda: _checkers(result), ([], 0))
+    checkers, more_checkers = page.make_part(
+        "Checkers", lambda: _checkers(page, leader_terms), ([], 0)
+    )
     outcome_counts = page.frame.outcome_counts()
     script = _script()
     list_parts = {
@@ -212,9 +217,12 @@ def _problems(page: Page) -> dict[str, Any]:
     }
 
 
-def _checkers(result: Result) -> tuple[list[dict[str, Any]], int]:
+def _checkers(
+    page: Page, terms: Sequence[roles.LeaderTerm]
+) -> tuple[list[dict[str, Any]], int]:
     """Return the checkers' rows. If not all fit, valid results are dropped first."""
-    rows = tables.checker_rows(result)
+    has_leaders = tables.reports_leaders(page.result, page.bands, terms)
+    rows = tables.checker_rows(page.result, has_leaders=has_leaders)
     if fit(rows)[1]:
         rows = sorted(rows, key=lambda row: row["verdict"] == "valid")
     return fit(rows)
@@ -290,10 +298,21 @@ def _strips(page: Page, terms: Sequence[roles.LeaderTerm]) -> list[strips.Strip]
         chart = page.make_part(name, make, None)
         charts += chart if isinstance(chart, list) else [chart] if chart is not None else []
     return [
-        chart
+        _with_saturation(chart, page)
         for chart in charts
         if not (page.timeless and chart.name.startswith(_TIMED_STRIPS))
     ]
+
+
+def _with_saturation(chart: strips.Strip, page: Page) -> strips.Strip:
+    """Add a warning to a latency chart if it includes the delay of a saturated client process."""
+    saturation = saturation_of(page.data.history)
+    if saturation is None or not chart.name.startswith(_LATENCY_STRIPS):
+        return chart
+    warning = saturation.delay_text()
+    if chart.name == "percentiles":
+        warning += f"; {saturation.advice_text()}"
+    return msgspec.structs.replace(chart, warning=warning)
 
 
 def operations(page: Page, budget: int) -> dict[str, Any]:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 import msgspec
@@ -142,7 +143,10 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
         faults: the faults that are visible in the diagram.
         unversioned: whether the versions of the key are omitted because its values are truncated.
         smaller: whether the card was shortened to keep the page small.
-        is_repeat: whether an earlier card is from the same checker. Such a card is collapsed.
+        picture: the diagram of the clients that are involved in the anomaly.
+        full_picture: the diagram that also has the other clients, if any were active.
+        other_clients: the number of those clients.
+        group: the number of the first card of the same kind. Later ones are collapsed below it.
     """
 
     number: int
@@ -158,6 +162,8 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     more_rows: int = 0
     transactions: Markup | None = None
     picture: Markup | None = None
+    full_picture: Markup | None = None
+    other_clients: int = 0
     reasoning: Reasoning = Reasoning()
     versions: Versions | None = None
     messages: Sequence[NodeMessage] = ()
@@ -173,7 +179,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
     text: str = ""
     unversioned: bool = False
     smaller: bool = False
-    is_repeat: bool = False
+    group: int = 0
 
 
 def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
@@ -181,6 +187,11 @@ def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
     cards: list[Card] = []
     shown_ops: set[int] = set()
     key_operations = _KeyOperations(page)
+    groups = {
+        id(example): number
+        for number, kind in enumerate(page.kinds, start=1)
+        for example in kind.examples
+    }
     for number, finding in enumerate(page.findings[:CARDS_MAX], start=1):
         case = _case(finding.anomaly, page, key_operations)
         for level in LEVELS:
@@ -195,8 +206,7 @@ def cards_of(page: Page, budget: int = CARDS_BUDGET) -> list[Card]:
         # Links to an operation lead to the first card that shows it.
         rows = [msgspec.structs.replace(r, anchor=r.index not in shown_ops) for r in card.rows]
         shown_ops |= {row.index for row in rows}
-        is_repeat = any(earlier.checker == card.checker for earlier in cards)
-        cards.append(msgspec.structs.replace(card, rows=tuple(rows), is_repeat=is_repeat))
+        cards.append(msgspec.structs.replace(card, rows=tuple(rows), group=groups[id(finding)]))
     return cards
 
 
@@ -300,6 +310,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     ops = list(pick(history, sorted(events.union(anomaly.ops[:_COPIED_MAX]))).values())
     times = shorten_times([exact(interval.begin.time_ns) for interval in shown_operations])
     order = [index for index, _ in drawn_order(case.data)]
+    diagrams = _diagrams(case, shown_operations, page, limits)
     return Card(
         number=number,
         kind=kind_text(anomaly.kind),
@@ -318,7 +329,9 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         - len(shown_operations)
         + (hidden_count if isinstance(hidden_count, int) else 0),
         transactions=draw_transactions(case.data.get("graph")),
-        picture=_picture(case, shown_operations, page, limits),
+        picture=diagrams.involved,
+        full_picture=diagrams.full,
+        other_clients=diagrams.other_clients,
         reasoning=reasoning_of(data),
         versions=versions_of(case.key_operations, anomaly.ops, order, timeless=page.timeless)
         if case.key_operations and case.evidence
@@ -326,7 +339,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         messages=messages,
         more_messages=more_messages,
         answers=_answers(data.get("answers"), limits),
-        advice=advice_for(anomaly.kind, checker),
+        advice=advice_for(anomaly.kind, checker, anomaly.write_outcome),
         node=None if node is None else cut(node, NAME_MAX),
         log=tuple(cut(str(line), _LINE_MAX) for line in log[-40:]),
         extra=tuple(
@@ -373,9 +386,18 @@ def _period_text(band: Application) -> str:
     return f"from {start} to {clock(band.end_ns)}"
 
 
-def _picture(
+class _Diagrams(NamedTuple):
+    involved: Markup | None
+    full: Markup | None
+    other_clients: int
+
+
+def _diagrams(
     case: _Case, shown_operations: Sequence[Interval], page: Page, limits: CardLimits
-) -> Markup | None:
+) -> _Diagrams:
+    """Draw the clients that are involved in an anomaly, and separately all that were active."""
+    if not shown_operations:
+        return _Diagrams(None, None, 0)
     frame, order = page.frame, drawn_order(case.data)[-limits.rows :]
     rows = np.asarray(
         frame.rows_of(interval.begin.index for interval in shown_operations), np.int64
@@ -384,17 +406,27 @@ def _picture(
         rows[np.isin(rows, case.neighbor_rows)], case.neighbor_rows, limits.neighbours
     )
     order_operations = [frame[row] for row in frame.rows_of(index for index, _ in order)]
-    return picture.draw(
+    neighbors = picture.in_window(
+        [frame[row] for row in neighbor_rows.tolist()], shown_operations, page.horizon_ns
+    )
+    draw = partial(
+        picture.draw,
         shown_operations,
-        [frame[row] for row in neighbor_rows.tolist()],
-        page.bands,
-        page.horizon_ns,
-        case.anomaly.blamed,
+        bands=page.bands,
+        horizon_ns=page.horizon_ns,
+        culprit=case.anomaly.blamed,
         showed_ns=case.occurred_ns,
         unit="" if page.timeless else " s",
         order=order,
         order_operations={interval.begin.index: interval for interval in order_operations},
         title_max=limits.title,
+    )
+    involved = {interval.begin.process for interval in shown_operations}
+    others = {interval.begin.process for interval in neighbors} - involved
+    return _Diagrams(
+        draw([interval for interval in neighbors if interval.begin.process in involved]),
+        draw(neighbors) if others else None,
+        len(others),
     )
 
 

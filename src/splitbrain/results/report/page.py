@@ -17,7 +17,8 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.anomalies import failing_operation, findings, pick
+from splitbrain.results.anomalies import failing_operation, pick
+from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import plays_of
@@ -106,7 +107,8 @@ class Page:
         problems: a message for each part that could not be built.
         result: the verdict, with long checker texts truncated.
         nodes: the nodes of the testbed, if they are known.
-        findings: the anomalies.
+        kinds: the kinds of anomaly, starting with the most harmful one.
+        findings: the anomalies, starting with one example of each kind.
         card_count: the number of anomalies that have cards. These are the first ones.
         bands: the fault intervals.
         drawn_bands: the fault intervals that the charts show.
@@ -122,7 +124,8 @@ class Page:
         self.data = data = self.make_part("Long texts", lambda: _shorten_texts(data), data)
         self.result = abbreviate_result(with_witness_text(data.result))
         self.nodes = data.spec.nodes if data.spec else ()
-        self.findings = findings(self.result)
+        self.kinds = kinds_of(self.result)
+        self.findings = examples_first(self.kinds)
         self.card_count = 0
         tried_faults = tried_faults_of(data.result)
         self.bands = self.make_part(

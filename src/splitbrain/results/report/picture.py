@@ -133,6 +133,21 @@ def window_of(evidence: Sequence[Interval], horizon_ns: int) -> tuple[int, int]:
     return max(0, first - pad), min(max(horizon_ns, last), last + pad)
 
 
+def in_window(
+    neighbors: Sequence[Interval], evidence: Sequence[Interval], horizon_ns: int
+) -> list[Interval]:
+    """Return the other operations that overlap the time window of the evidence."""
+    start_ns, stop_ns = window_of(evidence, horizon_ns)
+    evidence_indexes = {interval.begin.index for interval in evidence}
+    return [
+        interval
+        for interval in neighbors
+        if interval.begin.index not in evidence_indexes
+        and interval.start_ns < stop_ns
+        and interval.until_ns(horizon_ns) > start_ns
+    ]
+
+
 class Point(NamedTuple):
     """A linearization point: when an operation takes effect, and the state after it."""
 
@@ -224,13 +239,7 @@ def draw(
         return None
     start_ns, stop_ns = window_of(evidence, horizon_ns)
     evidence_indexes = {i.begin.index for i in evidence}
-    shown_neighbors = [
-        i
-        for i in neighbours
-        if i.begin.index not in evidence_indexes
-        and i.start_ns < stop_ns
-        and i.until_ns(horizon_ns) > start_ns
-    ]
+    shown_neighbors = in_window(neighbours, evidence, horizon_ns)
     intervals = sorted([*evidence, *shown_neighbors], key=lambda i: (i.start_ns, i.begin.index))
     failing_call = next((i for i in evidence if i.has_event(culprit)), None)
     # If the checker blames no operation, the one that ended last revealed the anomaly.

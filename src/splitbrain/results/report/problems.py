@@ -8,8 +8,9 @@ test was incomplete, files that were only partly read, and parts of the page tha
 rendered.
 
 Clients report expected errors with a lowercase code (``timeout``, ``no-leader``). An error that
-starts with a class name is an exception that the client did not expect. Timeouts and broken
-connections are ordinary under faults, so they count as errors of the system even as exceptions.
+starts with a class name is an exception that the client did not expect, unless the history marks it
+as a declared code, such as ``SlowDown``. Timeouts and broken connections are ordinary under faults, so
+they count as errors of the system even as exceptions.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.unhandled import MISTAKE, error_class, is_mistake
+from splitbrain.checkers.unhandled import MISTAKE, exception_class, is_mistake
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import ReportedAnomaly, background_exceptions, leaves
@@ -136,7 +137,7 @@ def _is_unforeseen(end: Op) -> bool:
     error = end.error or ""
     if not _CLASS.match(error):
         return False
-    name = error_class(error) or ""
+    name = exception_class(end) or ""
     if MISTAKE in (end.ext or {}) or is_mistake(name):
         return True
     return bool(name) and not (_NETWORK_CLASS.search(name) or _NETWORK_TEXT.search(error))

@@ -63,6 +63,7 @@ class Strip(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         name: its ID in the page, such as ``faults``, ``leaders``, ``rate`` or ``latency-0``.
         summary: a description of its content, also used by screen readers.
+        warning: what may make the chart misleading.
         height: the height in pixels.
         svg: the content of its SVG element.
         gutter: the labels to its left.
@@ -73,6 +74,7 @@ class Strip(msgspec.Struct, frozen=True, kw_only=True):
     name: str
     title: str
     summary: str = ""
+    warning: str = ""
     height: float
     svg: Markup
     gutter: Sequence[Label] = ()

@@ -20,6 +20,7 @@ from splitbrain.contracts.testbed import distance_ms, site_of
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import leaves
+from splitbrain.results.anomaly_kinds import count_found
 from splitbrain.results.bands import (
     Application,
     describe,
@@ -48,9 +49,8 @@ _LABELS = {
     "rate_outside_bands": "throughput (ops/s) while no fault was active",
     "seconds_outside_bands": "seconds without an active fault",
 }
-_TILES = (
-    "leader_hits", "leader_cut_off", "elections", "rate_outside_bands", "answered_share",
-)  # fmt: skip
+_LEADER_STATS = ("leader_hits", "leader_cut_off")
+_TILES = (*_LEADER_STATS, "elections", "rate_outside_bands", "answered_share")
 _UNITS = {"s": "s", "ms": "ms", "us": "µs", "ns": "ns", "hz": "Hz", "mb": "MB"}
 _VALUE_MAX = 400
 _ROWS_MAX = 200
@@ -136,15 +136,25 @@ def _stats_of(result: Result, checker: str) -> Mapping[str, Any]:
     return next((inner.stats for inner in results), {})
 
 
+def reports_leaders(
+    result: Result, bands: Sequence[Application], terms: Sequence[LeaderTerm]
+) -> bool:
+    """Whether the system reported a leader at any time. If not, it may have none."""
+    stats = {**result.stats, **_stats_of(result, "earned")}
+    was_hit = any(stats.get(name) for name in _LEADER_STATS)
+    return was_hit or bool(terms) or any(band.leaders for band in bands)
+
+
 def tiles(result: Result, bands: Sequence[Application], terms: Sequence[LeaderTerm]) -> Pairs:
     """Return the figures that show how thorough the test was, for the top of the fault section."""
     elections = {"elections": len({term.term for term in terms})} if terms else {}
     stats = {**elections, **result.stats, **_stats_of(result, "earned")}
     rows = [("faults injected", count(len(bands)))] if bands else []
+    hidden = () if reports_leaders(result, bands, terms) else _LEADER_STATS
     return rows + [
         (label(name), _figure(name, stats[name]))
         for name in _TILES
-        if isinstance(stats.get(name), int | float)
+        if isinstance(stats.get(name), int | float) and name not in hidden
     ]
 
 
@@ -220,20 +230,23 @@ def fault_rows(
     return rows
 
 
-def checker_rows(result: Result) -> list[Fields]:
+def checker_rows(result: Result, *, has_leaders: bool = True) -> list[Fields]:
     """Return a row for each checker of a composed result, or one row for a simple result."""
+    hidden = ("witness",) if has_leaders else ("witness", *_LEADER_STATS)
     return [
         {
             "name": cut(name or "checker", NAME_MAX),
             "verdict": inner.verdict,
             "summary": inner.summary,
+            "repeats_evidence": any(a.explanation in inner.summary for a in inner.anomalies),
+            "found": count_found(inner),
             "reason": inner.reason or "",
             "kernel": inner.kernel or "",
             "assumed": _first_lines(inner.assumed),
             "open": len(inner.undecided),
             "undecided": _first_lines(inner.undecided),
             "witness": _first_lines(inner.stats.get("witness", ())),
-            "figures": figures({k: v for k, v in inner.stats.items() if k != "witness"}),
+            "figures": figures({k: v for k, v in inner.stats.items() if k not in hidden}),
         }
         for name, inner in leaves(result)
     ]

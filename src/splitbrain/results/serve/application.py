@@ -143,7 +143,7 @@ class StoreViews:
             check_run_links(root, sweep)
             links = {"Sweep": address("runs", self._files.store_path(sweep)), **links}
             run = self._read_attempt(directory)
-            return ready_page(attempt_page(run, read_sweep(sweep), links))
+            return ready_page(attempt_page(run, read_sweep(sweep), links, self._read_attempt))
         except (SplitbrainError, OSError) as error:
             return problem_page(422, "Cannot show this sweep", str(error))
 

@@ -1,17 +1,26 @@
 """The pages of a sweep and of one attempt.
 
-``diagram`` lays out the sequence diagram of an attempt, and ``table`` builds the table of calls
-against faults. A page is self-contained, and needs JavaScript only for its Copy button.
+``overview`` summarizes an attempt, ``diagram`` lays out its sequence diagram, and ``table`` builds
+the table of calls against faults. A page is self-contained, and needs JavaScript only for its Copy
+button.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.results.attempt_calls import (
+    Comparison,
+    calls_of,
+    compare,
+    has_startup,
+    is_startup_struck,
+)
+from splitbrain.results.attempts import is_call_line
+from splitbrain.results.baselines import UNREADABLE, Baseline, Reader, baseline_of
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.runs import StoredRun, is_at_work, read_run, write_bytes
 from splitbrain.results.stored_result import StoredResult
@@ -23,6 +32,7 @@ from splitbrain.results.stored_sweeps import (
     sweep_result,
 )
 from splitbrain.results.sweep_page.diagram import diagram_of
+from splitbrain.results.sweep_page.overview import background_of, overview_of
 from splitbrain.results.sweep_page.table import table_of
 from splitbrain.results.sweeps import SweepRecord, attempt_directory
 from splitbrain.results.text import shorten, span
@@ -30,6 +40,7 @@ from splitbrain.results.text import shorten, span
 _HERE: Final = "splitbrain.results.sweep_page"
 _PAGE: Final = "report.html"
 _LOGS_MAX, _LOG_LINE_MAX = 30, 500
+_EVIDENCE_MAX: Final = 5
 
 
 def write_sweep_page(directory: Path, output: Path | None = None) -> Path:
@@ -59,21 +70,22 @@ def sweep_page(
     directory: Path,
     link: Callable[[int], str],
     links: Mapping[str, str] = {},
-    read: Callable[[Path], StoredRun] = read_run,
+    read: Reader = read_run,
 ) -> str:
     """Render the page of a sweep, whether it has finished or not.
 
     Args:
         link: returns the URL of an attempt's page, or "" if it has none.
         links: the URLs for the page's header, by label.
-        read: reads the directory of the failing attempt.
+        read: reads the directory of an attempt.
     """
     record = read_sweep(directory)
     shown: dict[str, Any] = {}
     if record.failure is not None:
         try:
-            shown = _attempt_context(read(attempt_directory(directory, record.failure)))
-        except (MalformedFile, NewerStore, OSError) as error:
+            run = read(attempt_directory(directory, record.failure))
+            shown = _attempt_context(run, record, directory, read)
+        except UNREADABLE as error:
             shown = {"problem": f"Attempt {record.failure} cannot be shown: {error}"}
     result = sweep_result(record, directory)
     word = "running" if is_at_work(directory) else "no verdict"
@@ -85,13 +97,19 @@ def sweep_page(
         links=links,
         recorded_by=record.recorded_by,
         number=record.failure,
+        record=record,
         table=table_of(record),
         link=lambda number: "#attempt" if number == record.failure else link(number),
         **shown,
     )
 
 
-def attempt_page(run: StoredRun, record: SweepRecord | None, links: Mapping[str, str]) -> str:
+def attempt_page(
+    run: StoredRun,
+    record: SweepRecord | None,
+    links: Mapping[str, str],
+    read: Reader = read_run,
+) -> str:
     """Render the page of an attempt. ``record`` describes its sweep, if that is known."""
     result, name = attempt_result(run), run.path.resolve().name
     return _render(
@@ -102,17 +120,48 @@ def attempt_page(run: StoredRun, record: SweepRecord | None, links: Mapping[str,
         links=links,
         recorded_by=run.recorded_by,
         number=name,
-        **_attempt_context(run),
+        **_attempt_context(run, record, run.path.resolve().parent.parent, read),
     )
 
 
-def _attempt_context(run: StoredRun) -> dict[str, Any]:
+def _attempt_context(
+    run: StoredRun, record: SweepRecord | None, sweep: Path, read: Reader
+) -> dict[str, Any]:
+    calls = calls_of(run)
+    baseline: Baseline | None = None
+    if record is not None and not _is_passed_recording(record, run.path.resolve().name):
+        baseline = baseline_of(record, sweep, calls, read)
+    comparison = compare(calls, baseline.calls) if baseline else Comparison()
     logs = [
         (node, [shorten(line, _LOG_LINE_MAX) for line in lines])
         for node, lines in run.log_tails.items()
         if lines
     ]
-    return {"diagram": diagram_of(run), "logs": logs[:_LOGS_MAX]}
+    return {
+        "baseline": baseline,
+        "is_startup_uncompared": baseline
+        and is_startup_struck(calls)
+        and not has_startup(baseline.calls),
+        "is_unchanged": baseline and not comparison.marks,
+        "overview": overview_of(calls, comparison),
+        "diagram": diagram_of(run, calls, comparison),
+        "background": background_of(calls),
+        "logs": logs[:_LOGS_MAX],
+    }
+
+
+def _is_passed_recording(record: SweepRecord, name: str) -> bool:
+    return any(
+        (str(attempt.number), attempt.purpose, attempt.result) == (name, "recording", "passed")
+        for attempt in record.attempts
+    )
+
+
+def _brief_details(details: Sequence[str]) -> list[str]:
+    """Leave room on the first screen for the overview, which also shows the calls."""
+    evidence = [line for line in details if line.startswith(" ") and not is_call_line(line)]
+    totals = [line for line in details if not line.startswith(" ")]
+    return evidence[:_EVIDENCE_MAX] + totals
 
 
 def _render(result: StoredResult, **context: Any) -> str:
@@ -121,5 +170,8 @@ def _render(result: StoredResult, **context: Any) -> str:
         resource("copy.js") + resource("commands.js"),
     )
     defaults = {"diagram": None, "logs": (), "problem": "", "table": None}
+    details = _brief_details(result.details) if "diagram" in context else list(result.details)
     template = templates_of(_HERE, (shorten, span)).get_template("sweep.html.j2")
-    return template.render({**defaults, **assets, **context, "result": result})
+    return template.render(
+        {**defaults, **assets, **context, "result": result, "details": details}
+    )

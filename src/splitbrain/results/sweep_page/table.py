@@ -3,20 +3,35 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final, TypeVar
 
 import msgspec
 
 from splitbrain.results.attempts import FAULT_NOUNS, with_article
-from splitbrain.results.stored_sweeps import Trial, steps_of, trials_of
-from splitbrain.results.sweeps import PlannedFault, SweepRecord, SweptCall
+from splitbrain.results.stored_sweeps import (
+    BEYOND,
+    NOT_RUN,
+    UNDECIDED,
+    Trial,
+    steps_of,
+    trials_of,
+)
+from splitbrain.results.sweeps import DEPTHS, PlannedFault, SweepRecord, SweptCall
 
 _T = TypeVar("_T")
 ROWS_MAX: Final = 400
-_LISTED_MAX, _CELL_MAX = 100, 4
-_STATUSES: Final = ("failed", "unconfirmed", "error", "missed", "passed", "not run")
+_LISTED_MAX, _CELL_MAX, _OPEN_ROWS_MAX = 100, 4, 40
+_TROUBLES: Final = ("failed", "unconfirmed", "error", "missed", UNDECIDED)
+_STATUSES: Final = (*_TROUBLES, "passed", NOT_RUN, BEYOND)
 """In the order in which a table that is too long keeps them."""
+_TROUBLED: Final = "at which an attempt did not pass"
+_PASSED: Final = "at which every attempt that ran has passed"
+_STARTUP: Final = "during startup"
+_BACKGROUND: Final = "in the background"
+_NOT_RUN: Final = "whose attempts did not run"
+_SKIPPED: Final = "for which no fault was planned"
+_PARTS: Final = (_TROUBLED, _PASSED, _STARTUP, _BACKGROUND, _NOT_RUN, _SKIPPED)
 
 
 class CallRow(msgspec.Struct, frozen=True):
@@ -32,30 +47,44 @@ class CallRow(msgspec.Struct, frozen=True):
     after: dict[str, None]
 
 
+class Part(msgspec.Struct, frozen=True, kw_only=True):
+    """Some of the table's rows. ``heading`` follows their number, as in "3 calls during startup"."""
+
+    heading: str
+    rows: Sequence[CallRow]
+    total: int
+    is_open: bool
+
+
 class Table(msgspec.Struct, frozen=True, kw_only=True):
     """What a sweep has tried.
 
     Attributes:
         columns: the heading of each fault.
         counts: the number of trials with each status, apart from the recordings.
+        depths: those numbers for each depth. Older sweeps have none.
+        orders: the trials of a race that have run.
         troubles: the trials that have run but not passed, each with its steps.
+        disturbed: how many trials did not pass beside others, but passed alone.
     """
 
     columns: Mapping[str, str]
-    rows: Sequence[CallRow]
-    omitted_rows: int
+    parts: Sequence[Part]
     counts: Mapping[str, int]
+    depths: Mapping[str, Counter[str]]
     orders: Sequence[Trial]
     omitted_orders: int
+    remaining_orders: int
     troubles: Sequence[tuple[Trial, Sequence[str]]]
     omitted_troubles: int
+    disturbed: int
 
 
 def table_of(record: SweepRecord) -> Table:
     """Build the table. Its size is bounded, and the rows with failures are kept first."""
     trials = trials_of(record)
-    planned = [it for it in trials if it.decisive.faults or it.decisive.order]
-    last_faults = (fault.fault for it in planned for fault in it.decisive.faults[-1:])
+    planned = [trial for trial in trials if trial.decisive.faults or trial.decisive.order]
+    last_faults = (fault.fault for trial in planned for fault in trial.decisive.faults[-1:])
     columns = {name: _noun(name) for name in (*record.faults, *last_faults)}
     rows = [CallRow(call, {name: [] for name in columns}, {}) for call in record.calls]
     for trial in sorted(planned, key=_rank):
@@ -66,20 +95,58 @@ def table_of(record: SweepRecord) -> Table:
         for row in exact or candidates:
             if len(cell := row.cells[faults[-1].fault]) < _CELL_MAX:
                 cell.append(trial)
-                row.after.update(dict.fromkeys(_describe(it, record) for it in faults[:-1]))
-    orders = [trial for trial in planned if trial.decisive.order]
-    troubles = [trial for trial in trials if trial.status not in ("passed", "not run")]
+                row.after.update(dict.fromkeys(_describe(each, record) for each in faults[:-1]))
+    orders = [trial for trial in planned if trial.decisive.order and trial.has_run]
+    troubles = [trial for trial in trials if trial.status in _TROUBLES]
     counts = Counter(trial.status for trial in planned)
+    depths: dict[str, Counter[str]] = {
+        depth: Counter(trial.status for trial in planned if trial.depth == depth)
+        for depth in DEPTHS
+    }
     return Table(
         columns=columns,
-        rows=_best(rows, _row_rank, ROWS_MAX),
-        omitted_rows=max(0, len(rows) - ROWS_MAX),
+        parts=list(_parts(rows)),
         counts={status: counts[status] for status in _STATUSES if counts[status]},
+        depths=depths if any(depths.values()) else {},
         orders=_best(orders, _rank, ROWS_MAX),
         omitted_orders=max(0, len(orders) - ROWS_MAX),
-        troubles=[(it, steps_of(it.decisive)) for it in _best(troubles, _rank, _LISTED_MAX)],
+        remaining_orders=sum(bool(trial.decisive.order) for trial in planned) - len(orders),
+        troubles=[
+            (trial, steps_of(trial.decisive)) for trial in _best(troubles, _rank, _LISTED_MAX)
+        ],
         omitted_troubles=max(0, len(troubles) - _LISTED_MAX),
+        disturbed=sum(map(_was_disturbed, planned)),
     )
+
+
+def _was_disturbed(trial: Trial) -> bool:
+    first = trial.attempts[0]
+    return trial.status == "passed" and first.is_parallel and first.result != "passed"
+
+
+def _parts(rows: Sequence[CallRow]) -> Iterator[Part]:
+    for heading in _PARTS:
+        if members := [row for row in rows if _part_of(row) == heading]:
+            is_short = len(members) <= _OPEN_ROWS_MAX
+            yield Part(
+                heading=heading,
+                rows=_best(members, _row_rank, ROWS_MAX),
+                total=len(members),
+                is_open=heading == _TROUBLED or (heading == _PASSED and is_short),
+            )
+
+
+def _part_of(row: CallRow) -> str:
+    statuses = {trial.status for cell in row.cells.values() for trial in cell}
+    if statuses.intersection(_TROUBLES):
+        return _TROUBLED
+    if row.call.is_startup:
+        return _STARTUP
+    if row.call.is_idle:
+        return _BACKGROUND
+    if "passed" in statuses:
+        return _PASSED
+    return _NOT_RUN if statuses else _SKIPPED
 
 
 def _noun(fault: str) -> str:
@@ -91,7 +158,9 @@ def _at(items: Sequence[_T], fault: PlannedFault) -> list[_T]:
 
 
 def _describe(fault: PlannedFault, record: SweepRecord) -> str:
-    names = (f"{it.caller} \u2192 {it.callee} {it.shape}" for it in _at(record.calls, fault))
+    names = (
+        f"{call.caller} \u2192 {call.callee} {call.shape}" for call in _at(record.calls, fault)
+    )
     return f"{with_article(_noun(fault.fault))} at {next(names, fault.at)}"
 
 

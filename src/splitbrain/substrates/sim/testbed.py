@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.option_values import milliseconds_by_node
-from splitbrain.contracts.shared_options import TestbedOptions
+from splitbrain.contracts.shared_options import OutsideOptions, TestbedOptions
 from splitbrain.contracts.testbed import (
     UNCAUGHT,
     Links,
@@ -163,7 +163,7 @@ class SimTestbed:
                     permanent_shape=permanent_shape(spec, source, target),
                 )
         self.clock = SimClocks(loop, self.nodes)
-        watch(run.visits)
+        watch(None if OutsideOptions.of(spec).outside else run.visits)
         loop.set_exception_handler(self._record_exception)
 
     def _record_exception(self, loop: SimLoop, context: dict[str, Any]) -> None:

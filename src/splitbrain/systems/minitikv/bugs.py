@@ -48,8 +48,20 @@ _SEEDED = sorted(
     (first for first, *_ in all_bugs().values()), key=lambda bug: (bug.id, len(bug.name))
 )
 
-BUGS: Mapping[str, Bug] = {bug.name: _bug_of(bug) for bug in _SEEDED}
+BUGS: dict[str, Bug] = {bug.name: _bug_of(bug) for bug in _SEEDED}
 """The seeded bugs by name, sorted by id and then by the length of the name."""
+
+
+def add_bugs(*bugs: type[SeededBug]) -> None:
+    """Register the seeded bugs of a plugin, which apply only to simulated nodes.
+
+    Classes with the same name form one bug. The first of them describes it.
+    """
+    for name in dict.fromkeys(bug.name for bug in bugs):
+        classes = [bug for bug in bugs if bug.name == name]
+        all_bugs()[name] = classes
+        BUGS[name] = _bug_of(classes[0])
+
 
 _STEPS: Mapping[str, Sequence[Step]] = {
     **{bug.name: bug.finding.schedule for bug in _SEEDED if bug.finding.schedule},

@@ -12,12 +12,23 @@ from typing import Any
 
 from splitbrain.cluster.config import StoreConfig
 from splitbrain.contracts.choices import Choices
-from splitbrain.contracts.shared_options import NO_CHECK, ConsistencyOptions, RunOptions
+from splitbrain.contracts.shared_options import (
+    NO_CHECK,
+    ConsistencyOptions,
+    OutsideOptions,
+    RunOptions,
+)
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.faults.clock import DriftOptions
 from splitbrain.systems.minitikv.node_roles import RoleOptions, has_pd
-from splitbrain.systems.minitikv.options import PdOptions, SessionOptions, StoreOptions
+from splitbrain.systems.minitikv.options import (
+    InvariantOptions,
+    PdOptions,
+    ResilienceOptions,
+    SessionOptions,
+    StoreOptions,
+)
 from splitbrain.systems.minitikv.workloads.front_ends import MONGODB, MYSQL
 
 _NON_DEFAULT_FRACTION = 0.25
@@ -151,6 +162,8 @@ _HUNT: Mapping[str, tuple[Scalar | None, ...]] = {
 _HUNT_RAW: Mapping[str, tuple[Scalar | None, ...]] = {
     "pd": (None, None, None, None, "beside", "apart"),
     "route": ("bound", "always", "leader-cache"),
+    # Each operation may have to try every node, which a growing backoff has no time for.
+    "retry": _rarely("fixed"),
 }
 _HUNT_OP_TIMEOUT_T: Mapping[str, tuple[float, ...]] = {
     "kv": (0.3, 0.5, 0.5, 0.5, 2.0),
@@ -182,7 +195,8 @@ _HUNT_TXN: Mapping[str, tuple[Scalar | None, ...]] = {
     "read-from": ("leader", "leader", "follower", "closest"),
     "txn-mode": ("optimistic", "pessimistic", "both", "both"),
     "isolation": ("snapshot", "snapshot", "serializable"),
-    "commit-path": ("mixed", "mixed", "mixed", "2pc", "parallel", "async", "1pc", "group"),
+    # "mixed" includes every path but "group".
+    "commit-path": (*("mixed",) * 3, "2pc", "parallel", "async", "1pc", "group", "group"),
     "lock-ttl-ms": (20, 50, 200, 1000, 3000),
     "safe-window-ms": (None, None, None, 20),
     "gc-life-s": (None, None, 3.0),
@@ -230,6 +244,58 @@ _THROTTLES = frozenset({
 """Options that cost throughput. Together, they leave real nodes a few transactions per second."""
 
 
+_EXTREME_COUNTS = (0, 0, 0, 0, 0, 0, 1, 2)
+"""How many options a simulated run sets to an end of their range."""
+_EXTREMES: Mapping[str, tuple[Scalar, ...]] = {
+    "bytes-per-append": (1,),
+    "entries-per-apply": (1,),
+    "max-uncommitted": (1,),
+    "max-pending": (1,),
+    "snapshot-every": (1,),
+    "slow-commit-ms": (10_000.0,),
+    "sim-delay-ms": (0.0,),
+    "sim-fsync-ms": (0.0,),
+    "sim-duplicates": (1.0,),
+    "sim-reordering": (1.0,),
+    "clocks-ahead": ("n1=60000",),
+}
+"""Values that turn a feature off, are the minimum, or outlast every timeout."""
+_EXTREMES_PD: Mapping[str, tuple[Scalar, ...]] = {
+    "pd-snapshot-every": (1,),
+    "tso-window-s": (0.02, 600.0),
+    "store-down-s": (6.0,),
+    "merge-pause-s": (0.0,),
+    "region-heartbeat-s": (60.0,),
+    "leader-tolerance": (0,),
+}
+_EXTREMES_TXN: Mapping[str, tuple[Scalar, ...]] = {
+    "lock-ttl-ms": (1, 10_000),
+    "safe-window-ms": (0,),
+    "commit-keys": (1,),
+    "commit-group-size": (1,),
+    "lock-wait-ms": (1,),
+    "breaker-open-s": (0.0,),
+}
+_THOROUGH = (*(False,) * 11, True)
+"""Thorough checks make a run two to ten times as expensive."""
+
+
+def _simulation_options(
+    spec: TestSpec, choices: Choices, *, with_pd: bool
+) -> dict[str, Scalar]:
+    """Draw extreme values and thorough checks, which would make real nodes too slow."""
+    if spec.substrate != "sim":
+        return {}
+    table = {**_EXTREMES, **(_EXTREMES_PD if with_pd else {})}
+    table |= _EXTREMES_TXN if spec.vocabulary == "txn" else {}
+    count = choices.choice("count of extremes", _EXTREME_COUNTS)
+    names = choices.sample("extremes", tuple(table), count, count)
+    options = {name: choices.choice(f"extreme {name}", table[name]) for name in names}
+    if not OutsideOptions.of(spec).outside and choices.choice("thorough", _THOROUGH):
+        options |= InvariantOptions.named(thorough_invariants=True)
+    return options
+
+
 def _may_throttle(name: str, spec: TestSpec, choices: Choices) -> bool:
     return spec.substrate == "sim" or choices.stream(f"throttle {name}").random() < 1 / 3
 
@@ -254,6 +320,8 @@ def hunt_options(
     transactional = spec.vocabulary == "txn"
     table = {**_HUNT, **(_HUNT_TXN if transactional else _HUNT_RAW)}
     table |= _HUNT_WORKLOADS.get(spec.workload, {})
+    if spec.workload == "append" and OutsideOptions.of(spec).outside:
+        table["isolation"] = _HUNT_TXN["isolation"]  # see ``check_outside``
     options = _draw_from(table, spec, choices)
     if split_bytes := StoreOptions.given(
         options
@@ -263,8 +331,11 @@ def hunt_options(
         node=stores[0], nodes=tuple(stores), scale=RunOptions.of(options).scale or scale
     )
     timeout_t = choices.choice("patience", _HUNT_OP_TIMEOUT_T[spec.vocabulary])
+    if not transactional and ResilienceOptions.of(options).retry:
+        timeout_t = max(_HUNT_OP_TIMEOUT_T["kv"])
     options |= _op_timeout(timeout_t * config.election_timeout_s)
-    if transactional or RoleOptions.of(options).pd:
+    with_pd = transactional or bool(RoleOptions.of(options).pd)
+    if with_pd:
         options |= _draw_from(_HUNT_PD, spec, choices)
         spares = choices.choice("spares", (0, 0, 1)) if len(stores) >= _SPARE_STORES_MIN else 0
         replicas_max = min(5, len(stores) - spares)
@@ -300,4 +371,5 @@ def hunt_options(
             options |= _op_timeout(longest_t * config.election_timeout_s)
     if transactional and ConsistencyOptions.given(options).read_from in ("follower", "closest"):
         options["balancer"] = choices.choice("balancer", _BALANCERS)
+    options |= _simulation_options(spec, choices, with_pd=with_pd)
     return {name: value for name, value in options.items() if value is not None}

@@ -18,9 +18,14 @@ from splitbrain.cluster.client.options import SAFE_WINDOW_MS, ClientOptions, Txn
 from splitbrain.cluster.config import StoreConfig, knobs_of, numbers_by_node
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.option import NUMBER_MAX, Options, option
-from splitbrain.contracts.shared_options import ConsistencyOptions, TestbedOptions
+from splitbrain.contracts.shared_options import (
+    ConsistencyOptions,
+    OutsideOptions,
+    TestbedOptions,
+)
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.workloads.txn_client import Guarantee
 
 
 def _options_class(config_class: type[msgspec.Struct], owner: str, **defaults: Any) -> Any:
@@ -44,6 +49,14 @@ def _options_class(config_class: type[msgspec.Struct], owner: str, **defaults: A
 
 StoreOptions = _options_class(StoreConfig, "minitikv stores")
 PdOptions = _options_class(PdConfig, "minitikv placement driver", replicas=None)
+
+
+class InvariantOptions(Options, owner="minitikv"):
+    thorough_invariants: bool = option(
+        False,
+        "In a simulation, check the costly invariants at every step instead of occasionally. They "
+        "compare the data of replicas, and each node's memory with its disk.",
+    )
 
 
 class TxnClientOptions(Options, owner="minitikv and tikv clients"):
@@ -94,6 +107,12 @@ class SessionOptions(TxnClientOptions, owner="minitikv clients"):
         TxnOptions().batch_bytes,
         "Maximum size of one prewrite request, in bytes of keys and values. A request always "
         "contains at least one key.",
+        between=(1, NUMBER_MAX),
+    )
+    commit_keys: int = option(
+        ClientOptions().commit_keys_max,
+        "Maximum number of keys in one commit request. A transaction with more keys does not use "
+        "async commit.",
         between=(1, NUMBER_MAX),
     )
     lock_wait_ms: int = option(
@@ -213,7 +232,9 @@ class ResilienceOptions(Options, owner="minitikv clients"):
         }
 
 
-_TXN_CLIENT_OPTIONS = ("prewrite-bytes", "lock-wait-ms", "commit-group-size", "follow-topology")
+_TXN_CLIENT_OPTIONS = (
+    "prewrite-bytes", "commit-keys", "lock-wait-ms", "commit-group-size", "follow-topology",
+)  # fmt: skip
 _GC_OPTIONS = ("gc-life-s", "gc-hold-s")
 _TRANSACTION_OPTIONS = (
     "breaker", "breaker-share", "breaker-open-s", "health-s", "balancer", "balancer-weights",
@@ -231,6 +252,23 @@ def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
             )
         if conflict := _conflict(name, spec, op_timeout_s):
             raise RequestError(f"cannot use option {name}={value}: {conflict}")
+
+
+def check_outside(spec: TestSpec) -> None:
+    """Raise RequestError if a test from outside has settings that need timestamps."""
+    if not OutsideOptions.of(spec).outside:
+        return
+    if ConsistencyOptions.of(spec).read_from == "stale":
+        raise RequestError(
+            "option read-from=stale needs transaction timestamps, which outside=true hides. "
+            "Remove one of the options"
+        )
+    if spec.workload == "append" and Guarantee.of(spec).allows_lost_updates:
+        raise RequestError(
+            f"the append workload cannot be checked at the level {Guarantee.of(spec).level} with "
+            "outside=true, because minitikv's clients append by rewriting a list, and this level "
+            "allows lost updates. Use the wr workload, or a stronger isolation level"
+        )
 
 
 def _conflict(name: str, spec: TestSpec, op_timeout_s: float) -> str:

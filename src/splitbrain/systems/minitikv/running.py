@@ -28,11 +28,12 @@ from splitbrain.cluster.factory import build_node
 from splitbrain.cluster.messages.pd import AllocId
 from splitbrain.cluster.pd.config import PdConfig
 from splitbrain.contracts.running import RunningSystem
-from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
+from splitbrain.contracts.shared_options import ConsistencyOptions, OutsideOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Node, Program, Testbed, site_of
 from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env import Caller, Pacer
+from splitbrain.env.coverage import watched
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Definite, NodeFailed
 from splitbrain.systems.minitikv.garbage import GarbageCollector, garbage_times
@@ -45,11 +46,16 @@ from splitbrain.systems.minitikv.gauges import (
     conflict_gauges,
 )
 from splitbrain.systems.minitikv.node_roles import labels_of
-from splitbrain.systems.minitikv.options import ResilienceOptions, SessionOptions
+from splitbrain.systems.minitikv.options import (
+    InvariantOptions,
+    ResilienceOptions,
+    SessionOptions,
+)
 from splitbrain.systems.minitikv.records import Records
 from splitbrain.systems.minitikv.replicas import ReplicaCheck
 from splitbrain.systems.minitikv.sessions import (
     KvSession,
+    OutsideTxnSession,
     RecentKeys,
     RecordTxn,
     SessionTxn,
@@ -64,7 +70,10 @@ CLIENT_ACTIONS = ("client-arm", "client-disarm", "client-steps")
 
 
 _READY_TIMEOUTS = 20
-"""How many election timeouts to wait for a leader. The wait is at least 10 s."""
+"""How many election timeouts to wait for a leader."""
+_SIMULATED_READY_MIN_S = 10.0
+_REAL_READY_MIN_S = 60.0
+"""On real nodes, the wait includes the start of their processes, which is slow on a busy machine."""
 
 _PRIMARY_TIMEOUT_S = 0.25
 
@@ -149,7 +158,9 @@ class RunningMinitikv(RunningSystem):
 
     async def _wait_for_leader(self) -> None:
         config = self._config
-        limit_s = max(10.0, _READY_TIMEOUTS * config.election_timeout_s)
+        is_simulated = self._spec.substrate == "sim"
+        least_s = _SIMULATED_READY_MIN_S if is_simulated else _REAL_READY_MIN_S
+        limit_s = max(least_s, _READY_TIMEOUTS * config.election_timeout_s)
         deadline_ns = self._pacer.monotonic_ns() + int(limit_s * 1e9)
         while self._pacer.monotonic_ns() < deadline_ns:
             for name, status in (await self._statuses()).items():
@@ -253,7 +264,8 @@ class RunningMinitikv(RunningSystem):
                 client.regions.follow()
         if self._options.share_client:
             self._shared_clients[node] = client
-        session = TxnSession(
+        is_outside = OutsideOptions.of(self._spec).outside
+        session = (OutsideTxnSession if is_outside else TxnSession)(
             client,
             partial(self._dump, node),
             node=node,
@@ -352,6 +364,7 @@ class RunningMinitikv(RunningSystem):
                 home=home,
                 labels=labels_of(self._spec, home) if home else (),
                 safe_window_ms=self._options.safe_window_ms,
+                commit_keys_max=self._options.commit_keys,
                 group_members_max=self._options.commit_group_size,
                 **self._resilience.client_fields(),
             ),
@@ -441,6 +454,8 @@ async def start_nodes(
     op_timeout_s: float,
 ) -> RunningMinitikv:
     """Start every node according to its plan. At least one plan must have a store."""
+    if (visits := watched()) is not None:
+        visits.is_thorough = InvariantOptions.of(spec).thorough_invariants
     nodes = [node for node in testbed.nodes.values() if not plans[node.name].is_spare]
     await asyncio.gather(
         *(node.start(_program(testbed, node, plans[node.name], random)) for node in nodes)

@@ -256,6 +256,23 @@ class TxnSession:
             await self._client.close()
 
 
+class OutsideTxnSession(TxnSession):
+    """A session that reveals neither timestamps nor stored records, like most databases."""
+
+    async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
+        """Run ``body`` in one transaction, and leave ``footprint`` empty."""
+        return await super().transact(body, options, Footprint())
+
+    async def timestamp(self) -> int:
+        raise Definite("not-supported", "the option outside hides minitikv's timestamps")
+
+    async def safe_timestamp(self, keys: Sequence[str]) -> int:
+        return await self.timestamp()
+
+    async def dump(self) -> Mapping[str, Any]:
+        raise Definite("no-dump", "the option outside hides minitikv's stored records")
+
+
 class SessionTxn:
     """A transaction that records its operations."""
 

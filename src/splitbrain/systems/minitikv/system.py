@@ -42,12 +42,15 @@ from splitbrain.systems.minitikv.node_roles import (
     stores_of,
 )
 from splitbrain.systems.minitikv.options import (
+    InvariantOptions,
     PdOptions,
     ResilienceOptions,
     SessionOptions,
     StoreOptions,
     check_client_options,
+    check_outside,
 )
+from splitbrain.systems.minitikv.probes import probe_options
 from splitbrain.systems.minitikv.workloads.front_ends import check_installed
 
 if TYPE_CHECKING:  # imported lazily, so that listing systems stays fast
@@ -59,6 +62,7 @@ OPTIONS = {
     **PdOptions.declarations(),
     **SessionOptions.declarations(),
     **ResilienceOptions.declarations(),
+    **InvariantOptions.declarations(),
 }
 
 SCALE = 1 / 3
@@ -205,6 +209,7 @@ class MinitikvSystem(SelfManaged, Instrumented):
                 f"{_KINDS[spec.vocabulary]}"
             )
         check_client_options(spec, op_timeout_of(self, spec))
+        check_outside(spec)
         for node in spec.nodes:
             self._plan(spec, node)
         check_installed(spec)
@@ -227,6 +232,9 @@ class MinitikvSystem(SelfManaged, Instrumented):
         return drawn_options(spec, stores_of(spec), self.timeouts(spec).election_s)
 
     def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+        is_probed = spec.substrate == "sim" and "composed-faults" in spec.sequences
+        if is_probed and spec.vocabulary == "kv":
+            return probe_options(spec, stores_of(spec), choices)
         return hunt_options(spec, stores_of(spec), choices, SCALE)
 
     def replica_nodes(self, history: History) -> Mapping[int, Sequence[str]]:

@@ -17,6 +17,8 @@ from splitbrain import (
     maintenance,
     operation,
 )
+from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.mongodb.settings import MongoOptions, Settings
 
 if TYPE_CHECKING:
@@ -28,7 +30,7 @@ def _why_no_migration(spec: TestSpec) -> str | None:
     return None if is_possible else "needs at least two shards. Add --option shards=2"
 
 
-class MongoDBDeployment(Deployment):
+class MongoDBDeployment(Deployment, SavedStates):
     _cluster: Cluster
     _is_sharded = False
     _routes: Mapping[str, str] = {}
@@ -125,6 +127,14 @@ class MongoDBDeployment(Deployment):
 
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         return await self._cluster.read_back(node, self.system.server_parameters(self.spec))
+
+    async def save_state(self) -> Callable[[], Awaitable[None]]:
+        from splitbrain.systems.mongodb.saved_data import save_collections
+
+        require_own_single_server(self.spec)
+        if MongoOptions.of(self.spec).shards:
+            raise Unsupported("a sharded cluster cannot be saved while it runs")
+        return (await save_collections(self.address(self.spec.nodes[0]))).restore
 
     # --- routine operations -----------------------------------------------------------------------
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from itertools import cycle
 from typing import TYPE_CHECKING
@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from splitbrain import Dialect, Links, Setting
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
 from splitbrain.systems.mysql import variables
 from splitbrain.systems.mysql.endpoints import Server, servers_of
@@ -20,8 +21,8 @@ if TYPE_CHECKING:
     from splitbrain.systems.mysql.session import Connection
 
 
-class MySqlDeployment(ReplicatedServers):
-    __saved: SavedDatabases
+class MySqlDeployment(ReplicatedServers, SavedStates):
+    __latest: SavedDatabases | None = None
 
     @cached_property
     def _existing(self) -> Mapping[str, tuple[str, Server]]:
@@ -61,15 +62,15 @@ class MySqlDeployment(ReplicatedServers):
         await self.await_replication()
         return True
 
-    def save_data(self) -> None:
+    def save_state(self) -> Callable[[], None]:
         from splitbrain.systems.mysql.saved_data import SavedDatabases
 
         require_own_single_server(self.spec)
-        self.__saved = SavedDatabases(self.system.credentials(self.address(self.spec.nodes[0])))
-        self.__saved.save()
-
-    def restore_data(self) -> None:
-        self.__saved.restore()
+        server = self.system.credentials(self.address(self.spec.nodes[0]))
+        saved = SavedDatabases(server, self.__latest)
+        saved.save()
+        self.__latest = saved
+        return saved.restore
 
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:

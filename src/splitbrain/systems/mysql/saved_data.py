@@ -21,8 +21,9 @@ from pymysql.constants import ER
 from splitbrain import HostError, Unsupported
 from splitbrain.systems.mysql.endpoints import Server
 
-_COPIES: Final = "splitbrain_saved"
-_NOT_SAVED: Final = ("information_schema", "mysql", "performance_schema", "sys", _COPIES)
+_PREFIX: Final = "splitbrain_saved"
+"""Begins the name of each state's database with the copied rows."""
+_NOT_SAVED: Final = ("information_schema", "mysql", "performance_schema", "sys")
 _SYSTEM_DATABASES: Final = ("mysql", "sys")
 _SERVER_TABLES: Final = re.compile(
     r"(gtid|help|innodb|ndb|replication|slave|wsrep)_\w+|time_zone\w*|(column|index|table)_stats"
@@ -96,7 +97,10 @@ class _Session:
             return list(cursor.fetchall())
 
     def databases(self) -> list[str]:
-        return [name for (name,) in self.ask("SHOW DATABASES") if name not in _NOT_SAVED]
+        names = [name for (name,) in self.ask("SHOW DATABASES")]
+        return [
+            name for name in names if name not in _NOT_SAVED and not name.startswith(_PREFIX)
+        ]
 
     def variables(self) -> dict[str, str]:
         """Return the global variables, except for the positions of replication."""
@@ -166,8 +170,8 @@ class _Session:
         finally:
             self.ask(f"SET sql_mode = '{_SQL_MODE}'")
 
-    def end_others(self) -> None:
-        """End all other sessions, and roll back the XA transactions that outlive them."""
+    def end_sessions(self) -> None:
+        """End all other sessions. Their prepared XA transactions outlive them."""
         deadline_s = time.monotonic() + _TIMEOUT_S
         while sessions := self.ask(_SESSIONS):
             if time.monotonic() > deadline_s:
@@ -176,6 +180,8 @@ class _Session:
                 with _ignoring(ER.NO_SUCH_THREAD):
                     self.ask(f"KILL {session}")
             time.sleep(_POLL_S)
+
+    def roll_back_prepared(self) -> None:
         for format_id, length, _, data in self.prepared():
             with _ignoring(_XA_ROLLED_BACK):  # the transaction had no changes
                 self.ask(
@@ -191,10 +197,12 @@ class _Session:
 
 
 class SavedDatabases:
-    """The saved state of a server. All methods block."""
+    """One saved state of a server. All methods block."""
 
-    def __init__(self, server: Server) -> None:
-        self._server = server
+    def __init__(self, server: Server, previous: SavedDatabases | None) -> None:
+        self._server, self._previous = server, previous
+        self._number: int = previous._number + 1 if previous else 1
+        self._copies = f"{_PREFIX}_{self._number}"
         self._variables: dict[str, str] = {}
         self._system_objects: set[tuple[str, str, str]] = set()
         self._checksums: dict[str, int] = {}
@@ -208,6 +216,7 @@ class SavedDatabases:
 
     def save(self) -> None:
         with self._connect() as session:
+            session.end_sessions()  # a statement of a killed program may still be running
             if session.prepared():
                 raise Unsupported("a prepared XA transaction cannot be copied")
             self._schemas = {name: session.schema(name) for name in session.databases()}
@@ -215,8 +224,10 @@ class SavedDatabases:
                 for kind, name, detail, *_ in schema.definitions:
                     if kind not in _KINDS or (kind == "TABLE" and detail not in _ENGINES):
                         raise Unsupported(f"{name} ({kind} {detail}) cannot be copied")
-            session.ask(f"DROP DATABASE IF EXISTS {_COPIES}")
-            session.ask(f"CREATE DATABASE {_COPIES}")
+            self._system_objects = session.system_objects()
+            if self._previous and self._previous._system_objects != self._system_objects:
+                raise Unsupported("objects in the databases mysql and sys cannot be recreated")
+            session.ask(f"CREATE DATABASE {self._copies}")
             for database, schema in self._schemas.items():
                 self._expected[database] = schema.definitions
                 for name in schema.names("TABLE"):
@@ -227,7 +238,6 @@ class SavedDatabases:
 
     def _save_system(self, session: _Session) -> None:
         self._variables = session.variables()
-        self._system_objects = session.system_objects()
         names = [
             name
             for kind, database, name in sorted(self._system_objects)
@@ -238,7 +248,7 @@ class SavedDatabases:
         self._checksums = session.checksums([_quoted("mysql", name) for name in names])
 
     def _save_rows(self, session: _Session, database: str, name: str) -> None:
-        table, copy = _quoted(database, name), f"{_COPIES}.t{len(self._inserts)}"
+        table, copy = _quoted(database, name), f"{self._copies}.t{len(self._inserts)}"
         if session.has_rows(table):
             names = session.ask(_STORED_COLUMNS, database, name)
             columns = ", ".join(_quoted(column) for (column,) in names)
@@ -257,7 +267,8 @@ class SavedDatabases:
 
     def restore(self) -> None:
         with self._connect() as session:
-            session.end_others()
+            session.end_sessions()
+            session.roll_back_prepared()
             if not self._restore_variables(session):
                 self._restore_data(session)
                 return

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain import Setting, maintenance
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
 
 if TYPE_CHECKING:
@@ -21,8 +22,8 @@ _MAINTENANCE_TIMEOUT_S: Final = 60.0
 _CHECKPOINTER_VIEW_SINCE: Final = 170000
 
 
-class PostgresDeployment(ReplicatedServers):
-    __saved: SavedDatabases
+class PostgresDeployment(ReplicatedServers, SavedStates):
+    __latest: SavedDatabases | None = None
 
     def _server(self, node: str) -> str:
         address = self.address(node)
@@ -61,15 +62,14 @@ class PostgresDeployment(ReplicatedServers):
             settings.append(Setting(name, value, actual, name in _ESSENTIAL, {"": unit}))
         return settings
 
-    def save_data(self) -> None:
+    def save_state(self) -> Callable[[], None]:
         from splitbrain.systems.postgres.saved_data import SavedDatabases
 
         require_own_single_server(self.spec)
-        self.__saved = SavedDatabases(self._server(self.spec.nodes[0]))
-        self.__saved.save()
-
-    def restore_data(self) -> None:
-        self.__saved.restore()
+        saved = SavedDatabases(self._server(self.spec.nodes[0]), self.__latest)
+        saved.save()
+        self.__latest = saved
+        return saved.restore
 
     async def transfer_leader(self, leader: str, to: str) -> None:
         await self.replication.switch_over(to)

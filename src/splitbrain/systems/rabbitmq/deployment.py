@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from functools import partial
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -19,7 +19,10 @@ from splitbrain import (
     Undetermined,
     split_address,
 )
+from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing, secret_of
+from splitbrain.systems.rabbitmq.saved_data import SavedBroker
 from splitbrain.systems.rabbitmq.settings import (
     RabbitOptions,
     Version,
@@ -48,7 +51,7 @@ _LOG_LINES: Final = 200
 _MARGIN_S: Final = 1.0
 
 
-class RabbitMQDeployment(Deployment):
+class RabbitMQDeployment(Deployment, SavedStates):
     def __init__(self) -> None:
         from splitbrain.systems.rabbitmq.session import HEARTBEAT_S, Broker, Ledger
 
@@ -124,6 +127,17 @@ class RabbitMQDeployment(Deployment):
         return await settings_of(
             node, name=name, port=str(split_address(node.ports["dist"])[1])
         )
+
+    async def save_state(self) -> Callable[[], Awaitable[None]]:
+        require_own_single_server(self.spec)
+        session = await self._log_in(self.spec.nodes[0])
+        return await self._saved.save(session.version if session else ())
+
+    @cached_property
+    def _saved(self) -> SavedBroker:
+        node = self.testbed.node(self.spec.nodes[0])
+        host = member_name(node.name, node.address, self.spec).rpartition("@")[2]
+        return SavedBroker(node, f"{host}:{split_address(node.ports['dist'])[1]}")
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         from splitbrain.systems.rabbitmq.session import Session

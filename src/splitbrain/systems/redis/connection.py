@@ -299,7 +299,7 @@ class ReconnectingConnection:
         replies: list[Any] = []
         try:
             with self._timeout:
-                await connection.send_packed_command(connection.pack_commands(commands))
+                await connection.send_packed_command(_packed(commands), check_health=False)
                 while len(replies) < len(commands):
                     replies.append(await _next_reply(connection))
         except TimeoutError:
@@ -326,6 +326,21 @@ def _default_retry() -> Any:
 def fallback_retry() -> Retry:
     """Return a policy like that of redis-py 8, for versions before 6, which have no default."""
     return Retry(FullJitterBackoff(cap=1, base=0.01), retries=10)
+
+
+def _packed(commands: Sequence[Command]) -> bytes:
+    r"""Encode commands for the server. redis-py's general encoder takes several times as long.
+
+    >>> _packed([("GET", b"key")])
+    b'*2\r\n$3\r\nGET\r\n$3\r\nkey\r\n'
+    """
+    pieces = []
+    for command in commands:
+        pieces.append(b"*%d\r\n" % len(command))
+        for argument in command:
+            data = argument if isinstance(argument, bytes) else str(argument).encode()
+            pieces.append(b"$%d\r\n%b\r\n" % (len(data), data))
+    return b"".join(pieces)
 
 
 async def _next_reply(connection: Connection) -> Any:

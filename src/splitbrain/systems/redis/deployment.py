@@ -116,7 +116,7 @@ class RedisDeployment(Deployment):
         from splitbrain.systems.redis.existing import info_at
 
         if endpoint := self._endpoints.get(self.address(node)):
-            reply = await info_at(endpoint, endpoint.address, "server", self.timeout_s)
+            reply = await info_at(endpoint, endpoint.address, "server", self._admin_timeout_s)
         else:
             reply = await self._query(node, "INFO", "server")
         return server_name(reply) if reply else ""
@@ -181,13 +181,13 @@ class RedisDeployment(Deployment):
         if not allows_side_effects(self.spec):
             with explaining(first):
                 for address in await self._primary_addresses(first):
-                    await reject_full_server(first, address, self.timeout_s)
+                    await reject_full_server(first, address, self._admin_timeout_s)
         one, two = (f"{self.namespace}{self._txn_prefix}ready-{number}" for number in (1, 2))
         for endpoint in self._endpoints.values():
             with explaining(endpoint):
-                async with closing(self._connection_to(endpoint)) as connection:
+                async with closing(self._admin_connection(endpoint)) as connection:
                     await connection.ask("MSET", one, endpoint.address, two, endpoint.address)
-                async with closing(self._connection_to(first)) as connection:
+                async with closing(self._admin_connection(first)) as connection:
                     value = await connection.ask("GET", one)
             if value != endpoint.address.encode():
                 raise HostError(
@@ -201,15 +201,25 @@ class RedisDeployment(Deployment):
     async def drop_namespace(self) -> None:
         from splitbrain.systems.redis.connection import scan
 
-        async with closing(self._connection_to(self._first_endpoint())) as connection:
+        async with closing(self._admin_connection(self._first_endpoint())) as connection:
             async for keys in scan(connection, f"{self.namespace}*"):
                 await connection.ask("DEL", *keys)
 
-    def _connection_to(self, endpoint: Endpoint) -> ReconnectingConnection:
+    @property
+    def _admin_timeout_s(self) -> float:
+        """The timeout for checks and cleanup, which a short ``op-timeout`` must not fail."""
+        return max(self.timeout_s, QUERY_TIMEOUT_S)
+
+    def _admin_connection(self, endpoint: Endpoint) -> ReconnectingConnection:
+        return self._connection_to(endpoint, self._admin_timeout_s)
+
+    def _connection_to(
+        self, endpoint: Endpoint, timeout_s: float = 0
+    ) -> ReconnectingConnection:
         from splitbrain.systems.redis.connection import ReconnectingConnection
         from splitbrain.systems.redis.existing import connect_as
 
         connect = partial(connect_as, endpoint, endpoint.address)
         return ReconnectingConnection(
-            connect, self.timeout_s, retries=self._options.driver_retries
+            connect, timeout_s or self.timeout_s, retries=self._options.driver_retries
         )

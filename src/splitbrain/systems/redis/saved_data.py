@@ -32,12 +32,14 @@ class SavedKeys:
     configuration: Mapping[bytes, bytes]
     users: Mapping[bytes, Sequence[bytes]]
     commands: Sequence[Command]
+    was_configured: bool
+    """Whether the configuration may differ from the one with which the server starts."""
 
     async def restore(self, connection: ReconnectingConnection) -> None:
         await connection.ask_all(_INTERRUPT)
         await _execute(connection, _DISCONNECT)
-        current, used = self.configuration, await connection.ask("INFO", "commandstats")
-        if any(statistic in used for statistic in _CONFIGURING):  # reading it is slow
+        current = self.configuration
+        if self.was_configured or await _was_configured(connection):  # reading it is slow
             current = await _configuration(connection)
         settings: list[Command] = [
             ("CONFIG", "SET", name, value)
@@ -77,7 +79,14 @@ async def save_keys(connection: ReconnectingConnection) -> SavedKeys:
                 for key, ttl_ms, value in zip(keys, replies[::2], replies[1::2], strict=True)
                 if value is not None and ttl_ms not in (0, -2)  # or else it has just expired
             ]
-    return SavedKeys(await _configuration(connection), await _users(connection), commands)
+    was_configured = await _was_configured(connection)
+    configuration, users = await _configuration(connection), await _users(connection)
+    return SavedKeys(configuration, users, commands, was_configured)
+
+
+async def _was_configured(connection: ReconnectingConnection) -> bool:
+    used = await connection.ask("INFO", "commandstats")
+    return any(statistic in used for statistic in _CONFIGURING)
 
 
 async def _users(connection: ReconnectingConnection) -> dict[bytes, Sequence[bytes]]:

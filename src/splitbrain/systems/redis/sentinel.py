@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from splitbrain import Definite, Undetermined, end_tasks, operation
 from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.redis.deployment import RedisDeployment
 from splitbrain.systems.redis.node import PRIMARY
@@ -22,9 +23,7 @@ _SWITCHOVER_TIMEOUT_S: Final = 5.0
 _RESTORE_TIMEOUT_S: Final = 60.0
 
 
-class SentinelDeployment(RedisDeployment):
-    __saved: SavedKeys
-
+class SentinelDeployment(RedisDeployment, SavedStates):
     def __init__(self) -> None:
         super().__init__()
         self._is_single = len(self.spec.nodes) == 1
@@ -56,16 +55,16 @@ class SentinelDeployment(RedisDeployment):
             for sentinel_client in self._sentinel_clients.values()
         ]
 
-    async def save_data(self) -> None:
+    async def save_state(self) -> Callable[[], Awaitable[None]]:
         from splitbrain.systems.redis.saved_data import save_keys
 
         require_own_single_server(self.spec)
         async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
-            self.__saved = await save_keys(connection)
+            return partial(self._restore, await save_keys(connection))
 
-    async def restore_data(self) -> None:
+    async def _restore(self, saved: SavedKeys) -> None:
         async with closing(self._direct(self.spec.nodes[0], _RESTORE_TIMEOUT_S)) as connection:
-            await self.__saved.restore(connection)
+            await saved.restore(connection)
 
     async def _serves(self, node: str) -> bool:
         replication = await self._replication(node)

@@ -24,6 +24,7 @@ _POLL_S: Final = 0.05
 _FAILOVER_TIMEOUT_S: Final = 5.5
 """The servers abandon a manual failover after 5 s."""
 _MIGRATION_TIMEOUT_S: Final = 3.0
+_GOSSIP_TIMEOUT_S: Final = 2.0
 _MIGRATE_TIMEOUT_MS: Final = "1000"
 _DWELL_S: Final = 0.1
 """How long each phase of a migration lasts. Without a delay, clients would rarely receive ASK."""
@@ -109,6 +110,7 @@ class Admin:
         self._migration: asyncio.Task[None] | None = None
         self._is_migrating = False
         """Whether ``migrate`` is running. Its migration may continue after it has returned."""
+        self._has_new_slot_map = False
         self._last_shards: dict[str, dict[int, int]] = {}
         self._moved_count = 0
 
@@ -189,6 +191,26 @@ class Admin:
         if self._is_migrating or (self._migration is not None and not self._migration.done()):
             raise Definite("busy", "an earlier slot migration has not finished")
 
+    async def _await_gossip(self) -> None:
+        """Give all servers, including the replicas, time to learn the result of the last migration.
+
+        Before Redis 7.2, a server that has missed it credits the slots to their former owner. When
+        that one's epoch rises, the server sends an update that makes the new owner delete the keys.
+        """
+
+        async def servers_agree() -> bool:
+            slot_maps = {
+                frozenset((member.id, member.slots) for member in view.values())
+                for view in (await self.views()).values()
+            }
+            return len(slot_maps) <= 1
+
+        if self._has_new_slot_map:
+            self._has_new_slot_map = False
+            with contextlib.suppress(TimeoutError):  # a fault may keep them from agreeing
+                async with asyncio.timeout(_GOSSIP_TIMEOUT_S):
+                    await _eventually(servers_agree, _GOSSIP_TIMEOUT_S)
+
     async def fail_over(self, primary: str, preferred: str) -> None:
         """Promote a replica of ``primary``, if possible ``preferred``, with CLUSTER FAILOVER.
 
@@ -198,6 +220,7 @@ class Admin:
         """
         async with self.failing_over:
             self._reject_during_migration()  # Redis does not replicate the state of a migration
+            await self._await_gossip()
             primaries, views = await self._primaries(), await self.views()
             for name in sorted(views, key=preferred.__ne__):
                 if (
@@ -237,6 +260,7 @@ class Admin:
 
     async def _migrate(self, node: str, stream: Stream, atomically: bool) -> None:
         async with self.failing_over:
+            await self._await_gossip()
             primaries, own = await self._primaries(), (await self.view(node)).get(node)
         idle_times = {name: await self._idle_times(name) for name in primaries}
         shard_ids = (own.id, own.primary_id) if own else ()
@@ -253,6 +277,7 @@ class Admin:
         slots = sorted(idle_times[source], key=idle_times[source].__getitem__)
         slots = sorted(slots[:_SLOTS_PER_MIGRATION])
         target = stream.choice([name for name in primaries if name != source])
+        self._has_new_slot_map = True
         if atomically:
             await self._migrate_atomically(slots, source, target, primaries[target].id)
             return

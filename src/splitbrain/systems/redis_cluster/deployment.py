@@ -134,17 +134,20 @@ class ClusterDeployment(RedisDeployment):
 
     # --- an existing cluster, whose other servers the clients discover through the endpoints ------
 
-    def _connection_to(self, endpoint: Endpoint) -> ClusterConnection:
+    def _connection_to(self, endpoint: Endpoint, timeout_s: float = 0) -> ClusterConnection:
         from splitbrain.systems.redis.existing import connect_as
         from splitbrain.systems.redis_cluster.connection import ClusterConnection
 
         connect = partial(connect_as, endpoint)
         return ClusterConnection(
-            connect, [endpoint.address], self.timeout_s, retries=self._options.driver_retries
+            connect,
+            [endpoint.address],
+            timeout_s or self.timeout_s,
+            retries=self._options.driver_retries,
         )
 
     async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
-        async with closing(self._connection_to(endpoint)) as cluster:
+        async with closing(self._connection_to(endpoint, self._admin_timeout_s)) as cluster:
             return {address for _, address in await cluster.load_slot_map()}
 
     async def drop_namespace(self) -> None:

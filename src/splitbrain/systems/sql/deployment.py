@@ -49,6 +49,7 @@ class SqlDeployment(Deployment):
     reads_replicas = False
     # Private names are mangled, so that they cannot clash with those of a plugin.
     __lock_waits: LockWaits | None = None
+    __namespace_and_layout: tuple[str, Layout] | None = None
 
     async def connect(self, node: str) -> Connection:
         """Connect to the node's own server, or raise ``Definite``."""
@@ -74,12 +75,18 @@ class SqlDeployment(Deployment):
     def __addresses(self) -> Mapping[str, str]:
         return {node: self.describe_server(node) for node in self.spec.nodes}
 
-    @cached_property
+    @property
     def __isolation(self) -> str:
         return str(self.system.isolation(self.spec))
 
-    @cached_property
+    @property
     def __layout(self) -> Layout:
+        """The tables of the current namespace, which changes if several tests share the servers."""
+        if not self.__namespace_and_layout or self.__namespace_and_layout[0] != self.namespace:
+            self.__namespace_and_layout = self.namespace, self.__new_layout()
+        return self.__namespace_and_layout[1]
+
+    def __new_layout(self) -> Layout:
         options = {**self.spec.options, **ConsistencyOptions.named(isolation=self.__isolation)}
         variant = variant_of(replace(self.spec, options=options), dialect := self.dialect())
         return Layout(dialect, self.namespace, variant, self.spec.seed)

@@ -98,9 +98,19 @@ class Commands:
             name=name,
             argv=supervised(argv) if service.restart else argv,
             environment=environment,
-            files={path: self._content(node, each) for path, each in service.files.items()},
+            files=self.files(name, node),
             image=service.image,
         )
+
+    def files(self, name: str, node: str) -> dict[str, bytes]:
+        files = self._stack.services[name].files
+        return {path: self._content(node, content) for path, content in files.items()}
+
+    def config_dir(self, node: str) -> str:
+        """Return the value of ``{config}``. A system's ``files`` must not replace its own ones."""
+        service = self._stack.services[node.rpartition("-")[0]]
+        directory = self._testbed.node(node).config_dir
+        return f"{directory}/setup" if service.files and not service.command else directory
 
     def setup(self, name: str, node: str) -> tuple[str, ...]:
         variables = map("=".join, self._environment(name, node).items())
@@ -130,7 +140,7 @@ class Commands:
             "port": str(port),
             "node": name,
             "data": node.data_dir,
-            "config": node.config_dir,
+            "config": self.config_dir(name),
             "python": node.python,
         }[placeholder]
 

@@ -39,13 +39,15 @@ class Service:
             "power"]``, replaces the service's fault model.
         options: the options of ``system``. A test's ``--option`` overrides them.
         env: environment variables for ``command`` and ``setup``, in addition to the stack's.
-        files: maps names of files in ``{config}`` to their contents. Placeholders are replaced in
-            a string, but not in bytes or in the contents of a ``Path``.
+        files: maps names of files in ``{config}`` to their contents, for ``command`` and ``setup``.
+            Placeholders are replaced in a string, but not in bytes or in the contents of a ``Path``.
         image: the image of ``command`` on the ``docker`` substrate.
         restart: whether ``command`` starts again when it exits, as under a supervisor. Otherwise an
             exit is reported as a crash.
         proxy_for: the service to which ``command`` forwards connections. The clients of that
             service's system then connect through this one.
+        passive: whether ``command`` works only while it handles a request, as a mock does. A sweep
+            then does not wait for its silence.
     """
 
     system: Any = None
@@ -61,6 +63,7 @@ class Service:
     image: str = ""
     restart: bool = False
     proxy_for: str = ""
+    passive: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -119,6 +122,11 @@ class Stack:
         for name, service in services.items():
             for problem in _problems(name, service, services):
                 raise RequestError(f"service {name!r}: {problem}")
+            if service.passive and not listens(self, name):
+                raise RequestError(
+                    f"service {name!r}: it cannot be passive, because it does not use {{port}} and "
+                    "so gets no requests"
+                )
         try:
             graphlib.TopologicalSorter({k: v.after for k, v in services.items()}).prepare()
         except graphlib.CycleError as error:
@@ -184,11 +192,14 @@ def _problems(name: str, service: object, services: Mapping[str, Service]) -> It
 
 
 def _argument_problems(service: Service, services: Mapping[str, Service]) -> Iterator[str]:
-    unused = ("options",) if service.command else ("files", "image", "restart", "proxy_for")
+    unused = ("options",) if service.command else ("image", "restart", "proxy_for", "passive")
     for argument in filter(vars(service).get, unused):
         yield f"{argument} does not apply to a {'command' if service.command else 'system'}"
-    if service.env and not (service.command or service.setup):
-        yield "env applies only to command and setup. To configure a system, use options"
+    for argument in filter(vars(service).get, ("env", "files")):
+        if not (service.command or service.setup):
+            yield f"{argument} applies only to command and setup. To configure a system, use options"
+    if not isinstance(service.passive, bool):
+        yield f"invalid value {service.passive!r} for passive: expected True or False"
     lists = (
         ("after", "service", service.after, list(services)),
         ("faults", "fault", service.faults, [kind.value for kind in Fault]),

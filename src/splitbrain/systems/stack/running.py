@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import graphlib
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import posixpath
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, cast
 
@@ -97,13 +98,31 @@ class RunningStack(RunningComposite):
     async def ready(self) -> None:
         await self.bring_up(self._order)
 
-    async def bring_up(self, names: Sequence[str], starter: Starter | None = None) -> None:
+    async def bring_up(
+        self,
+        names: Sequence[str],
+        starter: Starter | None = None,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
         """Start and set up these services in order. Any others that they need must be running.
 
-        With a ``starter``, all of them must be commands.
+        With a ``starter``, all of them must be commands. A service that waits for an omitted setup
+        does not start.
         """
-        done = {name: asyncio.Event() for name in names}
-        tasks = [asyncio.create_task(self._bring_up(name, done, starter)) for name in names]
+        unfinished = set(omitted_setups)
+        done: dict[str, asyncio.Event] = {}
+        for name in self._order:
+            if unfinished.intersection(self._stack.services[name].after):
+                unfinished.add(name)
+            elif name in names:
+                done[name] = asyncio.Event()
+        tasks = [
+            asyncio.create_task(
+                self._bring_up(name, done, starter, may_set_up=name not in omitted_setups)
+            )
+            for name in names
+            if name in done
+        ]
         try:
             await asyncio.gather(*tasks)
         finally:
@@ -112,7 +131,12 @@ class RunningStack(RunningComposite):
             raise_crash(self._testbed)
 
     async def _bring_up(
-        self, name: str, done: Mapping[str, asyncio.Event], starter: Starter | None
+        self,
+        name: str,
+        done: Mapping[str, asyncio.Event],
+        starter: Starter | None,
+        *,
+        may_set_up: bool,
     ) -> None:
         service = self._stack.services[name]
         for other in done.keys() & service.after:
@@ -124,7 +148,7 @@ class RunningStack(RunningComposite):
             await self._launch(name)
             await self._running[name].ready()
         is_ready = starter is None or await starter(self._launches(name))
-        if service.setup and is_ready:
+        if service.setup and is_ready and may_set_up:
             self._steps[name] = "has not finished its setup"
             await self._set_up(name)
         del self._steps[name]
@@ -155,6 +179,8 @@ class RunningStack(RunningComposite):
 
     async def _set_up(self, name: str) -> None:
         node = self._services[name].nodes[0]
+        if not self._stack.services[name].command:
+            await self._write_files(name, node)
         result = await self._testbed.node(node).exec(
             self._commands.setup(name, node), timeout_s=RunOptions.of(self._spec).ready_seconds
         )
@@ -162,6 +188,14 @@ class RunningStack(RunningComposite):
             lines = (result.out + result.err).decode(errors="replace").splitlines()
             reason = f"the setup of service {name!r} exited with status {result.code}"
             raise NodeFailed(node, reason, tuple(lines[-_OUTPUT_LINES:]))
+
+    async def _write_files(self, name: str, node: str) -> None:
+        """Write the files for a system's setup. Those of a command are part of its program."""
+        host, directory = self._testbed.node(node), self._commands.config_dir(node)
+        for file, content in self._commands.files(name, node).items():
+            path = posixpath.join(directory, file)
+            await host.exec(("mkdir", "-p", posixpath.dirname(path)))
+            await host.put(path, content)
 
     async def crash_loops(self, is_over: Callable[[], bool]) -> Sequence[str]:
         services = (

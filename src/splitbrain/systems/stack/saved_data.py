@@ -1,7 +1,7 @@
 """Saves the data of a service, and restores it between the attempts of a sweep.
 
-A deployment that implements ``SavedData`` does this while its servers keep running. Any other
-service is stopped, so that the data directories of its nodes can be copied.
+A deployment that implements ``SavedData`` or ``SavedStates`` does this while its servers keep
+running. Any other service is stopped, so that the data directories of its nodes can be copied.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import stat
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, Literal
+from weakref import WeakKeyDictionary
 
 from splitbrain.contracts.deployment import SavedData, accepts_connections, raise_crash
 from splitbrain.contracts.running import RunningSystem
@@ -25,6 +26,7 @@ from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
 from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 
 _POLL_S: Final = 0.05
@@ -34,15 +36,20 @@ _REMEDY: Final = "Define save_data and restore_data in the system's Deployment"
 
 _Probe = Callable[[], Awaitable[object]]
 
+_saved_by: Final = WeakKeyDictionary[Cluster, Literal["plugin", "files"]]()
+"""How a service has been saved, if that restricts how its further states are saved."""
+
 
 async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Awaitable[None]]:
     """Save the data of a service that is ready, and return the function that restores it.
 
     Saving and restoring may both end the sessions of the service's clients. Restoring also restarts
-    any node that is down or paused.
+    any node that is down or paused. A service can be saved several times, and its states can be
+    restored in any order.
 
     Raises:
-        Unsupported: splitbrain did not start the servers, or cannot restore their data.
+        Unsupported: splitbrain did not start the servers, or cannot restore their data, or a plugin
+            already holds the one state that ``SavedData`` allows. Earlier states stay valid.
         HostError: a server or the file system reported an error.
     """
     deployment = running.deployment if isinstance(running, Cluster) else None
@@ -59,11 +66,49 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
     service = _Service(running, testbed, RunOptions.of(run.spec).ready_seconds)
     with service.explaining("save"):
         await service.select_probes()
-        if isinstance(deployment, SavedData):
-            with contextlib.suppress(Unsupported):
-                await call_plugin(deployment.save_data)
-                return partial(service.restore_running, deployment)
+        if isinstance(running, Cluster) and (restore := await _save_running(running)):
+            return partial(service.restore_running, restore)
         return partial(service.restore_files, await service.save_files())
+
+
+def was_restarted(running: RunningSystem) -> bool:
+    """Whether the latest ``save_data`` has stopped the servers, and saved only their files."""
+    return not isinstance(running, Cluster) or _saved_by.get(running) == "files"
+
+
+async def _save_running(cluster: Cluster) -> Callable[[], object] | None:
+    """Save a state without stopping the servers. Return None if their files must be copied."""
+    deployment = cluster.deployment
+    if _saved_by.get(cluster) == "plugin":
+        raise Unsupported("the system's save_data keeps only one state")
+    if _saved_by.get(cluster) == "files":
+        return (
+            None  # restoring those files would erase a later state that is kept on the server
+        )
+    with contextlib.suppress(Unsupported):
+        if isinstance(deployment, SavedData):
+            await call_plugin(deployment.save_data)
+            _saved_by[cluster] = "plugin"
+            return deployment.restore_data
+        if isinstance(deployment, SavedStates):
+            restore: Callable[[], object] = await call_plugin(deployment.save_state)
+            return restore
+    _saved_by[cluster] = "files"
+    return None
+
+
+def save_directory(directory: str, parent: str) -> Callable[[], None]:
+    """Copy a stopped program's directory, and return the function that restores it. Both block.
+
+    Links are saved as links, and their targets are not saved. The copy is a new directory in
+    ``parent``, which the caller must eventually remove.
+
+    Raises:
+        Unsupported: the directory has a device, or a file whose owner cannot be preserved.
+        OSError: the file system reported an error.
+    """
+    copy = tempfile.mkdtemp(prefix=f"{os.path.basename(directory)}.saved-", dir=parent)
+    return _Copy(directory, copy).restore
 
 
 class _Service:
@@ -118,14 +163,14 @@ class _Service:
                     )
                 await asyncio.sleep(_POLL_S)
 
-    async def restore_running(self, deployment: SavedData) -> None:
+    async def restore_running(self, restore: Callable[[], object]) -> None:
         with self.explaining("restore"):
             if any(node.state().status != "running" for node in self._nodes):
                 await gather_all(node.resume() for node in self._nodes)
                 await self._start()
-            await call_plugin(deployment.restore_data)
+            await call_plugin(restore)
 
-    async def save_files(self) -> Sequence[_Copy]:
+    async def save_files(self) -> Sequence[Callable[[], None]]:
         testbed: Any = self._testbed
         if not testbed.run.spec.uses_local_programs:
             raise Unsupported(
@@ -134,28 +179,24 @@ class _Service:
             )
         await gather_all(node.stop() for node in self._nodes)
         try:
-            copies = await asyncio.to_thread(self._copy_out, f"{testbed.files.directory}/data")
+            return await asyncio.to_thread(self._copy_out, f"{testbed.files.directory}/data")
         finally:
             await self._start()
-        return copies
 
-    def _copy_out(self, parent: str) -> list[_Copy]:
+    def _copy_out(self, parent: str) -> list[Callable[[], None]]:
         if not any(os.listdir(node.data_dir) for node in self._nodes):
             raise Unsupported(
                 "the data directory is empty, so the server keeps its data in memory or "
                 f"elsewhere. {_REMEDY}, or make the server write to node.data_dir"
             )
-        copies = []
         for node in self._nodes:
             _reject_outside_links(node.data_dir, (node.data_dir, node.config_dir))
-            copy = tempfile.mkdtemp(prefix=f"{node.name}.saved-", dir=parent)
-            copies.append(_Copy(node.data_dir, copy))
-        return copies
+        return [save_directory(node.data_dir, parent) for node in self._nodes]
 
-    async def restore_files(self, copies: Sequence[_Copy]) -> None:
+    async def restore_files(self, restorers: Sequence[Callable[[], None]]) -> None:
         with self.explaining("restore"):
             await gather_all(node.kill() for node in self._nodes)
-            await gather_all(asyncio.to_thread(copy.restore) for copy in copies)
+            await gather_all(asyncio.to_thread(restore) for restore in restorers)
             await self._start()
 
 

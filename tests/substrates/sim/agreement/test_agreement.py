@@ -60,6 +60,14 @@ def run_store(store, settings, *, on="sim", plugin=PLUGIN):
     return CliRunner().invoke(main, [*words.split(), "--load", str(plugin)])
 
 
+@pytest.mark.deep_except(
+    "*-sim",
+    "Mapped-*",
+    "RenamesUnsyncedFile-*",
+    "RewritesWithoutLock-*",
+    "FailsInThread-*",
+    "Sqlite-*",
+)
 @pytest.mark.parametrize("on", ["sim", pytest.param("local", marks=pytest.mark.integration)])
 @pytest.mark.parametrize("store", CASES)
 def test_verdict(store, on):
@@ -115,6 +123,7 @@ def test_logs_and_pdb_show_the_original_file_but_the_history_does_not(tmp_path):
     assert "identical to the stored one" in result.output, result.output
 
 
+@pytest.mark.deep
 @pytest.mark.integration
 def test_shrinking_names_the_lines_of_a_race():
     assert "shrink names its lines" in run_store("RewritesWithoutLock", BUSY).output

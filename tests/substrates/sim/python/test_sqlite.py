@@ -64,6 +64,7 @@ def lose_power_at(index, pragmas, copy):
     return simulate(test, seed=index, options=OPTIONS, power=True)
 
 
+@pytest.mark.deep_except("-1-*", "*synchronous=off-*")
 @pytest.mark.parametrize(
     ("pragmas", "most_lost", "expected_points"),
     [

@@ -227,6 +227,7 @@ async def test_client_link_fault_targets_nodes_that_clients_use(stand: Stand) ->
 # --- disproven ------------------------------------------------------------------------------------
 
 
+@pytest.mark.deep_except("split", "change-members", "gc", "restart")
 @pytest.mark.parametrize("fault", [*ACTION_FAULTS, "restart"])
 @on(vocabulary="txn", nemesis=("gc",), replicas=3)
 async def test_admin_action_without_effect_is_disproven(stand: Stand, fault: str) -> None:

@@ -312,6 +312,7 @@ def image(engine: Any) -> str:
     return images.build_image(engine, variant=OPERATOR_VARIANT).tag
 
 
+@pytest.mark.deep
 @pytest.mark.docker
 def test_the_operator_runs_from_its_image(
     image: str, engine: Any, plane: ControlPlane, namespace: str

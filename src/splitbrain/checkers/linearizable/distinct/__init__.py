@@ -16,6 +16,7 @@ from typing import Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory
 from splitbrain.checkers.linearizable.distinct.locks import lock_order
+from splitbrain.checkers.linearizable.distinct.priority import priority_order
 from splitbrain.checkers.linearizable.distinct.queue import queue_order, unordered_order
 from splitbrain.checkers.linearizable.distinct.repeated import Undecided, repeated_order
 from splitbrain.checkers.linearizable.distinct.sets import set_order
@@ -28,6 +29,7 @@ ORDERS: Final[Mapping[str, Callable[[Calls], list[Call] | None]]] = {
     "queue": queue_order,
     "stack": stack_order,
     "unordered-queue": unordered_order,
+    "priority-queue": priority_order,
     "set": set_order,
     "lock": lock_order,
 }

@@ -32,7 +32,7 @@ CONFLICTS_MAX: Final = 20_000
 """The limit for one call of the solver, which cannot be interrupted."""
 SPARSE_SHARE: Final = 3 / 4
 DENSE_SHARE: Final = 1 / 32
-"""The fractions of the time to use if few, or most, calls involve repeated elements.
+"""The fractions of the CPU time to use if few, or most, calls involve repeated elements.
 
 The general search gets the rest.
 """
@@ -92,7 +92,7 @@ def repeated_order(
     search = _Search(
         [call for call in calls if call.number not in numbers],
         order_of,
-        budget.part(budget.remaining_s() * (share if steps_max is None else 1 / 2)),
+        budget.effort(budget.remaining_cpu_s() * (share if steps_max is None else 1 / 2)),
         steps_max,
     )
     try:

@@ -19,8 +19,9 @@ family     action                     result
 =========  =========================  ============================================================
 
 A model's family selects the fast algorithms that can decide it.  Only ``fifo-queue``, ``stack``,
-``sequential-set``, ``mutex``, ``lock`` and ``unordered-queue`` have one.  The family of
-``unordered-queue`` is its own name, and its actions are those of a queue.  Unless the user gives an
+``sequential-set``, ``mutex`` and ``lock`` have one from this table.  ``multi-register``,
+``unordered-queue`` and ``priority-queue`` are families of their own, and the last two have the
+actions of a queue.  Unless the user gives an
 initial state, these models start empty: ``model.init()`` is ``()``, or ``frozenset()`` for a set.
 
     >>> queue = OBJECTS["fifo-queue"]()

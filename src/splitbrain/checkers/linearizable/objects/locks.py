@@ -33,6 +33,7 @@ from splitbrain.checkers.linearizable.sequential_object import (
     SequentialObject,
 )
 from splitbrain.checkers.result_text import excerpt
+from splitbrain.checkers.scope import splits_by_key
 from splitbrain.errors import BadOperation, RequestError
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
@@ -125,6 +126,7 @@ class Lock(Mutex):
         name = requested_owner(invoke)
         return invoke.process if name is None else name
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         """Split by key, because each key is a separate lock.
 
@@ -216,6 +218,7 @@ class FencedLock(Lock):
                 )
         return action if fence is None else (*action[:2], fence)
 
+    @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:
         return super().split(with_fences_as_entries(history))
 
@@ -458,10 +461,15 @@ def fence_of(op: Op) -> int | None:
 
 
 def require_known_entries(invoke: Op, end: Op, model: str) -> None:
-    """Raise BadOperation for an entry that locks do not have, or that contradicts the request."""
+    """Raise BadOperation for an entry that locks do not have, or that contradicts the request.
+
+    Other entries of a request are left to ``runner.field_audit``, which names them and rejects one
+    that may be the key.
+    """
+    requested = invoke.value if isinstance(invoke.value, dict) else ()
     for op in (invoke, end):
         for name in op.value if isinstance(op.value, dict) else ():
-            if name not in FIELDS:
+            if name not in FIELDS and name not in requested:
                 raise unusable(
                     op,
                     model,

@@ -30,7 +30,7 @@ class MultiRegister(BundledObject):
             ``wildcard``, it may have any value, as in Knossos's histories.
     """
 
-    name = "multi-register"
+    name, family = "multi-register", "multi-register"
     functions = ("txn",)
 
     def __init__(self, *, initial: Any = None, nil_reads: NilReads = "value") -> None:

@@ -145,7 +145,7 @@ class UnorderedQueue(FifoQueue):
 class PriorityQueue(FifoQueue):
     """A queue of numbers or [priority, element] pairs that dequeues the smallest one first."""
 
-    name, family = "priority-queue", None
+    name, family = "priority-queue", "priority-queue"
 
     def init(self) -> State:
         state: State | None = ()

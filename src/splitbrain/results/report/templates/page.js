@@ -41,7 +41,7 @@ function wire() {
     if (event.key === "p") stepAnomaly(-1);
   });
   addEventListener("hashchange", follow);
-  for (const repeats of all(".repeats")) repeats.addEventListener("toggle", revealOffenders);
+  for (const folded of all(".repeats, .others")) folded.addEventListener("toggle", revealOffenders);
 }
 
 function wireCharts() {

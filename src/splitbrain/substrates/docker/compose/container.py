@@ -53,9 +53,11 @@ class Container:
             self._status = "exited"
         return NodeState(status=self._status, incarnation=self._incarnation)
 
-    async def create(self) -> None:
+    async def create(self, image: str = "") -> None:
+        """Create the container, optionally from a result of ``commit``."""
         self._status, self._exists = "new", True
-        await self._engine.call("create_container_from_config", self.config, self._docker_name)
+        config = {**self.config, "Image": image} if image else self.config
+        await self._engine.call("create_container_from_config", config, self._docker_name)
 
     async def restart(self) -> None:
         """Start the container, unless it is running."""
@@ -91,10 +93,10 @@ class Container:
                 raise
         await self.exit_code()
 
-    async def shut_down(self) -> None:
-        """Send the container's stop signal, and wait until it has exited."""
+    async def shut_down(self, default_s: int = _SHUTDOWN_S) -> None:
+        """Send the container's stop signal, and kill it if it does not exit in its grace period."""
         self._status = "killed"
-        await self._call("stop", timeout=self.config.get("StopTimeout") or _SHUTDOWN_S)
+        await self._call("stop", timeout=self.config.get("StopTimeout") or default_s)
 
     async def pause(self) -> None:
         if self.state().status == "running":
@@ -160,7 +162,20 @@ class Container:
 
     async def keep_files(self) -> None:
         """Make the present files the starting point of later containers."""
-        self.config["Image"] = (await self._call("commit"))["Id"]
+        self.config["Image"] = await self.commit()
+
+    async def commit(self) -> str:
+        """Return a new image with the present files.
+
+        This outlasts any number of cancellations, because a later image would escape the cleanup.
+        """
+        committing = asyncio.create_task(self._call("commit"))
+        try:
+            return str((await asyncio.shield(committing))["Id"])
+        finally:
+            while not committing.done():
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.wait([committing])
 
     async def remove(self) -> None:
         """Kill the container, save its output, and discard its writable layer."""

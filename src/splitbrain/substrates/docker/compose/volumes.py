@@ -31,12 +31,14 @@ cp -a --reflink=auto /sources/. {_BINDS}
 find {_BINDS} -type s,p -fprint0 /endpoints
 for path; do [ -e "$path" ] || [ -L "$path" ] || mkdir -p "$path"; done
 """
-_SAVE: Final = 'rm -rf /saved/*; cp -a --reflink=auto --parents "$@" /saved; touch /stamp'
+_SAVE: Final = (
+    'rm -rf $saved; mkdir $saved; cp -a --reflink=auto --parents "$@" $saved; touch /stamp'
+)
 _RESTORE: Final = """
 for path; do
-    if [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
+    if [ $is_current = 0 ] || [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
         find "$path" -mindepth 1 -delete
-        cp -aT --reflink=auto "/saved$path" "$path"
+        cp -aT --reflink=auto "$saved$path" "$path"
     fi
 done
 touch /stamp
@@ -90,6 +92,8 @@ class Volumes:
         self._volumes: dict[str, Mapping[str, str]] = {}
         """Docker's description of the volume at each path in the keeper."""
         self._sources: list[str] = []
+        self._current = 0
+        """The state that was saved or restored last."""
         self.views: list[View] = []
         self.endpoints: list[str] = []
 
@@ -162,13 +166,16 @@ class Volumes:
             if view.mount.kind == "volume" or not view.mount.is_read_only
         )
 
-    async def save(self) -> None:
-        """Save the contents. No container may be using them."""
-        await self._run(_SAVE, self._changeable())
+    async def save(self, state: int = 0) -> None:
+        """Save the contents under a number. No container may be using them."""
+        self._current = state
+        await self._run(f"saved=/saved/{state}; {_SAVE}", self._changeable())
 
-    async def restore(self) -> None:
-        """Restore the volumes that have changed since ``save``."""
-        await self._run(_RESTORE, self._changeable())
+    async def restore(self, state: int = 0) -> None:
+        """Restore the volumes that may differ from a saved state."""
+        variables = f"saved=/saved/{state}; is_current={int(state == self._current)}"
+        self._current = state
+        await self._run(f"{variables}; {_RESTORE}", self._changeable())
 
     async def check_sources(self, node: str) -> None:
         """Docker follows links on this machine, so a node must not mount one that another has made."""

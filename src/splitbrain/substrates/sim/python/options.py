@@ -8,15 +8,21 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import StallOptions
 from splitbrain.errors import RequestError
 
-LATEST_VERSION = 2
+LATEST_VERSION = 4
+WITNESS_KEYS_VERSION = 3
+"""The first version in which a simulation of any system writes witness keys."""
+REPEATED_WITNESS_READS_VERSION = 4
+"""The first version in which a simulation reads a missing witness key again."""
 
 
 class PythonOptions(StallOptions, owner="sim"):
     sim_version: int = option(
         1,
-        "Version of the rules by which Python programs are simulated. A stored run or a script of "
-        "operations without this option uses version 1, so that it repeats exactly. Every other "
-        "run records the latest version.",
+        "Version of the rules by which a system is simulated. Version 3 adds witness keys. "
+        "Version 4 reads a missing witness key again, and shortens the fault sequences of a "
+        "system that reports no leader. A "
+        "stored run or a script of operations without this option uses version 1, so that it "
+        "repeats exactly, and so does minitikv. Every other run records the latest version.",
         between=(1, LATEST_VERSION),
     )
     sim_hash_seed: int = option(
@@ -57,5 +63,5 @@ def stall_selection(options: PythonOptions) -> tuple[str, ...]:
                 "FILE:FUNCTION+LINES, such as store.py:Store.put+3"
             )
     if options.sim_version == 1:
-        raise RequestError(f"option sim-stalls requires sim-version={LATEST_VERSION}")
+        raise RequestError("option sim-stalls requires sim-version=2 or higher")
     return names

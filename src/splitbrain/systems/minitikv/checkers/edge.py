@@ -38,6 +38,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, quantiles, result, step, unknown
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, Result, Step, sort_anomalies
 from splitbrain.history.history import History
@@ -81,6 +82,7 @@ class _Read(msgspec.Struct, frozen=True):
         return self.invoke.time_ns - (self.age_ns or 0)
 
 
+@declare_scope(prefixes=True)
 class EdgeChecker:
     """Checks that acknowledged writes appear once and in order, and reads are as fresh as stated."""
 

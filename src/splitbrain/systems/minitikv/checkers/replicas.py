@@ -27,6 +27,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NOT_RECOVERED, REPLICAS
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, result, step, unknown
+from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -44,6 +45,7 @@ def is_complete(value: Any) -> bool:
     )
 
 
+@declare_scope("excerpt", prefixes=True)
 class ReplicaChecker:
     """Checks that all replicas of a region were identical whenever they were compared.
 

@@ -11,6 +11,7 @@ import msgspec
 
 from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.fault import Injection, Proof
+from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
@@ -49,6 +50,7 @@ def fills_all_stores(spec: TestSpec, system: SystemUnderTest) -> bool:
 class MinitikvFault(FaultInjector):
     """Checks the requirements that minitikv's faults have in common."""
 
+    needs_named_steps: ClassVar[bool] = False
     needs_transactions: ClassVar[bool] = False
     needs_pd: ClassVar[bool] = False
     min_stores: ClassVar[int] = 1
@@ -57,6 +59,8 @@ class MinitikvFault(FaultInjector):
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if reason := super().missing(spec, system):
             return reason
+        if cls.needs_named_steps and OutsideOptions.of(spec).outside:
+            return "acts at named steps in minitikv's code, which the option outside hides"
         if cls.needs_transactions and spec.vocabulary != "txn":
             return (
                 f"needs a transactional workload, and {spec.workload!r} is not one. Use a "
@@ -80,6 +84,7 @@ class AdminActionFault(MinitikvFault):
     """
 
     one_shot = True
+    optional_parameters: ClassVar[tuple[str, ...] | None] = ()
 
     def draw(self, stream: Stream) -> Injection:
         """Return an injection without targets. Regions and nodes are chosen at the start."""

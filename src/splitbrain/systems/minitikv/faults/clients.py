@@ -53,6 +53,8 @@ class _ClientFault(MinitikvFault):
 
     admin_action = "client-arm"
     needs_transactions = True
+    needs_named_steps = True
+    optional_parameters = ("steps", "count", "ttls")
 
     _do: ClassVar[str]
     """What a transaction does at an armed step."""

@@ -14,9 +14,9 @@ from splitbrain.cluster.failpoints import PD_POINTS, STORE_POINTS
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.ledger import HOLDS, Harm
 from splitbrain.nemesis.targets import resolve_roles
+from splitbrain.systems.minitikv.faults.base import MinitikvFault
 from splitbrain.systems.minitikv.node_roles import has_pd
 
 _STORE_STEPS = (
@@ -46,7 +46,7 @@ _WAIT_T = 2.0
 """How many election timeouts a start waits for its effect, and how many times it polls."""
 
 
-class FailPoint(FaultInjector):
+class FailPoint(MinitikvFault):
     """Makes each target node exit when it reaches a fail point, which is a named step in its code.
 
     The parameter ``point`` names the fail point (see ``splitbrain list failpoints``). The parameter
@@ -66,7 +66,9 @@ class FailPoint(FaultInjector):
     )
     legend = "node exited at a fail point"
     admin_action = "failpoint-arm"
+    needs_named_steps = True
     harm = Harm.ENDING
+    optional_parameters = ("point", "after")
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a step that some node will reach soon, and the number of passes before the exit."""

@@ -41,6 +41,8 @@ class GarbageCollection(AdminActionFault):
     admin_action = "gc"
     needs_transactions = True
     slowness = 2
+    optional_parameters = ("life_s",)
+    recorded_parameters = ("running",)
 
     def draw(self, stream: Stream) -> Injection:
         """Target all stores. The minimum age is drawn when the fault starts."""

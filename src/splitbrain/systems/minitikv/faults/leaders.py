@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
+from typing import ClassVar
 
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.env.random import Stream
@@ -28,6 +29,8 @@ class LeaderTransfer(RegionFault):
     slowness = 2
     is_instant = True
     caused_moments = HAND_OVER
+    optional_parameters: ClassVar[tuple[str, ...] | None] = ("region", "to")
+    recorded_parameters: ClassVar[tuple[str, ...]] = ("from",)
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -70,6 +73,8 @@ class ShuffleLeaders(LeaderTransfer):
     description = "Transfers the leadership of every region to another peer."
     legend = "leaders shuffled"
     is_instant = False
+    optional_parameters = ("to",)
+    recorded_parameters = ("regions",)
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -112,6 +117,7 @@ class EvictLeader(RegionFault):
     needs_pd = True
     min_stores = 2
     caused_moments = HAND_OVER
+    optional_parameters = ("region",)
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -192,6 +198,8 @@ class PdTransfer(AdminActionFault):
     needs_pd = True
     min_stores = 3
     slowness = 1
+    optional_parameters = ("to",)
+    recorded_parameters = ("from",)
 
     async def _execute(self, injection: Injection, stream: Stream) -> Sequence[Proof]:
         members = await cluster_view.members(self.run)

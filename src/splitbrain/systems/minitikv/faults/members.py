@@ -91,6 +91,7 @@ class ChangeMembers(RegionFault):
     slowness = 2
     is_instant = True
     caused_moments = NEW_MEMBERS
+    optional_parameters = ("voters",)
 
     _next_id = _FIRST_ID
 

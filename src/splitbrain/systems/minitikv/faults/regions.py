@@ -94,6 +94,7 @@ class Split(RegionFault):
     needs_pd = True
     slowness = 3
     caused_moments: ClassVar[tuple[str, ...]] = SPLIT
+    optional_parameters: ClassVar[tuple[str, ...] | None] = ("region", "keys")
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -174,6 +175,7 @@ class Merge(Split):
     admin_action = "pd-merge-region"
     slowness = 5
     caused_moments = MERGE
+    optional_parameters = ("region", "keys", "into")
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream
@@ -250,6 +252,7 @@ class MovePeer(RegionFault):
     min_stores = 4
     slowness = 4
     caused_moments = NEW_MEMBERS
+    optional_parameters: ClassVar[tuple[str, ...] | None] = ("region", "from", "to")
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
@@ -331,6 +334,8 @@ class ShufflePeers(MovePeer):
     name = "shuffle-peers"
     description = "Moves one replica of every region to another store."
     legend = "peers shuffled"
+    optional_parameters = ()
+    recorded_parameters = ("regions",)
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream

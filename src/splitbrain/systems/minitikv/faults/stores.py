@@ -222,6 +222,7 @@ class ReplaceStore(RemoveStore):
         "Kills a store permanently, and waits until its replicas are recreated on other stores."
     )
     legend = "store killed permanently"
+    recorded_parameters = ("spare",)
 
     _keeps_pd_members = True
 
@@ -285,6 +286,7 @@ class Resize(_StoreFault):
     legend = "cluster resized"
     slowness = 5
     caused_moments = ()
+    optional_parameters = ("stores",)
 
     @cached_property
     def _cluster(self) -> TestbedPlatform:

@@ -57,6 +57,7 @@ class UnplannedChange(RegionFault):
     is_instant = True
     preferred_moments = ("store-merge-prepared",)
     caused_moments = (*MERGE, *SPLIT, *NEW_MEMBERS)
+    optional_parameters = ("region", "change")
 
     async def _change(
         self, injection: Injection, regions: Mapping[int, Region], stream: Stream

@@ -1,0 +1,34 @@
+"""Describes each kind of anomaly in a failed run. Workers do this, because it needs the history."""
+
+from __future__ import annotations
+
+import msgspec
+
+from splitbrain.campaigns.shrink.plays import Repeat, repeats_of
+from splitbrain.results.anomaly_kinds import kinds_of
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.result import RunResult
+
+
+class Evidence(msgspec.Struct, frozen=True):
+    """A run's verdict with one kind of anomaly as its subject.
+
+    Attributes:
+        repeats: on real nodes, the shorter runs that may reproduce the anomaly.
+    """
+
+    sentence: str
+    details: tuple[str, ...]
+    repeats: tuple[Repeat, ...] = ()
+
+
+def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, Evidence]:
+    """Return the evidence for each kind of anomaly, by its ID."""
+    if not run.invalid:
+        return {}
+    evidence = {}
+    for position, kind in enumerate(kinds_of(run.result)):
+        text = run.text_of(kind) if position else run
+        repeats = () if run.spec.substrate == "sim" else repeats_of(run, kind.example, catalog)
+        evidence[kind.id] = Evidence(text.sentence, text.details, repeats)
+    return evidence

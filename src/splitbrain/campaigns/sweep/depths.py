@@ -1,0 +1,68 @@
+"""Assigns each attempt to a depth. It does no I/O.
+
+writes   the most damaging faults at each call of the test that may write, and each order of a race
+         with one preemption
+calls    every fault at every call of the test, and the other orders
+full     also second faults, and faults during the startup
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Step
+from splitbrain.nemesis.call_points import BEFORE, Point
+
+WRITES, CALLS, FULL = range(3)
+"""Positions in ``results.sweeps.DEPTHS``."""
+
+_DAMAGING: Final = ("lost-reply", "kill", "error-reply", "dropped-request")
+_SUBSTITUTES: Final = 2
+"""How many other faults a write gets at the first depth, if no damaging one has been chosen."""
+
+
+def depths_of(
+    steps: Sequence[Step], call: Observed, *, early_kills: Collection[Point]
+) -> list[int]:
+    """Return the depth of each first fault at a call.
+
+    Args:
+        early_kills: the result of ``points_around_one_way_writes``.
+    """
+    if call.is_startup:
+        return [FULL] * len(steps)
+    shallow = []
+    if call.is_possible_write:
+        damaging = [step for step in steps if _is_damaging(step)]
+        shallow = damaging or list(steps[:_SUBSTITUTES])
+    shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]
+    return [WRITES if step in shallow else CALLS for step in steps]
+
+
+def _is_damaging(step: Step) -> bool:
+    return step.fault in _DAMAGING and FAULT_SIDES[step.fault] == step.point.side
+
+
+def is_one_way(call: Observed) -> bool:
+    """Whether a call of the test gets no reply, so that its caller cannot be killed at one."""
+    has_no_reply = not call.has_reply or (call.protocol in UNPARSED and not call.outcome)
+    return has_no_reply and not call.is_idle
+
+
+def points_around_one_way_writes(calls: Sequence[Observed]) -> set[Point]:
+    """Return the points at which a kill directly precedes or follows a write without a reply."""
+    points, writers = set(), set()
+    for call in calls:
+        if call.is_idle or call.before is None:
+            continue
+        is_write = is_one_way(call) and call.is_possible_write
+        if is_write or call.node in writers:
+            points.add(call.before)
+        if call.node in writers and call.is_poll:  # faults strike the first poll
+            points.add(Point(BEFORE, call.name, "", 1))
+        if is_write:
+            writers.add(call.node)
+        else:
+            writers.discard(call.node)
+    return points

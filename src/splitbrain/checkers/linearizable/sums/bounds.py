@@ -1,0 +1,114 @@
+"""Find an observation of a counter that is too low or too high, in O(n log n) time.
+
+- An observation includes every add that ended before it began, and none that began after it ended.
+  Its sum is lowest if it includes only the negative ones among the other adds, and highest if it
+  includes only the positive ones.
+- If no two adds have opposite signs, the sum cannot return to where it was before an observation
+  that has ended.  It must also have moved on by the adds that lie between the two observations.
+
+Either violation proves that there is no linearization.  Their absence proves nothing.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterable
+from itertools import accumulate
+from operator import attrgetter
+from typing import Final
+
+from splitbrain.checkers.linearizable.prepare import OPEN, Call
+from splitbrain.checkers.linearizable.sums.problem import Add, Observation, Problem
+
+Violation = tuple[str, tuple[Call, ...]]
+"""The reason, and the calls to show."""
+
+_ADDS_SHOWN: Final = 3
+
+
+class Totals:
+    """The sum of the amounts before any event."""
+
+    def __init__(self, amounts_by_event: Iterable[tuple[int, int]]) -> None:
+        pairs = sorted(amounts_by_event)
+        self._events = [event for event, _ in pairs]
+        self._sums = list(accumulate([amount for _, amount in pairs], initial=0))
+
+    def before(self, event: int) -> int:
+        return self._sums[bisect_left(self._events, event)]
+
+
+def out_of_bounds(problem: Problem) -> Violation | None:
+    """Return the violation of the first observation to end that has one."""
+    adds, direction = problem.changes(), problem.direction()
+    rises_begun = Totals((add.begin, add.amount) for add in adds if add.amount > 0)
+    rises_ended = Totals((add.end, add.amount) for add in adds if add.amount > 0)
+    falls_begun = Totals((add.begin, add.amount) for add in adds if add.amount < 0)
+    falls_ended = Totals((add.end, add.amount) for add in adds if add.amount < 0)
+    completed = [add for add in adds if add.end != OPEN]
+    begun = Totals((add.begin, direction * add.amount) for add in completed)
+    ended = Totals((add.end, direction * add.amount) for add in completed)
+    sums, surpluses = _Records(), _Records()
+    for seen in sorted(problem.observations, key=attrgetter("end")):
+        amount = seen.after - seen.before
+        least = problem.initial + rises_ended.before(seen.begin) + falls_begun.before(seen.end)
+        most = problem.initial + rises_begun.before(seen.end) + falls_ended.before(seen.begin)
+        least += max(amount, 0)  # an add includes itself
+        most += min(amount, 0)
+        if not least <= seen.after <= most:
+            return _outside(seen, least, most, adds)
+        if not direction:
+            continue
+        earlier = sums.above(direction * seen.before, seen.begin)
+        if earlier is not None:
+            return _too_close(earlier, seen, 0, direction)
+        earlier = surpluses.above(
+            direction * seen.before - ended.before(seen.begin), seen.begin
+        )
+        if earlier is not None:
+            between = ended.before(seen.begin) - begun.before(earlier.end)
+            return _too_close(earlier, seen, between, direction)
+        sums.add(direction * seen.after, seen)
+        surpluses.add(direction * seen.after - begun.before(seen.end), seen)
+    return None
+
+
+class _Records:
+    """The observations that had a higher score than all that ended before them."""
+
+    def __init__(self) -> None:
+        self._ends: list[int] = []
+        self._records: list[tuple[int, Observation]] = []
+
+    def add(self, score: int, seen: Observation) -> None:
+        if not self._records or score > self._records[-1][0]:
+            self._ends.append(seen.end)
+            self._records.append((score, seen))
+
+    def above(self, score: int, event: int) -> Observation | None:
+        """Return an observation with a higher score that ended before the event."""
+        position = bisect_left(self._ends, event)
+        if position and self._records[position - 1][0] > score:
+            return self._records[position - 1][1]
+        return None
+
+
+def _outside(seen: Observation, least: int, most: int, adds: list[Add]) -> Violation:
+    possible = f"{least}" if least == most else f"between {least} and {most}"
+    reason = (
+        f"{seen.text()}, but the sum could only be {possible}, given the adds that completed "
+        "before this operation or overlapped it"
+    )
+    earlier = sorted((add for add in adds if add.end < seen.begin), key=attrgetter("end"))
+    return reason, (*(add.call for add in earlier[-_ADDS_SHOWN:]), seen.call)
+
+
+def _too_close(
+    earlier: Observation, later: Observation, between: int, direction: int
+) -> Violation:
+    reason = f"{later.text()}, but {earlier.text()}, before that operation started"
+    if between:
+        change = "raised" if direction > 0 else "lowered"
+        reason += f"; the adds between the two {change} the sum by at least {between}"
+    reason += f"; no add is {'negative' if direction > 0 else 'positive'}"
+    return reason, (earlier.call, later.call)

@@ -1,0 +1,424 @@
+"""Reads files with one record per operation, as the users of Porcupine write them.
+
+    {"ClientId":0,"Input":{"Op":1,"Key":"x","Value":"a"},"Call":10,"Output":{"Value":""},"Return":25}
+    {"client":"c1","op":"get","key":"x","result":"a","start":30,"end":41}
+
+Each record becomes an invocation and a completion. As in Porcupine, only the times order the
+operations, and equal times do not order them. A client whose operations overlap, or that continues
+after an unknown outcome, therefore becomes several processes.
+
+The outcome is unknown if the return time is missing, -1, 0 or the largest 64-bit integer, or if the
+record has an error that ``error_texts`` does not explain. That is never a false alarm, because such
+an operation may have any effect that a successful or a failed one has.
+"""
+
+from __future__ import annotations
+
+import heapq
+import math
+import os
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import count
+from typing import Any, Final, cast
+
+import msgspec
+
+from splitbrain.errors import MalformedFile
+from splitbrain.history.edn_ops import is_transaction
+from splitbrain.history.field_map import FieldMap
+from splitbrain.history.file_events import FileEvents, Remarks
+from splitbrain.history.foreign_json import Entry, times_and_unit, without_colons
+from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
+from splitbrain.history.op import Op, OpType
+from splitbrain.history.renaming import (
+    PRESENCE_FLAGS,
+    FieldFinder,
+    Found,
+    matching_name,
+    unit_suffix,
+    word_of,
+)
+
+_UNIT: Final = "(time|timestamp|ts|at)?(ns|us|ms|s)?"
+_DEFAULTS: Final = {
+    "call": [f"(call|start|invoke|invocation|begin)(e?d)?{_UNIT}"],
+    "return": [f"(return|end|complete|completion|finish)(e?d)?{_UNIT}", "responsetime"],
+    "process": ["clientid", "client", "process"],
+    "f": [rf"(input\.)?{name}" for name in ("f", "op", "operation", "optype", "type", "kind")],
+    "key": [r"(input\.)?key"],
+    "input": [r"input(\.value)?"],
+    "output": [r"output(\.value)?", "result"],
+    "value": ["value"],
+    "error": [r"(output\.)?err(or)?"],
+    "outcome": [r"(output\.)?(outcome|status)", "type"],
+    "node": ["node"],
+}
+_NEVER_MIN: Final = (1 << 63) - 1024
+"""The largest 64-bit integer, less the error of storing it as a float."""
+_ZERO_TIME: Final = "0001-01-01T00:00:00"
+_ACKNOWLEDGED: Final = ("add", "enqueue", "push", "remove", "append", "broadcast")
+_TEXTS_MAX: Final = 5
+_KV_INPUT: Final = ("get", "put", "append")
+"""The numbering of Porcupine's example and of MIT's 6.5840."""
+_KV_FUNCTIONS: Final = frozenset({*_KV_INPUT, "read", "write", "cas", "delete"})
+
+
+class Operation(msgspec.Struct, kw_only=True, gc=False):
+    """An invocation and its completion. ``end`` is None if the operation never returned."""
+
+    line: int | None = None
+    client: Any
+    call: Any
+    end: Any
+    type: str = "ok"
+    f: Any
+    key: Any = None
+    argument: Any = None
+    result: Any = None
+    node: str | None = None
+    error: str | None = None
+    request_ext: dict[str, Any] | None = None
+    ext: dict[str, Any] | None = None
+
+
+def is_operation_record(record: Any) -> bool:
+    """Return whether a record has a call time, and is not one event of an operation."""
+    if not isinstance(record, dict) or matching_name([*record], _DEFAULTS["call"]) is None:
+        return False
+    if word_of(record.get("type")).lower() == "invoke":
+        return False
+    return matching_name([*record], [*_DEFAULTS["return"], "input", "op"]) is not None
+
+
+def gather_operations(
+    entries: Iterable[Entry], path: str | os.PathLike[str], fields: FieldMap
+) -> FileEvents:
+    """Convert the records of a file to events.
+
+    Raises:
+        MalformedFile: a record is not an operation.
+    """
+    finder = FieldFinder(fields, _DEFAULTS, nested=("input", "output"))
+    operations: list[Operation] = []
+    first: Mapping[str, Any] = {}
+    for line, record in entries:
+        try:
+            operations.append(_operation(record, line, finder))
+        except ValueError as error:
+            raise _malformed(path, line, len(operations), str(error)) from None
+        first = first or record
+    notes = _convert_times(operations, finder.name_of(first, "call") or "call", path)
+    assumed = _name_functions(operations, path)
+    is_kv = {operation.f for operation in operations} <= _KV_FUNCTIONS
+    is_go = "." in (finder.name_of(first, "f") or "")
+    assumed += _convert_absent_updates(operations, is_kv=is_kv)
+    zero = _zero_value(operations, is_go=is_go) if is_kv else None
+    if is_go:
+        _drop_zero_results(operations)
+    for operation in operations:
+        if operation.type == "absent":
+            operation.type, operation.result = "ok", zero
+    if zero is not None:
+        assumed += (f"an absent key reads as {msgspec.json.encode(zero).decode()}, as in Go",)
+        for operation in operations:
+            if operation.f == "delete":
+                operation.f, operation.argument = "write", zero
+    assumed += _unknown_errors(operations)
+    remarks = Remarks(
+        model="kv" if is_kv else None,
+        options={} if zero is None else {"initial": zero},
+        assumed=assumed,
+    )
+    return msgspec.structs.replace(events_of(operations, path), notes=notes, remarks=remarks)
+
+
+def _convert_absent_updates(operations: Sequence[Operation], *, is_kv: bool) -> tuple[str, ...]:
+    """Turn each delete or cas that found no key into a read, since it changed nothing."""
+    updates = [op for op in operations if op.type == "absent" and op.f in ("delete", "cas")]
+    if not updates:
+        return ()
+    if not is_kv:  # the model may have no read of one key
+        for op in updates:
+            op.type = "ok" if op.f == "delete" else "fail"
+        return ()
+    read = "get" if any(op.f in ("get", "put") for op in operations) else "read"
+    for op in updates:
+        op.f, op.argument, op.result = read, None, None
+    return (
+        f"each delete or cas that found no key ({len(updates):,}) is a read of an absent key",
+    )
+
+
+def _drop_zero_results(operations: Sequence[Operation]) -> None:
+    """Drop the results of the updates that only ever return Go's zero value."""
+    for f in _ACKNOWLEDGED:
+        own = [op for op in operations if op.f == f and op.result is not None]
+        if all(type(op.result) is int and op.result == 0 for op in own):
+            for op in own:
+                op.result = None
+
+
+def _unknown_errors(operations: Sequence[Operation]) -> tuple[str, ...]:
+    counts = Counter(
+        op.error for op in operations if op.type == "info" and op.error is not None
+    )
+    if not counts:
+        return ()
+    listed = ", ".join(f'"{text:.60}" ({n:,})' for text, n in counts.most_common(_TEXTS_MAX))
+    if len(counts) > _TEXTS_MAX:
+        listed += f" and {len(counts) - _TEXTS_MAX:,} more"
+    return (f"the operations with these errors may or may not have taken effect: {listed}",)
+
+
+def _malformed(
+    path: str | os.PathLike[str], line: int | None, position: int, problem: str
+) -> MalformedFile:
+    prefix = "" if line is not None else f"operation {position + 1}: "
+    return MalformedFile(path, line, prefix + problem)
+
+
+def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
+    if not isinstance(record, dict):
+        raise ValueError(
+            "the entry is not an object with the call and return times of an operation"
+        )
+    found, others = finder.split(record)
+    if "call" not in found:
+        raise ValueError(_missing("call time", "call", others))
+    f = finder.function(found, {})
+    if isinstance(f, str | float) and re.fullmatch(r"[0-9]{1,9}(\.0)?", str(f)):
+        f = int(float(f))
+    arguments = found.get("input") or found.get("value") or [None]
+    argument = without_colons(arguments[0])
+    result = without_colons((found.get("output") or found.get("value") or [None])[-1])
+    if f is None and not is_transaction(argument):
+        raise ValueError(_missing("function", "f", others))
+    f = "txn" if f is None else f
+    if isinstance(f, str):
+        if f in WITH_ARGUMENT and not found.keys() & {"input", "value"}:
+            raise ValueError(_missing(f"value of this {f}", "input", others))
+        argument, result = _without_zero_values(f, argument, result, found)
+    end = found.get("return", [None])[0]
+    if _is_never(end, found["call"][0]):
+        end = None
+    is_get = f == 0 and not argument  # ``_name_functions`` rejects any other function 0
+    needs_key = f == "cas" or (f == "delete" and argument is None)
+    type_, error = finder.completion(found, "get" if is_get else f, result, needs_key=needs_key)
+    if needs_key and error is None and finder.flags_absence(record, found, f):
+        type_ = "absent"
+    if others and not result and _found_nothing("get" if is_get else f, others):
+        result = None
+    request = {
+        name: others.pop(name) for name in [*others] if name.lower().startswith("input.")
+    }
+    return Operation(
+        line=line,
+        client=word_of(found["process"][0]) if "process" in found else None,
+        call=found["call"][0],
+        end=end,
+        type="info" if end is None and type_ in ("ok", "absent") else type_,
+        f=f,
+        key=found.get("key", [None])[0],
+        argument=argument,
+        result=result,
+        node=word_of(found["node"][0]) if "node" in found else None,
+        error=error,
+        request_ext=request or None,
+        ext=others or None,
+    )
+
+
+def _found_nothing(f: Any, others: Mapping[str, Any]) -> bool:
+    """Return whether a flag says that the zero value of a read is not a result."""
+    if not isinstance(f, str) or f not in READS:
+        return False
+    names = (*PRESENCE_FLAGS, "ok") if f in ("dequeue", "pop") else PRESENCE_FLAGS
+    return any(
+        value is False and name.lower().removeprefix("output.") in names
+        for name, value in others.items()
+    )
+
+
+def _missing(what: str, target: str, others: Mapping[str, Any]) -> str:
+    names = [*others]
+    parents = {
+        name.partition(".")[0] for name in names if name.lower().startswith(f"{target}.")
+    }
+    if len(names) > 1:
+        names = [*parents, *names]
+    remedy = f"--field {target}={names[0] if len(names) == 1 else 'FIELD'}"
+    if not names:
+        return f"the {what} is missing. Add the field {target}"
+    return (
+        f"the {what} is missing. If it is in another field ({', '.join(names[:8])}), specify "
+        f"that with {remedy}"
+    )
+
+
+def _without_zero_values(f: str, argument: Any, result: Any, found: Found) -> tuple[Any, Any]:
+    """Drop the empty values that Go writes for the members that a function does not use."""
+    if f in READS and (not argument or "input" not in found):
+        return None, result
+    if f in WITHOUT_VALUE and not argument:
+        argument = None
+    if f in WITHOUT_VALUE | WITH_ARGUMENT and result in ("", {}):
+        return argument, None
+    needs_no_result = f in ("write", "put", "delete") or (f == "cas" and "outcome" in found)
+    if needs_no_result and type(result) is int and result == 0:
+        return argument, None
+    return argument, result
+
+
+def _is_never(end: Any, call: Any) -> bool:
+    if type(end) not in (int, float):
+        return end in (None, "") or (isinstance(end, str) and end.startswith(_ZERO_TIME))
+    return bool(end == -1 or end >= _NEVER_MIN or (end == 0 and call != 0))
+
+
+def _convert_times(
+    operations: Sequence[Operation], name: str, path: str | os.PathLike[str]
+) -> tuple[str, ...]:
+    """Convert the times to nanoseconds in place, and return a note about their unit."""
+    if not operations:
+        return ()
+    ends = [op.call if op.end is None else op.end for op in operations]
+    try:
+        times, unit = times_and_unit(
+            f"time{unit_suffix(name)}", [op.call for op in operations] + ends
+        )
+    except ValueError:
+        for position, op in enumerate(operations):
+            try:
+                times_and_unit(name, [operations[0].call, op.call, ends[position]])
+            except ValueError:
+                problem = (
+                    f"invalid times {op.call!r} and {op.end!r}: expected two numbers that are "
+                    "not negative, or two dates, in the same form in every record"
+                )
+                raise _malformed(path, op.line, position, problem) from None
+        raise
+    start_ns = min(times) if min(times) >= 10**18 else 0
+    for position, op in enumerate(operations):
+        call_ns, end_ns = times[position], times[len(operations) + position]
+        if end_ns < call_ns:
+            problem = (
+                f"the return time {op.end} is before the call time {op.call}. Record both with "
+                "one monotonic clock, or use -1 for an operation that never returned"
+            )
+            raise _malformed(path, op.line, position, problem)
+        op.call, op.end = call_ns - start_ns, None if op.end is None else end_ns - start_ns
+    return () if unit is None else (f'times are read from field "{name}", {unit}',)
+
+
+def _name_functions(
+    operations: Sequence[Operation], path: str | os.PathLike[str]
+) -> tuple[str, ...]:
+    """Name numbered functions as in ``KvInput``, if every record agrees with that numbering."""
+    numbered = [(n, op) for n, op in enumerate(operations) if not isinstance(op.f, str)]
+    if not numbered:
+        return ()
+    with_argument = {word_of(op.f) for _, op in numbered if op.argument}
+    for position, op in numbered:
+        is_known = type(op.f) is int and 0 <= op.f < len(_KV_INPUT) and op.key is not None
+        is_get = op.f == 0 and not op.argument
+        is_update = op.f != 0 and word_of(op.f) in with_argument and not op.result
+        if not is_known or not (is_get or (is_update and isinstance(op.argument, str))):
+            problem = (
+                f"the meaning of the function {word_of(op.f)[:40]} is unknown. Name each function "
+                f"with an option such as --field f:read={word_of(op.f)[:40]}"
+            )
+            raise _malformed(path, op.line, position, problem)
+    for _, op in numbered:
+        op.f = _KV_INPUT[op.f]
+        if op.f == "get":
+            op.argument = None
+        else:
+            op.result = None
+    return ("function 0 is get, 1 is put and 2 is append, as in Porcupine's key-value model",)
+
+
+def _zero_value(operations: Sequence[Operation], *, is_go: bool) -> Any:
+    """Return the value that reads return for an absent key, if it is not nil."""
+    results = [op.result for op in operations if op.f in READS and op.type == "ok"]
+    if None in results:
+        return None
+    results += [op.result for op in operations if op.type == "absent"]
+    if "" in results:
+        return ""
+    if not is_go:
+        return None
+    if any(type(result) is int and result == 0 for result in results):
+        return 0
+    return _zero_found_by_cas(operations)
+
+
+def expects_zero(argument: Any) -> bool:
+    """Return whether the argument of a cas expects one of Go's zero values."""
+    is_pair = isinstance(argument, list) and len(argument) == 2
+    return is_pair and type(argument[0]) in (int, str) and not argument[0]
+
+
+def _zero_found_by_cas(operations: Sequence[Operation]) -> Any:
+    """Return a zero value that a successful cas found, although no operation writes it."""
+    swaps = [op for op in operations if op.f == "cas" and isinstance(op.argument, list)]
+    for op in swaps:
+        if op.type == "ok" and op.result is not False and expects_zero(op.argument):
+            written = [other.argument for other in operations]
+            written += [value for swap in swaps for value in swap.argument[1:]]
+            return None if op.argument[0] in written else op.argument[0]
+    return None
+
+
+def events_of(operations: Sequence[Operation], path: str | os.PathLike[str]) -> FileEvents:
+    """Return the events in time order, with invocations first among those of equal time."""
+    last_ns = max((op.call if op.end is None else op.end for op in operations), default=0)
+    times = [op.call for op in operations]
+    times += [last_ns if op.end is None else op.end for op in operations]
+    order = sorted(range(len(times)), key=times.__getitem__)
+    total = len(operations)
+    processes = _processes(operations, [position for position in order if position < total])
+    events = []
+    for index, position in enumerate(order):
+        op, is_call = operations[position % total], position < total
+        events.append(
+            Op(
+                index=index,
+                time_ns=times[position],
+                process=processes[position % total],
+                type="invoke" if is_call else cast(OpType, op.type),
+                f=op.f,
+                key=op.key,
+                value=op.result if op.type == "ok" and not is_call else op.argument,
+                node=op.node,
+                error=None if is_call else op.error,
+                ext=op.request_ext if is_call else op.ext,
+            )
+        )
+    lines = [operations[position % total].line for position in order]
+    return FileEvents(path=path, ops=events, line_at=lines.__getitem__)
+
+
+def _processes(operations: Sequence[Operation], by_call: Sequence[int]) -> list[int]:
+    """Return the process of each operation. A numbered client starts as the process of its number."""
+    numbers = {
+        client: int(client)
+        for client in {op.client for op in operations}
+        if client is not None and client.isascii() and client.isdecimal() and len(client) < 10
+        if client == str(int(client))
+    }
+    unused = count(max(numbers.values(), default=-1) + 1)
+    busy_until: dict[Any, list[tuple[float, int]]] = defaultdict(list)
+    processes = [0] * len(operations)
+    for position in by_call:
+        op = operations[position]
+        own = busy_until[op.client]
+        if op.client is not None and own and own[0][0] < op.call:
+            process = heapq.heappop(own)[1]
+        else:
+            process = numbers.pop(op.client) if op.client in numbers else next(unused)
+        is_open = op.type == "info" or op.end is None
+        heapq.heappush(own, (math.inf if is_open else op.end, process))
+        processes[position] = process
+    return processes

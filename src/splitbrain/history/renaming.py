@@ -1,0 +1,331 @@
+"""Applies a ``FieldMap`` to the records of a file. See ``field_map`` for the notation."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.history.edn_ops import MARK
+from splitbrain.history.error_texts import contradicts_success, meaning_of, stated_meaning
+from splitbrain.history.field_map import FieldMap
+from splitbrain.history.functions import NEEDS_KEY, READS
+from splitbrain.history.op import NEMESIS, Op
+
+Found = dict[str, list[Any]]
+"""For each standard name, the values of the fields that hold it, in the order of the option."""
+
+_OUTCOMES: Final = {
+    **dict.fromkeys(("ok", "true", "success", "succeeded", "committed"), "ok"),
+    **dict.fromkeys(("fail", "false", "failed", "failure", "aborted", "rejected"), "fail"),
+    **dict.fromkeys(("info", "null", "unknown", "timeout", "error"), "info"),
+    **dict.fromkeys(("200", "201", "204"), "ok"),
+    **dict.fromkeys(("500", "502", "503", "504"), "info"),
+    **dict.fromkeys(
+        ("absent", "404", "not_found", "not-found", "not found", "notfound"), "absent"
+    ),
+}
+PRESENCE_FLAGS: Final = ("found", "exists")
+_FALSE_OUTCOME: Final = "outcome is false"
+"""The error of a read with a false flag, which in Go often means that it found nothing."""
+_HAS_VALUE: Final = re.compile(r":value(?![\w?!*+<>=./-])")
+_SAME_FOR_BOTH_EVENTS: Final = ("process", "f", "key", "index", "node")
+
+
+def word_of(value: Any) -> str:
+    """Return a value as it is typed in an option, such as ``true``, ``0`` or ``timeout``."""
+    if isinstance(value, str):
+        return value.strip().removeprefix(":")
+    return msgspec.json.encode(value).decode()
+
+
+def unit_suffix(name: str) -> str:
+    """Return the unit in the name of a time field, such as ``_ms`` for ``StartMs``, or ""."""
+    match = re.search(r"[-_](ns|us|ms|s)$|[a-z](Ns|Us|Ms)$", name)
+    return "" if match is None else f"_{(match[1] or match[2]).lower()}"
+
+
+def is_error(value: Any, result: Any) -> bool:
+    """Return whether an error field reports a problem, and not only that ``result`` is empty.
+
+    >>> is_error("timeout", None), is_error("OK", 3), is_error("ErrNoKey", None)
+    (True, False, False)
+    """
+    return contradicts_success(word_of(value), has_result=bool(result))
+
+
+class _Source(msgspec.Struct, frozen=True):
+    """The fields that hold ``target``, for one function or for all."""
+
+    target: str
+    function: str
+    names: tuple[str, ...]
+
+
+class FieldFinder:
+    """Separates the fields of a record that have a standard meaning from the others.
+
+    Args:
+        defaults: for each standard name that ``fields`` does not map, patterns for the field that
+            holds it. They see names in lower case, without hyphens and underscores.
+        nested: the fields, in lower case, whose members count as separate fields.
+    """
+
+    def __init__(
+        self,
+        fields: FieldMap,
+        defaults: Mapping[str, Sequence[str]] = {},
+        nested: Sequence[str] = (),
+    ) -> None:
+        self._words = fields.words
+        self.derives_types = fields.derives_types
+        self._defaults = defaults
+        self.time_name = "timestamp" + unit_suffix(fields.sources.get("time", [""])[0])
+        """The field for mapped times, from whose name and values the reader infers their unit."""
+        self._given = [
+            _Source(target, function, tuple(names.split("+")))
+            for target, sources in {**fields.sources, "ignore": fields.removed}.items()
+            for function, _, names in (source.rpartition(":") for source in sources)
+        ]
+        paths = {name for source in self._given for name in source.names}
+        self._parents = {
+            path[: dot.start()] for path in paths for dot in re.finditer(r"\.", path)
+        }
+        self._nested = set(nested) - {path.lower() for path in (*paths, *fields.ignored)}
+        self._plans: dict[tuple[str, ...], tuple[list[_Source], list[str]]] = {}
+
+    def split(self, record: Mapping[str, Any]) -> tuple[Found, dict[str, Any]]:
+        """Return the values with a standard meaning, and the other fields by their paths."""
+        flat: dict[str, Any] = {}
+        self._flatten(record, "", flat)
+        sources, others = self._plan(tuple(flat))
+        found: Found = {}
+        specific: Found = {}
+        for source in sources:  # those of f come first
+            if source.function and source.function != self.function(found, flat):
+                continue
+            if len(source.names) > 1:
+                specific.setdefault(source.target, []).append([flat[n] for n in source.names])
+            else:
+                values = specific if source.function else found
+                values.setdefault(source.target, []).append(flat[source.names[0]])
+        return found | specific, {name: flat[name] for name in others}
+
+    def name_of(self, record: Mapping[str, Any], target: str, f: str = "") -> str | None:
+        """Return the path of the field that holds a standard name, for ``f`` if it is given."""
+        flat: dict[str, Any] = {}
+        self._flatten(record, "", flat)
+        sources = self._plan(tuple(flat))[0]
+        if f:
+            sources = [source for source in sources if source.function == f] + [
+                source for source in sources if not source.function
+            ]
+        return next((source.names[0] for source in sources if source.target == target), None)
+
+    def function(self, found: Found, others: Mapping[str, Any]) -> Any:
+        """Return the function of a record, which is not a string if it has no standard name."""
+        f = found["f"][0] if "f" in found else others.get("f")
+        translated = self.translated("f", f)
+        return word_of(f).lower() if translated is f and isinstance(f, str) else translated
+
+    def translated(self, target: str, value: Any) -> Any:
+        words = self._words.get(target)
+        return words.get(word_of(value), value) if words else value
+
+    def completion(
+        self, found: Found, f: Any, result: Any, *, needs_key: bool = False
+    ) -> tuple[str, str | None]:
+        """Return ok, absent, fail or info for a completion, and its error.
+
+        Only reads, and updates with ``needs_key``, are ``absent``. An update fails only if the file
+        or the user says so, and even then not if its error shows that the request was interrupted.
+
+        Raises:
+            ValueError: the outcome has an unknown meaning.
+        """
+        type_ = self._outcome(found)
+        stated = self._words.get("error", {})
+        is_read = isinstance(f, str) and f in READS
+        texts = map(word_of, found.get("error", ()))
+        error = next((text for text in texts if meaning_of(text, stated) != "ok"), None)
+        if (
+            error is None
+            and is_read
+            and any(flag is False for flag in found.get("outcome", ()))
+        ):
+            error = _FALSE_OUTCOME if type_ == "fail" else None
+        if error is not None:
+            meaning = meaning_of(error, stated)
+            may_be_absent = (is_read and not result) or (needs_key and type_ != "info")
+            if chosen := stated_meaning(error, stated):
+                type_ = chosen
+            elif meaning == "absent" and may_be_absent:
+                type_ = "absent"
+            elif type_ == "ok" or (type_ == "fail" and meaning == "info"):
+                type_ = "fail" if meaning == "fail" else "info"
+        if type_ == "absent" and not is_read and not needs_key:
+            type_ = "ok" if f == "delete" else "fail"
+        return type_, None if type_ in ("ok", "absent") else error
+
+    def flags_absence(self, record: Mapping[str, Any], found: Found, f: str) -> bool:
+        """Return whether the outcome is a false flag with a name such as ``found``."""
+        if found.get("outcome") != [False]:
+            return False
+        flag = self.name_of(record, "outcome", f) or ""
+        return flag.lower().rpartition(".")[2] in PRESENCE_FLAGS
+
+    def is_stated(self, error: Any) -> bool:
+        """Return whether an option gives the meaning of an error."""
+        return stated_meaning(word_of(error), self._words.get("error", {})) is not None
+
+    def _outcome(self, found: Found) -> str:
+        type_ = "ok"
+        for outcome in found.get("outcome", ()):
+            word = word_of(self.translated("type", outcome))
+            if word.lower() not in _OUTCOMES:
+                raise ValueError(
+                    f"the meaning of the outcome {word[:40]} is unknown. Specify it with --field "
+                    f"type:ok={word[:40]}, or with type:absent, type:fail or type:info"
+                )
+            if type_ == "ok":
+                type_ = _OUTCOMES[word.lower()]
+        flags = found.get("failed", ())
+        if type_ == "ok" and any(meaning_of(word_of(flag)) != "ok" for flag in flags):
+            return "fail"
+        return type_
+
+    def _flatten(self, record: Mapping[str, Any], prefix: str, flat: dict[str, Any]) -> None:
+        for name, value in record.items():
+            path = prefix + name
+            if isinstance(value, dict) and (
+                path in self._parents or path.lower() in self._nested
+            ):
+                self._flatten(value, f"{path}.", flat)
+            elif isinstance(value, list) and path in self._parents:
+                self._flatten({str(n): item for n, item in enumerate(value)}, f"{path}.", flat)
+            else:
+                flat[path] = value
+
+    def _plan(self, names: tuple[str, ...]) -> tuple[list[_Source], list[str]]:
+        """Return the sources and the other fields of the records that have these fields."""
+        if names not in self._plans:
+            sources = [source for source in self._given if set(source.names) <= set(names)]
+            used = {name for source in sources for name in source.names}
+            others = [name for name in names if name not in used]
+            mapped = {source.target for source in sources if not source.function}
+            for target, patterns in self._defaults.items():
+                name = None if target in mapped else matching_name(others, patterns)
+                if name is not None:
+                    sources.append(_Source(target, "", (name,)))
+                    others.remove(name)
+            sources.sort(key=lambda source: source.target != "f")
+            self._plans[names] = sources, others
+        return self._plans[names]
+
+
+def matching_name(names: Sequence[str], patterns: Sequence[str]) -> str | None:
+    """Return the name that matches the earliest pattern, whatever its case and separators."""
+    for pattern in patterns:
+        for name in names:
+            if re.fullmatch(pattern, re.sub("[-_ ]", "", name.lower())):
+                return name
+    return None
+
+
+def renamed_event(record: Mapping[str, Any], finder: FieldFinder) -> dict[str, Any]:
+    """Return the record of an invocation or a completion with the standard field names.
+
+    Raises:
+        ValueError: the outcome has an unknown meaning.
+    """
+    found, event = finder.split(record)
+    members = {name: event.pop(name) for name in list(event) if name.startswith("value.")}
+    if members and not found.keys() & {"value", "input", "output"}:
+        event["value"] = {name.removeprefix("value."): item for name, item in members.items()}
+    else:
+        event |= members
+    for target in _SAME_FOR_BOTH_EVENTS:
+        if target in found:
+            event[target] = found[target][0]
+    f = (
+        finder.function(found, event)
+        if "f" in found
+        else finder.translated("f", event.get("f"))
+    )
+    if f is not None:
+        event["f"] = f
+    type_ = finder.translated(
+        "type", found["type"][0] if "type" in found else event.get("type")
+    )
+    if type_ is None:
+        return event
+    event["type"] = type_
+    is_invocation = word_of(type_).lower() == "invoke"
+    if "time" in found:
+        event.pop("time", None)
+        event[finder.time_name] = found["time"][0 if is_invocation else -1]
+    if is_invocation:
+        if values := found.get("input") or found.get("value"):
+            event["value"] = values[0]
+        return event
+    if values := found.get("output") or found.get("value"):
+        event["value"] = values[-1]
+    own_type = word_of(type_).lower()
+    if finder.derives_types and own_type in ("ok", "fail", "info"):
+        _set_outcome(event, record, found, finder, own_type)
+    return event
+
+
+def _set_outcome(
+    event: dict[str, Any],
+    record: Mapping[str, Any],
+    found: Found,
+    finder: FieldFinder,
+    own_type: str,
+) -> None:
+    """Apply the error and the outcome. Only an option overrides the types fail and info.
+
+    A delete or cas that found no key has failed, and has observed that the key is absent.
+    """
+    if word_of(event.get("process")).lower() in ("nemesis", str(NEMESIS)):
+        return
+    if "error" not in found and finder.is_stated(event.get("error")):
+        found = found | {"error": [event.pop("error")]}
+    f = word_of(event.get("f"))
+    needs_key = f == "cas" or (f == "delete" and not event.get("value"))
+    type_, error = finder.completion(found, f, event.get("value"), needs_key=needs_key)
+    if needs_key and error is None and finder.flags_absence(record, found, f):
+        type_ = "absent"
+    if error is not None:
+        event["error"] = error
+    may_override = own_type == "ok" or any(map(finder.is_stated, found.get("error", ())))
+    has_failed = needs_key if may_override else (own_type == "fail" and f in NEEDS_KEY)
+    if type_ == "absent" and has_failed:
+        event["type"], event["observed"] = "fail", None
+        return
+    if not may_override:
+        return
+    event["type"] = "ok" if type_ == "absent" else type_
+    if type_ == "absent":
+        event["value"] = None
+
+
+def omits_value(op: Op) -> bool:
+    """Return whether an event was read from an EDN map without ``:value``."""
+    text = None if op.value is not None or op.ext is None else op.ext.get(MARK)
+    return isinstance(text, str) and not _HAS_VALUE.search(text)
+
+
+def record_of(op: Op) -> dict[str, Any]:
+    """Return an event as the record of a file, with the entries of ``ext`` as fields."""
+    standard = {
+        "index": op.index, "time_ns": None if op.time_ns == -1 else op.time_ns,
+        "process": op.process, "type": op.type, "f": op.f, "key": op.key, "value": op.value,
+        "node": op.node, "error": op.error,
+    }  # fmt: skip
+    record = {name: value for name, value in (op.ext or {}).items() if name != MARK}
+    if op.process == NEMESIS or not omits_value(op):
+        record["value"] = None
+    return record | {name: value for name, value in standard.items() if value is not None}

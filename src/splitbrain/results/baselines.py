@@ -1,0 +1,74 @@
+"""Finds the attempt without faults with which another attempt of a sweep is compared."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from splitbrain.errors import MalformedFile, NewerStore
+from splitbrain.results.attempt_calls import (
+    Call,
+    by_name,
+    calls_of,
+    compare,
+    is_startup_struck,
+    without_startup_polls,
+)
+from splitbrain.results.runs import StoredRun, read_run
+from splitbrain.results.sweeps import SweepRecord, attempt_directory
+from splitbrain.results.text import plural, shorten
+
+Reader = Callable[[Path], StoredRun]
+UNREADABLE: Final = (MalformedFile, NewerStore, OSError)
+_NAMED_MAX, _SHAPE_MAX = 2, 50
+
+
+class Baseline(NamedTuple):
+    number: int
+    calls: Sequence[Call]
+
+
+def baseline_of(
+    record: SweepRecord, directory: Path, calls: Sequence[Call], read: Reader = read_run
+) -> Baseline | None:
+    """Return the last readable recording that has passed, for an attempt with these calls.
+
+    Only some recordings may include the first start of a program. After a fault during startup,
+    the one whose startup has the most different calls is therefore preferred.
+    """
+    candidates = []
+    for attempt in reversed(record.attempts):
+        if attempt.purpose != "recording" or attempt.result != "passed" or attempt.faults:
+            continue
+        try:
+            usual = calls_of(read(attempt_directory(directory, attempt.number)))
+        except UNREADABLE:
+            continue
+        candidates.append(Baseline(attempt.number, usual))
+        if not is_startup_struck(calls):
+            break
+    return max(candidates, key=lambda each: _startup_size(each.calls, calls), default=None)
+
+
+def _startup_size(usual: Sequence[Call], calls: Sequence[Call]) -> int:
+    return len({call.name for call in without_startup_polls(usual, calls) if call.startup})
+
+
+def missing_writes_text(record: SweepRecord, directory: Path, number: int) -> str:
+    """Name the writes that only the attempt without faults has made, or return ""."""
+    try:
+        calls = calls_of(read_run(attempt_directory(directory, number)))
+    except UNREADABLE:
+        return ""
+    baseline = baseline_of(record, directory, calls)
+    if baseline is None:
+        return ""
+    writes = by_name(call for call in compare(calls, baseline.calls).missing if call.writes)
+    names = [f"{a} -> {b} {shorten(shape, _SHAPE_MAX)}" for a, b, shape in writes]
+    if not names:
+        return ""
+    text = ", ".join(names[:_NAMED_MAX])
+    if more := len(names[_NAMED_MAX:]):
+        text += f" and {plural(more, 'more write')}"
+    return f"{text}, which the attempt without faults made"

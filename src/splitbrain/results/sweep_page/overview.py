@@ -1,0 +1,120 @@
+"""The summary of an attempt: the test's requests, the faults, and the differences that they made."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from itertools import groupby
+from typing import Final
+
+import msgspec
+
+from splitbrain.results.attempt_calls import (
+    CLIENT,
+    MISSING,
+    NEW,
+    OTHER_REPLY,
+    REPEATED,
+    Call,
+    CallKey,
+    Comparison,
+    by_name,
+)
+from splitbrain.results.attempts import FAULT_NOUNS, call_result
+
+_FIRST_SCREEN_ROWS, _REQUEST_ROWS = 13, 4
+_REQUESTS: Final = "test's request"
+_NOT_MADE: Final = "not made"
+_GROUP_MAX, _REPLIES_MAX = 300, 6
+
+
+class Line(msgspec.Struct, frozen=True, kw_only=True):
+    """All calls with one name. ``usual`` and ``actual`` list their replies in both attempts."""
+
+    call: Call
+    writes: bool
+    usual: str
+    actual: str
+
+
+class Group(msgspec.Struct, kw_only=True):
+    """Lines under one heading. The first screen has room for ``shown`` of them."""
+
+    heading: str
+    lines: Sequence[Line]
+    total: int
+    shown: int = 0
+
+
+def overview_of(calls: Sequence[Call], comparison: Comparison) -> list[Group]:
+    """Return the groups that have lines. Among the differences, writes come first."""
+    made = [call for call in calls if not call.is_background]
+    struck = [call for call in made if call.fault]
+    lines = _lines(made, comparison.usual)
+    requests = [line for line in lines.values() if line.call.caller == CLIENT]
+    faults = [
+        msgspec.structs.replace(
+            lines[call.key], actual=call_result(msgspec.structs.asdict(call))
+        )
+        for call in struck
+    ]
+    groups = {_REQUESTS: requests, "fault": faults}
+    struck_names = {call.name for call in struck}
+    for mark in (MISSING, REPEATED, NEW, OTHER_REPLY):
+        marked = (call for call, each in comparison.marks.items() if each == mark)
+        groups[mark] = sorted(
+            (lines[key] for key in dict.fromkeys(call.key for call in marked)),
+            key=lambda line: (
+                line.call.name not in struck_names,
+                not line.writes,
+                line.actual != _NOT_MADE,
+            ),
+        )
+    return _share_rows(groups)
+
+
+def background_of(calls: Sequence[Call]) -> list[tuple[Call, int]]:
+    """Count the background calls by their name, the most frequent first."""
+    groups = by_name(call for call in calls if call.is_background).values()
+    return sorted(((group[0], len(group)) for group in groups), key=lambda pair: -pair[1])
+
+
+def _lines(made: Sequence[Call], usual: Sequence[Call]) -> dict[CallKey, Line]:
+    sides: dict[CallKey, tuple[list[Call], list[Call]]] = {}
+    for side, calls in enumerate((made, usual)):
+        for call in calls:
+            sides.setdefault(call.key, ([], []))[side].append(call)
+    return {
+        key: Line(
+            call=(actual or expected)[0],
+            writes=any(call.writes for call in actual + expected),
+            usual=_replies(expected),
+            actual=_replies(actual),
+        )
+        for key, (actual, expected) in sides.items()
+    }
+
+
+def _replies(calls: Sequence[Call]) -> str:
+    replies = (FAULT_NOUNS[call.fault][0] if call.fault else call.reply for call in calls)
+    runs = [(reply, len(list(run))) for reply, run in groupby(replies)]
+    texts = [reply if count == 1 else f"{reply} (\u00d7{count})" for reply, count in runs]
+    if len(texts) > _REPLIES_MAX:
+        return f"{len(calls):,} calls: {', '.join(texts[:_REPLIES_MAX])}, …"
+    return ", ".join(texts) or _NOT_MADE
+
+
+def _share_rows(lines: Mapping[str, Sequence[Line]]) -> list[Group]:
+    """Give each group a row in turn, so that a large one cannot displace the others."""
+    groups = [
+        Group(heading=heading, lines=each[:_GROUP_MAX], total=len(each))
+        for heading, each in lines.items()
+        if each
+    ]
+    for group in groups:
+        if group.heading == _REQUESTS:
+            group.shown = min(group.total, _REQUEST_ROWS)
+    room = _FIRST_SCREEN_ROWS - sum(group.shown for group in groups)
+    for _ in range(room):
+        if waiting := [group for group in groups if group.shown < group.total]:
+            min(waiting, key=lambda group: group.shown).shown += 1
+    return groups

@@ -1,0 +1,138 @@
+"""Each kind of anomaly is a finding, and following it up does not waste the hunt's time."""
+
+import json
+from pathlib import Path
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.campaigns.hunt.chooser import RandomRuns
+from splitbrain.campaigns.hunt.evidence import Evidence
+from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.tasks import Reply, Run, Shrink, ShrinkConfiguration
+from splitbrain.campaigns.shrink.execution import SmallRun
+from splitbrain.campaigns.shrink.plays import Repeat, repeats_of
+from splitbrain.checkers.plays import plays
+from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.commands.hunt import Screen
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.hunts import Cause, Finding
+from splitbrain.runner.catalog import builtin
+from splitbrain.runner.run import run
+from splitbrain.runner.specify import make_spec
+from tests.campaigns.hunt.test_hunt import SMALL, Scripted, hunt, run_with
+
+VANISHED = Anomaly(kind="lost-element", explanation="a", write_outcome="unknown", ops=(1,))
+STALE = Anomaly(kind="stale-element", explanation="b", ops=(2,))
+LOST = Anomaly(kind="lost-element", explanation="c", write_outcome="acknowledged", ops=(3,))
+
+
+class Failing(Scripted):
+    """Fake workers whose runs have the anomalies that ``anomalies_in`` returns for their spec."""
+
+    def __init__(self, anomalies_in, repeats=()):
+        super().__init__({})
+        self.anomalies_in, self.repeats = anomalies_in, repeats
+
+    def start(self, task):
+        self.tasks.append(task)
+        value = run_with(None, task)
+        if anomalies := self.anomalies_in(task.spec):
+            part = Result(verdict="invalid", summary="", anomalies=anomalies)
+            value = replace(value, result=replace(part, anomalies=(), checkers={"set": part}))
+        if isinstance(task, Shrink):
+            value = replace(SMALL, spec=task.spec)
+        elif not isinstance(task, Run):
+            value = SmallRun(shrunk=SMALL, finished=value, test=Path("t"), failed=1, tried=1)
+        kinds = ("lost-write", "stale-read", "vanished-write")
+        evidence = {kind: Evidence(f"about {kind}", (), self.repeats) for kind in kinds}
+        self.reply, self.free = Reply(task.number, value, 1, None, evidence), 0
+
+
+class FirstPass(RandomRuns):
+    """A chooser whose first pass has a given number of runs."""
+
+    def __init__(self, runs):
+        super().__init__(1)
+        self.runs_left = runs
+
+    @property
+    def is_first_pass(self):
+        return self.runs_left > 0
+
+    def choose(self, number, knowledge):
+        self.runs_left -= 1
+        return super().choose(number, knowledge)
+
+
+def test_each_kind_is_a_finding_with_its_own_evidence_and_shrinking(tmp_path, capsys):
+    by_seed = {1: (VANISHED,), 2: (VANISHED, STALE, LOST)}
+    workers = Failing(lambda spec: by_seed.get(spec.seed, ()))
+    result, _ = hunt(tmp_path, workers)
+    Screen(as_json=True).end(Request(directory=tmp_path), result, ())
+    out, err = capsys.readouterr()
+    by_harm = ["lost-write", "stale-read", "vanished-write"]
+    findings = json.loads(out)["findings"]
+    assert [finding["kind_id"] for finding in findings] == by_harm
+    assert [finding["sentence"] for finding in findings] == [f"about {id_}" for id_ in by_harm]
+    assert sorted(by_harm, key=lambda id_: err.index(f"about {id_}")) == by_harm
+    shrunk = [task.kind for task in workers.tasks if isinstance(task, Shrink)]
+    assert shrunk == ["vanished-write", "lost-element", "stale-element"]
+    reruns = [task.spec.seed for task in workers.tasks if isinstance(task, Run) and task.store]
+    assert reruns == [1, 2], "the kinds of one run share its rerun"
+
+
+def test_a_finding_of_an_earlier_version_is_not_duplicated(tmp_path):
+    spec = TestSpec(workload="register", substrate="sim", seed=77)
+    old = Finding(cause=Cause("lost-element", "set", "register"), spec=spec, tried=2, runs=3)
+    record = {"format": 1, "findings": {"minitikv/register/set/lost-element": old}}
+    (tmp_path / "hunt.json").write_bytes(msgspec.json.encode(record))
+    hunt(tmp_path, Failing(lambda _: (VANISHED, STALE)), seconds=2, shrink=False)
+    findings = Records(tmp_path).read().findings.values()
+    runs = {finding.kind: finding.runs for finding in findings}
+    assert runs == {"vanished-write": 6, "stale-element": 3}
+
+
+def test_a_confirmation_falls_back_to_more_plays_and_shrinking_awaits_the_first_pass(tmp_path):
+    spec = TestSpec(workload="register", substrate="local")
+    single = Repeat(replace(spec, seed=-1), 5, "play 3")
+    longer = Repeat(replace(spec, seed=-2), 9, "plays 1 to 3")
+    workers = Failing(lambda spec: (STALE,) * (spec.seed in (1, -2)), (single, single, longer))
+    result, _ = hunt(tmp_path, workers, seconds=80, substrate="local", chooser=FirstPass(3))
+    assert [task.spec.seed for task in workers.tasks[:8]] == [1, -1, -1, -2, 2, 3, -2, 4]
+    assert isinstance(workers.tasks[6], ShrinkConfiguration)
+    (finding,) = result.findings
+    assert finding.spec == longer.spec
+    assert finding.confirmation.startswith("reproduced by repeating only plays 1 to 3")
+
+
+def test_a_long_confirmation_does_not_interrupt_the_first_pass(tmp_path):
+    workers = Failing(lambda spec: (STALE,) * (spec.seed == 1))
+    result, _ = hunt(tmp_path, workers, seconds=20, substrate="local", chooser=FirstPass(99))
+    assert [task.spec.seed for task in workers.tasks] == list(range(1, len(workers.tasks) + 1))
+    assert [finding.tried for finding in result.findings] == [1]
+
+
+def test_a_known_bug_does_not_end_every_run_early(tmp_path):
+    workers = Failing(lambda _: (STALE,))
+    hunt(tmp_path, workers, seconds=9, substrate="local", shrink=False, nemesis=("kill",))
+    ends_early = {task.spec.seed: task.stop_on_anomaly for task in workers.tasks}
+    assert ends_early == {1: True, 2: True, 3: False, 4: False}
+
+
+def test_a_confirmation_repeats_only_the_play_that_failed():
+    settings = {"workload": "register", "on": "sim", "nodes": 3, "seed": 1}
+    settings |= {
+        "sequences": ("fresh-leader", "deposed-leader"),
+        "options": {"sequence-rounds": 2},
+    }
+    first = run(make_spec(settings, builtin()), builtin(), store=None)
+    third = plays(first.history)[2]
+    last_op = [op for op in first.history if op.type == "ok" and op.time_ns <= third.end_ns][-1]
+    anomaly = Anomaly(kind="stale-read", explanation="", ops=(last_op.index,))
+    single, _, longer = repeats_of(first, anomaly, builtin())
+    (again,) = plays(run(single.spec, builtin(), store=None).history)
+    assert (again.sequence, again.variant) == ("fresh-leader", 1)
+    assert longer.spec.sequences == first.spec.sequences
+    assert single.seconds < longer.seconds
