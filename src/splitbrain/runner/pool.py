@@ -265,12 +265,21 @@ def serve(fd: int) -> None:
         if sys.stdout is not None:
             with contextlib.suppress(OSError):
                 sys.stdout.flush()  # plugins may have printed something
-        _parent.send_bytes(pickle.dumps(value))
+        _send(value)
+
+
+def _send(message: object) -> None:
+    """Send a message to the pool, or exit if the pool has closed the connection."""
+    data = pickle.dumps(message)
+    try:
+        _parent.send_bytes(data)
+    except ConnectionError:
+        os._exit(0)
 
 
 def report_status(value: Any) -> None:
     """Send the current task's status to the pool. See ``WorkerPool.status``."""
-    _parent.send_bytes(pickle.dumps(_Status(value)))
+    _send(_Status(value))
 
 
 @cache
