@@ -586,6 +586,7 @@ class _Driver:
     def record_step(self, value: Mapping[str, Any]) -> None:
         self._step = ": ".join(filter(None, (value["sequence"], value.get("text"))))
         self._record_event(SEQUENCE_STEP, value)
+        self._recorder.flush()  # the step's first operation may crash a native driver
 
     # --- running one generator ----------------------------------------------------------------
 

@@ -9,7 +9,10 @@ import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, execution
+from splitbrain.campaigns.hunt.chooser import Choice
 from splitbrain.campaigns.hunt.configurations import Target
+from splitbrain.campaigns.hunt.goals import Smoke
+from splitbrain.campaigns.hunt.tasks import Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.results.hunt_text import CLIENT_CRASHED
 from splitbrain.results.runs import read_run
@@ -193,3 +196,26 @@ def test_ctrl_c_ends_a_hunt_whose_client_is_blocked(tool):
     assert child.returncode == 1, err
     assert "garbage-read" in json.loads(out)["findings"][0]["kinds"]
     assert "not in the fault model of own-service: power" in err
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("lies", [False, True])
+def test_a_crash_on_a_shared_cluster_keeps_the_verdict_of_the_first_run(lies, tmp_path):
+    path = plugin(tmp_path, lies=lies)
+    with Path(path).open("a") as file:
+        file.write("Client.cas = lambda *_: ctypes.string_at(0)\n")
+    settings = {"system": "own-service", "load": (path,), "on": "local", "nodes": 1}
+    catalogs = Catalogs()
+    first, later = (
+        Target(
+            [name], {**settings, "nemesis": "none", "rate": 100.0}, catalogs.of((path,))
+        ).configuration(Choice(seed, goal=Smoke(name)))
+        for seed, name in enumerate(["register", "cas-register"])
+    )
+    with cluster_workers.ClusterWorkers(1) as workers:
+        workers.start(Run(1, first, str(tmp_path / "runs"), later=(later,)))
+        while not (replies := workers.replies(0.2)):
+            pass
+    (reply,) = replies
+    assert reply.value.invalid if lies else reply.value.valid
+    assert bool(reply.client_crash) != lies  # nothing runs after a failure

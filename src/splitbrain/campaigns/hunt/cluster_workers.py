@@ -221,8 +221,10 @@ class ClusterWorkers:
         if error.error == ClientCrash.__name__:
             # The observation of the check lets the plan requeue what the run did not reach.
             error = msgspec.structs.replace(error, directory=job.heartbeat.directory)
+            # A valid history has ended, so the crash came later, as in the next run on its cluster.
+            has_verdict = is_failure or (isinstance(result, RunResult) and result.valid)
             return msgspec.structs.replace(
-                checked, value=result if is_failure else error, client_crash=error.sentence
+                checked, value=result if has_verdict else error, client_crash=error.sentence
             )
         if not is_failure:
             return broken

@@ -97,8 +97,12 @@ def _completions(run: StoredRun) -> list[Op]:
 
 
 def _injected(run: StoredRun) -> tuple[str, ...]:
-    bands = fault_bands(run.history)
-    return tuple(it.fault for it in bands if not it.missed and effect_of(it) != "denied")
+    """Return the faults whose start completed, and was not shown to have had no effect."""
+    return tuple(
+        band.fault
+        for band in fault_bands(run.history)
+        if "proof" in band.value and not band.missed and effect_of(band) != "denied"
+    )
 
 
 def _obstacle(completions: Sequence[Op], events: Iterable[Mapping[str, Any]]) -> str:
