@@ -19,6 +19,7 @@ from splitbrain.campaigns.hunt.first_pass import PLAYS_PER_RUN, Batch, first_pas
 from splitbrain.campaigns.hunt.goals import Composed, Faults, Goal, Sequences
 from splitbrain.campaigns.hunt.inventory import Inventory
 from splitbrain.campaigns.hunt.observations import Observation
+from splitbrain.campaigns.hunt.probing import COMPOSED_SHARE
 from splitbrain.campaigns.hunt.time_share import TimeShare
 from splitbrain.checkers.plays import CUT_SHORT, NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
@@ -28,7 +29,6 @@ from splitbrain.results.hunts import SequenceTally
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
-_COMPOSED_SHARE = 1 / 3
 _HEAD_START_SHARE, _HEAD_START_MAX_S = 1 / 3, 180.0
 """The first pass has this part of the hunt to itself. Composed faults then catch up."""
 _BREADTH_CLUSTERS = 3
@@ -77,7 +77,7 @@ class Plan:
         self._variants: Counter[str] = Counter()
         """The next variant of each sequence, counting the runs that have not finished."""
         self._is_random_turn = True
-        self._composed = TimeShare(_COMPOSED_SHARE)
+        self._composed = TimeShare(COMPOSED_SHARE)
         self._has_composed = False
         self._durations_s: deque[float] = deque(maxlen=_RECENT_BATCHES)
 
@@ -131,7 +131,7 @@ class Plan:
         remaining_s = self._end_s - self._clock()
         if math.isinf(remaining_s) or not self._inventory.has_composed_faults:
             return remaining_s, remaining_s
-        due_s = (1 - _COMPOSED_SHARE) * self._composed.deficit_s + _COMPOSED_SHARE * remaining_s
+        due_s = (1 - COMPOSED_SHARE) * self._composed.deficit_s + COMPOSED_SHARE * remaining_s
         composed_s = min(remaining_s, max(0.0, due_s))
         return composed_s, remaining_s - composed_s
 

@@ -18,15 +18,15 @@ from splitbrain.campaigns.hunt.chooser import SEEDS, Choice
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.campaigns.hunt.goals import FullLoad, Goal, Sequences, Smoke
 from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.probing import COMPOSED, PLAYS_PER_RUN
+from splitbrain.campaigns.hunt.probing import COMPOSED, COMPOSED_SHARE, PLAYS_PER_RUN
 from splitbrain.campaigns.hunt.simulated_scope import SimulatedScope
+from splitbrain.campaigns.hunt.time_share import TimeShare
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.results.hunts import SequenceTally
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
-_COMPOSED_SHARE = 1 / 3
 _SEQUENCES_SHARE = 1 / 8
 """Until each sequence has been played, they take this share from the random runs."""
 _SEQUENCES_PER_RUN = 3
@@ -48,7 +48,6 @@ class _Track:
         self.first_pass = deque(first_pass)
         self.later = later
         self.runs = 0
-        self.processor_s = 0.0
 
 
 class SimulatedPlan:
@@ -62,6 +61,10 @@ class SimulatedPlan:
         self._composed = _Track("composed faults")
         if cluster := scope.sequences.get(COMPOSED):
             self._composed.later = Sequences(cluster.workload, (COMPOSED,), PLAYS_PER_RUN)
+        self._shares = {
+            self._composed: TimeShare(COMPOSED_SHARE),
+            self._sequences: TimeShare(_SEQUENCES_SHARE),
+        }
         self._unfinished: dict[int, _Track] = {}
         """The track of each unfinished run, by seed."""
         self.skipped: Mapping[str, str] = {}
@@ -73,7 +76,7 @@ class SimulatedPlan:
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
         track = self._due_track()
         track.runs += 1
-        track.processor_s += _RUN_CPU_S
+        self._charge(track, _RUN_CPU_S)
         seed = self._random.stream(track.name, track.runs).randrange(SEEDS)
         self._unfinished[seed] = track
         goal = track.first_pass.popleft() if track.first_pass else track.later
@@ -85,13 +88,15 @@ class SimulatedPlan:
         return Choice(seed, goal=goal, step="each workload" if is_first_run else track.name)
 
     def _due_track(self) -> _Track:
-        composed, sequences = self._composed, self._sequences
-        total_s = composed.processor_s + sequences.processor_s + self._random_runs.processor_s
-        if composed.later is not None and composed.processor_s < _COMPOSED_SHARE * total_s:
-            return composed
-        if sequences.first_pass and sequences.processor_s < _SEQUENCES_SHARE * total_s:
-            return sequences
+        for track, share in self._shares.items():
+            has_goals = bool(track.first_pass) or track.later is not None
+            if has_goals and share.deficit_s > 0:
+                return track
         return self._random_runs
+
+    def _charge(self, track: _Track, processor_s: float) -> None:
+        for owner, share in self._shares.items():
+            share.add(processor_s, is_own=owner is track)
 
     def learn(
         self,
@@ -101,7 +106,7 @@ class SimulatedPlan:
         processor_s: float,
     ) -> None:
         if track := self._unfinished.pop(spec.seed, None):
-            track.processor_s += processor_s - _RUN_CPU_S
+            self._charge(track, processor_s - _RUN_CPU_S)
 
 
 def _workload_goals(scope: SimulatedScope) -> Iterator[Goal]:
