@@ -54,6 +54,32 @@ def test_one_fault_is_enough_and_stops_only_a_minority(monkeypatch, fault):
     assert {band.fault for band in fault_bands(result.history)} == {fault}
 
 
+@pytest.mark.parametrize(
+    "sequences", [(), ("composed-faults", "rotating-quorums", "divided-writes")]
+)
+def test_a_limit_on_partitions_always_leaves_a_majority_connected(monkeypatch, sequences):
+    model = dict.fromkeys((sb.Fault.PARTITION, sb.Fault.DELAY), sb.Limit(nodes="minority"))
+    monkeypatch.setattr(MinitikvSystem, "faults", sb.FaultModel(model))
+    if sequences:
+        result = play(sequences, nodes=4)
+    else:
+        settings = {"nemesis_interval": 0.5, "time_limit": 25, "rate": 5, "results_dir": None}
+        result = sb.run(
+            "register", on="sim", nemesis="partition,delay", nodes=4, seed=1, **settings
+        )
+    assert not any(record.problem for record in plays(result.history))
+    bands = fault_bands(result.history)
+    assert all(len(band.value["targets"]) == 1 for band in bands if band.fault == "delay")
+    partitions = [band for band in bands if band.fault == "partition"]
+    assert len(partitions) > 5
+    for band in partitions:
+        active = [
+            other for other in partitions if other.begin_ns <= band.begin_ns < other.end_ns
+        ]
+        links = [set(link) for other in active for link in other.value["parameters"]["cut"]]
+        assert not links or set.intersection(*links)  # one node is an end of every cut link
+
+
 def test_no_leader_is_named_if_the_system_reports_none(monkeypatch):
     async def no_primaries(_):
         return ()

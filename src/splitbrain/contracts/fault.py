@@ -66,6 +66,9 @@ BETWEEN_NODES = frozenset(
 """Faults that affect the links between nodes."""
 
 
+STOPPING_FAULTS = frozenset({Fault.KILL, Fault.POWER, Fault.PAUSE, Fault.OOM})
+"""Faults that take a node down."""
+
 DISK_FAULTS = frozenset({Fault.DISK_SLOW, Fault.DISK_ERROR, Fault.DISK_FULL})
 """Faults that affect a node's disk. Power loss is excluded: it affects the whole node."""
 
@@ -161,11 +164,14 @@ class Limit(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def minority_kinds(fault_model: Mapping[Fault, Limit]) -> frozenset[Fault]:
-    """Return the faults that take nodes down, and that a system withstands only on a minority."""
-    kinds = (Fault.KILL, Fault.POWER, Fault.PAUSE, Fault.OOM)
-    return frozenset(
-        kind for kind in kinds if fault_model.get(kind, Limit()).nodes == "minority"
-    )
+    """Return the faults that a schedule must confine to a minority of the nodes.
+
+    Faults that corrupt data files are omitted, because they confine themselves.
+    """
+    kinds = {kind for kind, limit in fault_model.items() if limit.nodes == "minority"}
+    if Fault.ONE_WAY in kinds:  # a one-way cut is a shape of the partition fault
+        kinds.add(Fault.PARTITION)
+    return frozenset(kinds - DATA_FAULTS)
 
 
 class Injection(msgspec.Struct):

@@ -47,7 +47,7 @@ from splitbrain.harness.generator.lift import DONE
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultInjector, checked_draw
 from splitbrain.nemesis.events import RESTART, Event
-from splitbrain.nemesis.faults.partition import PartitionOptions
+from splitbrain.nemesis.faults.partition import MINORITY_SHAPES, PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.targets import ROLES
 
@@ -227,6 +227,15 @@ class PlannedFault(msgspec.Struct, frozen=True):
     may_retarget: bool = False
 
 
+def _confined_to_minority(draft: Injection) -> Injection:
+    if {"majority", "all"} & {*draft.targets}:
+        return replace(draft, targets=("minority",))
+    shape = draft.parameters.get("shape")
+    if draft.fault == "partition" and shape and shape not in MINORITY_SHAPES:
+        return replace(draft, parameters={**draft.parameters, "shape": "leader-in-minority"})
+    return draft
+
+
 class TurnPlan:
     """An infinite list of faults, each of which is drawn on first use.
 
@@ -293,8 +302,8 @@ class TurnPlan:
     ) -> PlannedFault:
         """Apply the user's options to a fault that was drawn in the given round."""
         draft, overrides = fault.draft, self._overrides
-        if overrides.limits(injector) and {"majority", "all"} & {*draft.targets}:
-            draft = replace(draft, targets=("minority",))
+        if overrides.limits(injector):
+            draft = _confined_to_minority(draft)
         if overrides.targets and draft.targets and can_retarget(draft, injector):
             target = self._choose_in_turn(
                 "targets", overrides.targets, fault.package, round_number

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.fault import STOPPING_FAULTS, Fault, minority_kinds
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName, Unsupported
@@ -24,6 +24,9 @@ from splitbrain.runner.sequences import (
     sequence_named,
     why_unsuitable,
 )
+
+_CONFINED = STOPPING_FAULTS | {Fault.PARTITION, Fault.ONE_WAY}
+"""The faults that a play can confine to a minority of the nodes."""
 
 
 class SequenceSupport:
@@ -53,6 +56,8 @@ class SequenceSupport:
         kinds = {
             kind for kind, limit in system.faults(spec).kinds.items() if limit.size is None
         }
+        self._unconfined = minority_kinds(system.faults(spec).kinds) - _CONFINED
+        kinds -= self._unconfined
         for service in services_of(system, spec):
             if service.is_entry:  # bundled sequences strike the nodes that clients use
                 kinds &= service.model.keys()
@@ -115,6 +120,8 @@ class SequenceSupport:
             )
             if kind and kind in model and model[kind].size is not None:
                 return f"which {spec.system} withstands only up to a certain size"
+            if kind in self._unconfined:
+                return f"which {spec.system} withstands only on a minority of its nodes"
             if kind and kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
             if fault and (reason := why_missing(fault, spec, self._system)):

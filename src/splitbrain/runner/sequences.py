@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Mapping
 
 from splitbrain.contracts.capabilities import client_nodes_of
-from splitbrain.contracts.fault import Fault, minority_kinds
+from splitbrain.contracts.fault import STOPPING_FAULTS, Fault, minority_kinds
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
@@ -74,9 +74,8 @@ def why_unsuitable(
     if len(client_nodes_of(system, spec)) < sequence.min_nodes:
         where = " in the stack's entry" if services_of(system, spec) else ""
         return f"it needs at least {sequence.min_nodes} nodes{where}"
-    if sequence.stops_majority and minority_kinds(system.faults(spec).kinds).intersection(
-        faults
-    ):
+    limited = minority_kinds(system.faults(spec).kinds) & STOPPING_FAULTS
+    if sequence.stops_majority and limited.intersection(faults):
         return (
             f"it stops a majority of the nodes, which {spec.system} does not claim to withstand"
         )

@@ -273,6 +273,7 @@ class Draws:
         if (
             shapes
             and "partition" in spec.nemesis
+            and Fault.PARTITION not in minority_kinds(system.faults(spec).kinds)
             and not why_unused_shapes(spec, services_of(system, spec), shapes.split(","))
         ):
             options |= PartitionOptions.named(shapes=shapes)

@@ -11,6 +11,7 @@ collected at the stop: messages were sent over the link, and none arrived.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -35,6 +36,25 @@ def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool 
     if both_ways:
         pairs += [(j, i) for i in group for j in others]
     return tuple(pairs)
+
+
+def affects_only_minority(cut: Cut, nodes: Sequence[str]) -> bool:
+    """Whether a majority of the nodes keeps all links among its members.
+
+    The node with the most cut links is set aside first. That is exact for isolated groups, and may
+    return False for an irregular cut that does leave such a majority.
+
+    >>> affects_only_minority(cut_between("ab", "cde"), "abcde")
+    True
+    >>> affects_only_minority(cut_between("ab", "cd"), "abcd")
+    False
+    """
+    links = [(i, j) for i, j in cut if i in nodes and j in nodes]
+    for _ in range(max(1, (len(nodes) - 1) // 2)):
+        degrees = Counter(end for link in links for end in link)
+        affected = max(nodes, key=degrees.__getitem__)
+        links = [link for link in links if affected not in link]
+    return not links
 
 
 def halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
@@ -133,6 +153,8 @@ SHAPES: Mapping[str, Shaper] = {
 """The named shapes. Use the ``cut`` or ``grudge`` parameter to specify any other partition."""
 
 ONE_WAY_SHAPES = frozenset({"one-way-in", "one-way-out"})
+MINORITY_SHAPES = ONE_WAY_SHAPES | {"isolate-one", "isolate-leader", "leader-in-minority"}
+"""The shapes that affect only a minority, in a cluster of any size."""
 FOUR_NODE_SHAPES = frozenset({"bridge", "majorities-ring"})
 """The shapes that need at least four nodes."""
 

@@ -11,6 +11,7 @@ from splitbrain.nemesis.sequences.compositions import (
     Composition,
     Lag,
     Outage,
+    Side,
     Strike,
     draw_composition,
 )
@@ -19,7 +20,7 @@ from splitbrain.nemesis.sequences.faults import Started
 from splitbrain.nemesis.sequences.play import Play
 
 _ELECTION_MIN_T: Final = 0.7
-"""No election ends sooner after a fault. Until then, a deposed leader may still be reported."""
+"""Followers that have just heard from their leader do not elect another one sooner."""
 _UNLIKELY_T: Final = 2.2
 """The wait for something that a correct system does not do, such as an election in a minority."""
 _POLL_T, _URGENT_POLL_T = 0.12, 0.045
@@ -29,8 +30,14 @@ _STRIKING_T: Final = 12.0
 """Further strikes begin only within this time, so that a play stays short on a slow system."""
 _IDLE_LAG_T: Final = 1.0
 _CATCH_UP_T: Final = 0.6
+_SETTLE_T: Final = 0.3
+"""Within this time, a heartbeat has informed the followers of the latest commit."""
+_COMPACTION_T: Final = 0.04
+_TRANSFER_TIMEOUT_T: Final = 1.4
+"""By this time, a leader has abandoned a transfer and resumed its work."""
 _LATE_REPLIES_T: Final = (0.8, 0.95, 1.2)
 _LATE_SHARE: Final = 0.15
+_LEADER_DEPARTS_SHARE: Final = 0.1
 _READS: Final = 4
 _AUDIT_READS: Final = 6
 _SUSPECTS_MAX: Final = 2
@@ -55,6 +62,8 @@ class _Performance:
         self._leader = self._former_leader = play.random.choice(play.nodes)
         self._is_electing = self._is_transferring = False
         self._expects_successor = True
+        self._successor = ""
+        """The target of the latest transfer."""
         self._companions: list[str] = []
         """The nodes that leave the majority with the leader, in order of preference."""
         self._out: list[str] = []
@@ -125,18 +134,24 @@ class _Performance:
             await self._probe_sides(1, has_leader=True)
 
     async def _begin_transition(self) -> None:
-        """Start a planned transition. A failover or a restart begins with the first strike."""
-        play, transition = self._play, self._composition.transition
+        """Start a catch-up or a membership change. The others begin with the first strike."""
+        transition = self._composition.transition
         if transition == "catch-up":
             await self._end_outage()
-        elif transition == "transfer":
-            successor = play.random.choice(self._out or play.others(self._leader))
-            await self._end_outage()
-            self._companions = play.others(self._leader, successor)
-            play.launch("transfer", to=successor)
-            self._is_transferring = True
         elif transition == "membership":
             self._change_members()
+
+    async def _prepare_transfer(self, strike: Strike) -> None:
+        """Choose the successor. A lagging node is preferred if it has time to catch up."""
+        play = self._play
+        followers = play.others(self._leader)
+        lagging = [node for node in followers if node in self._out]
+        current = [node for node in followers if node not in self._out]
+        preferred = lagging if strike.delay else current
+        self._successor = play.random.choice(preferred or followers)
+        await self._end_outage()
+        self._companions = play.others(self._leader, self._successor)
+        self._is_transferring = strike.target != "successor"
 
     def _change_members(self) -> None:
         """Start a change. The next strike leaves the leader with the new members, or with the old."""
@@ -146,11 +161,15 @@ class _Performance:
             return
         followers = play.random.shuffled(play.others(self._leader))
         nodes = [self._leader, *followers]
-        if play.random.random() < 0.2:
+        if play.random.random() < _LEADER_DEPARTS_SHARE:
             nodes.reverse()
-        count = play.random.choice((*range(2, len(nodes)), len(nodes) // 2 + 1))
+        count = len(nodes) // 2 + 1
+        if self._composition.strikes[0].side == "half":
+            count = play.random.choice((2, count))
+            self._companions = followers
+        else:
+            self._companions = followers[::-1]
         play.launch("membership", voters=sorted(nodes[:count]))
-        self._companions = play.random.choice((followers, followers[::-1]))
 
     # --- strikes ----------------------------------------------------------------------------------
 
@@ -159,30 +178,66 @@ class _Performance:
         has_leader = False
         if strike.anchor != "start":
             has_leader = await self._await_leader(is_urgent=strike.anchor == "leader")
+        if strike.transfers:
+            await self._prepare_transfer(strike)
         leaving = self._choose_leaving(strike)
         shared = play.others(leaving, self._out) if strike.restarts else []
-        if strike.target == "nobody" and self._returned:
+        if strike.target == "none" and self._returned:
             shared = self._returned
         if strike.anchor == "acknowledgment" and strike.probe_writes:
             await self._probe_sides(strike.probe_writes, has_leader)
-        slow_disks = self._slow_disks(shared, strike.sync) if strike.sync and shared else None
+        slow_disks = None
+        if strike.sync and shared and not strike.compacts:
+            slow_disks = self._slow_disks(shared, strike.sync)
+        await self._lead_up_to(strike, has_leader)
+        await self._replace_outage(leaving, strike.outage, shared)
+        await self._follow_up(strike)
+        await play.heal(slow_disks)
+
+    async def _lead_up_to(self, strike: Strike, has_leader: bool) -> None:
+        """Start the work that a strike interrupts, and wait until the strike is due."""
+        play = self._play
         if strike.anchor == "acknowledgment" and has_leader:
             await play.probe(1, self._majority_side(), of="writes", within=_UNLIKELY_T)
         elif strike.delay:
+            if strike.transfers:
+                play.launch("transfer", to=self._successor)
             await play.send(2, self._majority_side(), of="reads")
             await play.send(strike.writes_before, self._majority_side(), of="writes")
             await play.sleep(strike.delay)
-        await self._replace_outage(leaving, strike.outage, shared)
-        deposed = [node for node in leaving if node == self._leader]
-        await play.send(strike.writes_after, self._running(deposed), of="writes")
-        await play.heal(slow_disks)
+        if strike.compacts:
+            await self._compact(is_settled=strike.anchor == "acknowledgment")
+
+    async def _follow_up(self, strike: Strike) -> None:
+        """Give the nodes that have just left the majority an opportunity to act on their own."""
+        play = self._play
+        if strike.transfers and not strike.delay:
+            play.launch("transfer", to=self._successor)
+            if strike.target == "successor":
+                await play.sleep(_TRANSFER_TIMEOUT_T)
+        elif self._leader in self._out:
+            await play.send(strike.writes_after, self._running([self._leader]), of="writes")
+        elif strike.lingers and not (self._crashed or self._pauses):
+            may_elect = len(self._out) > 1 or strike.outage == "restart-isolated"
+            if may_elect:
+                await play.sleep(_UNLIKELY_T)
+
+    async def _compact(self, *, is_settled: bool) -> None:
+        """Compact the majority's logs. If they may settle first, the snapshots hold every entry."""
+        play = self._play
+        if is_settled:
+            await play.sleep(_SETTLE_T)
+        play.launch("compact", play.others(self._out))
+        await play.sleep(_COMPACTION_T)
 
     def _choose_leaving(self, strike: Strike) -> list[str]:
         """Choose among the nodes that the previous strike spared."""
         play = self._play
         spared = play.random.shuffled(play.others(self._out))
-        if strike.target == "nobody":
+        if strike.target == "none":
             return []
+        if strike.target == "successor":
+            return [self._successor]
         followers = [
             node
             for node in dict.fromkeys((*self._companions, *spared))
@@ -193,9 +248,15 @@ class _Performance:
             followers.insert(0, self._leader)
         return followers[: self._side_size(strike.side)]
 
-    def _side_size(self, side: str) -> int:
+    def _side_size(self, side: Side) -> int:
         count = len(self._play.nodes)
-        return {"one": 1, "minority": max(1, (count - 1) // 2), "half": count // 2}[side]
+        sizes = {
+            "one": 1,
+            "minority": (count - 1) // 2,
+            "half": count // 2,
+            "larger half": (count + 1) // 2,
+        }
+        return max(1, sizes[side])
 
     async def _replace_outage(
         self, leaving: Sequence[str], outage: Outage, restarting: Sequence[str] = ()
@@ -203,17 +264,27 @@ class _Performance:
         """Take nodes out of the majority and restart others, and then let the previous ones back."""
         play = self._play
         leaving, outage = await self._within_fault_model(leaving, outage)
+        if outage not in ("crash", "pause") and not play.may_isolate(leaving):
+            await play.heal(None, *self._cuts)
+            leaving = leaving[: self._side_size("minority")]
         returning, ending, crashed = self._out, [*self._cuts, *self._pauses], self._crashed
         self._out, self._cuts, self._pauses, self._crashed = list(leaving), [], [], []
         if leaving:
             await self._begin_outage(leaving, outage, returning)
+        if outage == "restart-isolated":
+            restarting = [*leaving, *restarting]
         restarted = await self._restart(restarting)
         if crashed:
             await play.restart(crashed)
         await play.heal(None, *ending)
         self._returned = returning
         self._suspects = list(dict.fromkeys((*leaving, *restarted, *self._suspects)))
+        # On fast links, a node that has returned or restarted may be elected while the old leader
+        # still holds a lease, so the search for it must begin at once.
+        may_be_early = bool(returning or restarted) and not self._composition.hop
         self._is_electing |= self._leader in (*leaving, *restarted)
+        if may_be_early and self._leader in leaving:
+            self._is_electing = False
         self._expects_successor = outage != "bridge" and 2 * len(leaving) < len(play.nodes)
 
     async def _end_outage(self) -> None:
@@ -246,7 +317,7 @@ class _Performance:
             delay = play.random.choice(_LATE_REPLIES_T)
             self._cuts.append(await play.slow_links(delay, to=nodes))
             await play.send(2, nodes, of="reads")
-        if outage in ("isolate", "pause-isolated"):
+        if outage in ("isolate", "pause-isolated", "restart-isolated"):
             self._cuts.append(await play.isolate(nodes))
         elif outage in ("mute", "late-replies"):
             self._cuts.append(await play.cut(nodes, others, both_ways=False))
@@ -290,9 +361,8 @@ class _Performance:
             await play.sleep(_ELECTION_MIN_T)
         besides = [*self._out, self._leader] if self._is_transferring else self._out
         is_likely = self._expects_successor and not self._is_transferring
-        is_likely &= (
-            self._composition.transition != "membership"
-        )  # the majority may have changed
+        if self._composition.transition == "membership":  # the majority may have changed
+            is_likely = False
         leader = await play.find_leader(
             besides=besides,
             within=None if is_likely else _UNLIKELY_T,
@@ -319,7 +389,9 @@ class _Performance:
         others = self._running(play.others(side))
         deposed = [node for node in others if node == self._former_leader]
         await play.send(_READS, deposed, of="reads")
-        await play.send(2, [node for node in others if node not in deposed], of="reads")
+        for node in others:
+            if node not in deposed:
+                await play.send(2 if node in self._out else 1, node, of="reads")
 
     async def _read_suspects(self) -> None:
         """Read the data of the nodes that were out, before any write can repair it."""

@@ -11,9 +11,10 @@ import msgspec
 
 from splitbrain.checkers.bands import reaches_no_majority
 from splitbrain.contracts.director import Controls
-from splitbrain.contracts.fault import Injection, minority_kinds
+from splitbrain.contracts.fault import Cut, Fault, Injection, minority_kinds
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultContext, FaultInjector, Urgent, checked_draw, down
+from splitbrain.nemesis.faults.partition import affects_only_minority
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequences.definition import Abandoned
@@ -77,9 +78,12 @@ class SequenceFaults:
 
     def is_available(self, node: str) -> bool:
         """Whether a node is running, and not cut off from the majority."""
-        cut = [link for it in self.active for link in it.injection.parameters.get("cut", ())]
-        is_cut_off = reaches_no_majority(node, cut, self._run.client_nodes)
+        is_cut_off = reaches_no_majority(node, self._active_cut(), self._run.client_nodes)
         return not is_cut_off and not down(self._run, node)
+
+    def _active_cut(self) -> Cut:
+        cuts = (fault.injection.parameters.get("cut", ()) for fault in self.active)
+        return tuple(itertools.chain.from_iterable(cuts))
 
     def draw(self, name: str) -> Injection:
         stream = self._run.random.stream("sequence-draws", next(self._numbers))
@@ -113,15 +117,24 @@ class SequenceFaults:
                 held.update(started.injection.targets)
         return 2 * len(held) < len(self._run.client_nodes)
 
+    def may_cut(self, cut: Cut) -> bool:
+        """Whether the fault model allows cutting these links, besides those that are cut."""
+        if Fault.PARTITION not in minority_kinds(self._run.limits):
+            return True
+        return affects_only_minority((*self._active_cut(), *cut), self._run.client_nodes)
+
     def _check_fault_model(self, injection: Injection) -> None:
         run, fault = self._run, self.injectors[injection.fault]
         for node in self.context.system.spared_nodes(run.spec):
             if node in injection.targets:
                 raise Abandoned(f"the service of {node} has faults=False")
-        if not self.may_stop(injection.fault, injection.targets):
+        cut = injection.parameters.get("cut", ())
+        is_allowed = (
+            self.may_cut(cut) if cut else self.may_stop(injection.fault, injection.targets)
+        )
+        if not is_allowed:
             raise Abandoned(f"the fault model allows {fault.name} only on a minority")
         if fault.kind and RotationOptions.of(run.spec).targets:
-            cut = injection.parameters.get("cut", ())
             for leader in self.leaders:
                 if leader in injection.targets or reaches_no_majority(
                     leader, cut, run.client_nodes

@@ -45,6 +45,8 @@ async def rotating_quorums(play: Play) -> None:
     for part in play.pick(["second minority"], ["second minority", "third minority"]):
         returning, previous_cut = isolated, cut
         isolated = play.minority(part, besides=returning)
+        if not play.may_isolate(isolated):
+            await play.heal(previous_cut)
         cut = await play.isolate(isolated)
         await play.heal(previous_cut)
         await play.probe(_READS, returning, of="reads")
@@ -56,6 +58,8 @@ async def rotating_quorums(play: Play) -> None:
 async def divided_writes(play: Play) -> None:
     """Splits the cluster in half, and writes and reads on both sides before and after the heal."""
     half = sorted(play.random.sample(play.nodes, len(play.nodes) // 2))
+    if not play.may_isolate(half):
+        half.pop()
     sides = half, play.others(half)
     cut = await play.isolate(half)
     for _ in range(play.pick(2, 4)):

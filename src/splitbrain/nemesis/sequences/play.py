@@ -129,6 +129,11 @@ class Play:
             self._faults.may_stop(name, names) for name in self._usable(fault)
         )
 
+    def may_isolate(self, *nodes: Nodes) -> bool:
+        """Whether the fault model allows isolating the nodes, besides the active partitions."""
+        names = self._names(nodes)
+        return self._faults.may_cut(cut_between(names, self.others(names)))
+
     @property
     def reports_leader(self) -> bool:
         """Whether the system reports one leader for all of its data."""
