@@ -69,6 +69,10 @@ KINDS = {
         "lost-write", "write 2, read 2, write 1, write 2, read 1, read 1"
     ),
     "a cas succeeds on an overwritten value": ("lost-write", "write 1, write 2, cas 1>5"),
+    "an unacknowledged write was read before the lost one": (
+        "lost-write", "write 1, write? 2, read 2, write 3, read 1, read 1"
+    ),
+    "a failed cas would have kept the value": ("garbage-read", "write 2, cas! 1>1, cas 1>3"),
     "phantom": ("garbage-read", "write 1, read 77"),
     "observed by a failed cas": ("garbage-read", "write 1, cas! 5>6 saw=8"),
     "failed": ("failed-write-visible", "write! 1, read 1"),
@@ -160,6 +164,12 @@ def test_valid_result_lists_the_indeterminate_operations_it_needs():
 )
 def test_semantics_of_the_register_models(script, model, verdict):
     assert check(script, model).verdict == verdict
+
+
+def test_the_first_of_several_stale_reads_is_shown():
+    history = scripted("write 1, write? 2, read 2, read 1, read 1, read 1")
+    (anomaly,) = LinearizableChecker("register").check(history, {}, Budget(5)).anomalies
+    assert anomaly.detected_at == 7
 
 
 def keys_of(*scripts):

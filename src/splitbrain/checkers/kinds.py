@@ -130,6 +130,7 @@ _IDS: Final = {name: id_ for id_, names in _SYNONYMS.items() for name in names}
 _ORDER_SUFFIXES: Final = ("-process", "-realtime")
 _MISSES: Final = frozenset(
     {LOST_WRITE, "lost-element", "missing-element", "stale-element", "stale-read"}
+    | {"G-single-realtime", "G-single-process"}
 )
 
 _SYMPTOMS: Final = frozenset({

@@ -139,6 +139,8 @@ class _Key:
             if invoke.index >= before:
                 break
             action = self.model.action(invoke, None)
+            if action == ("cas", value, value):  # it could not have introduced the value
+                continue
             if action is not None and action[-1] == value:
                 failed = invoke
         return failed
@@ -299,7 +301,8 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     is_reused = any(call.action[1] == new_value for call in key.observations)
     never_read = f"no {'later read' if is_reused else 'read ever'} returned {show(new_value)}"
     text = f"{_overwritten_text(observer, newest, model)}, and {never_read}. {_causes_text(observer)}"
-    if not overwrite.newer_reads and _is_lost(observer, overwrite, key):
+    may_be_replaced = any(read.end > newest.begin for read in overwrite.newer_reads)
+    if not may_be_replaced and _is_lost(observer, overwrite, key):
         steps = (
             _acknowledged_step(newest, model),
             call_step(observer, model, f"; {never_read}"),

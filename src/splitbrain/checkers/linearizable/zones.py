@@ -88,14 +88,29 @@ def check_zones(calls: Calls, model: Model) -> Outcome:
     """Decide calls for which ``zones_apply`` is true."""
     clusters, orphan = _clusters(calls, model)
     blamed = {orphan.number} if orphan is not None else _read_before_write(clusters)
-    if not blamed:
-        blamed = {number for cluster in conflict(clusters) for number in cluster.witnesses()}
+    if not blamed and (pair := conflict(clusters)):
+        for cluster, other in (pair, pair[::-1]):
+            blamed.update(_until_conflict(cluster, other, calls, model).witnesses())
     if blamed:
         return Outcome(
             verdict=INVALID, engine="zones", blamed=tuple(sorted(blamed)), explored=len(calls)
         )
     needed = sorted(c.write.number for c in clusters if c.write is not None and c.write.crashed)
     return Outcome(verdict=VALID, engine="zones", needed=tuple(needed), explored=len(calls))
+
+
+def _until_conflict(cluster: Cluster, other: Cluster, calls: Calls, model: Model) -> Cluster:
+    """End a cluster at its first call that must follow ``other``.
+
+    A stale value may be read many times. The first of those reads is the closest to the cause.
+    """
+    value = model.init() if cluster.write is None else cluster.write.action[1]
+    members = (
+        call for call in calls if call is cluster.write or call.action == ("read", value)
+    )
+    later = (call for call in members if call.begin > other.finish)
+    first = min(later, key=lambda call: call.end, default=cluster.last_begun)
+    return msgspec.structs.replace(cluster, last_begun=first)
 
 
 def zones_order(calls: Calls, model: Model) -> tuple[int, ...]:
