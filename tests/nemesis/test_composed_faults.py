@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from itertools import pairwise
+
 import pytest
 
 import splitbrain as sb
@@ -78,6 +80,29 @@ def test_a_limit_on_partitions_always_leaves_a_majority_connected(monkeypatch, s
         ]
         links = [set(link) for other in active for link in other.value["parameters"]["cut"]]
         assert not links or set.intersection(*links)  # one node is an end of every cut link
+
+
+def test_a_node_that_is_starting_counts_toward_the_minority(monkeypatch):
+    startup_ns, first_probes_ns = 10**9, {}
+
+    async def accepts_clients(running, node):
+        testbed = running._testbed
+        state, now_ns = testbed.node(node).state(), testbed.time_ns()
+        is_first_start = not any(name == node for name, _ in first_probes_ns)
+        began_ns = -startup_ns if is_first_start else now_ns
+        return (
+            now_ns
+            >= first_probes_ns.setdefault((node, state.incarnation), began_ns) + startup_ns
+        )
+
+    model = sb.FaultModel({sb.Fault.KILL: sb.Limit(nodes="minority")})
+    monkeypatch.setattr(MinitikvSystem, "faults", model)
+    monkeypatch.setattr(RunningMinitikv, "accepts_clients", accepts_clients)
+    settings = {"on": "sim", "nodes": 3, "seed": 1, "rate": 5, "results_dir": None}
+    settings |= {"nemesis_interval": 0.5, "time_limit": 10, "options": {"rotation": "storm"}}
+    kills = fault_bands(sb.run("register", nemesis="kill", **settings).history)
+    assert len(kills) > 3
+    assert all(later.begin_ns - kill.begin_ns >= startup_ns for kill, later in pairwise(kills))
 
 
 def test_no_leader_is_named_if_the_system_reports_none(monkeypatch):

@@ -84,8 +84,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     exit_codes={
         0: "No failure was found.",
         1: "A run failed.",
-        3: "Clients still failed after the faults were healed, or every run was "
-            "inconclusive.",
+        3: "Clients still failed after the faults were healed, every run was "
+            "inconclusive, a client crashed, or a failure on a shared cluster did not recur.",
         4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(

@@ -12,13 +12,14 @@ import msgspec
 
 from splitbrain.checkers.bands import ONE_SHOT
 from splitbrain.contracts.director import Controls
-from splitbrain.contracts.fault import Fault, Injection, Proof
+from splitbrain.contracts.fault import STOPPING_FAULTS, Fault, Injection, Proof
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.test import FaultPackage, RunContext
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.lift import DONE, One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
+from splitbrain.harness.restarts import RestartCheck
 from splitbrain.harness.setup import FAULT_LEADERS
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import (
@@ -57,10 +58,15 @@ _EVENT_WITHIN_I, _EVENT_WITHIN_T = 3.0, 15.0
 
 That leaves time for another fault, which may cause the event.
 """
+_RESTART_WAIT_NS = 100 * 10**9
+"""This is less than the time after which the driver considers a fault to be hung."""
 
 
 class FaultNemesis:
     """Executes the operations of all faults in a test.
+
+    Args:
+        awaited_kinds: the faults whose stop lasts until their targets accept clients again.
 
     Attributes:
         functions: ``start-NAME`` for every fault, ``stop-NAME`` for every fault that is not
@@ -74,7 +80,10 @@ class FaultNemesis:
         *,
         counts_disk_calls: bool = False,
         watches_calls: bool = False,
+        awaited_kinds: frozenset[Fault] = frozenset(),
     ) -> None:
+        self._awaited_kinds = awaited_kinds
+        self._restarts: RestartCheck | None = None
         self._counts_disk_calls = counts_disk_calls
         self._run = context.run
         self._context = context
@@ -98,7 +107,10 @@ class FaultNemesis:
         """For each fault that is being started, an event that is set when the start finishes."""
 
     async def setup(self) -> None:
-        """Start counting disk calls, if faults will wait for them."""
+        """Start observing the disk calls and the restarts that faults will wait for."""
+        if self._awaited_kinds:
+            self._restarts = RestartCheck(self._run.testbed, self._run.running.accepts_clients)
+            await self._restarts.begin()
         if self._counts_disk_calls:
             await self._waiting_faults.count_disk_calls()
 
@@ -123,6 +135,8 @@ class FaultNemesis:
             proofs = await self._call(injector, "stop", injection)
             if hold := self._paused_calls.pop(key, None):
                 hold.end()
+            if injector.kind in self._awaited_kinds:
+                await self._await_restarts()
         completion = completion_of(op, injection, proofs)
         # Readers of the history recognize the ONE_SHOT faults by name, so only others need the
         # flag.
@@ -132,6 +146,13 @@ class FaultNemesis:
         if leaders is None:
             return completion
         return msgspec.structs.replace(completion, ext={FAULT_LEADERS: list(leaders)})
+
+    async def _await_restarts(self) -> None:
+        """Delay the next fault, because a node that is starting still counts toward a minority."""
+        assert self._restarts is not None
+        now_ns = self._run.testbed.time_ns
+        deadline_ns = now_ns() + _RESTART_WAIT_NS
+        await self._restarts.stuck_nodes(lambda: now_ns() >= deadline_ns)
 
     async def _was_never_injected(self, injection: Injection) -> bool:
         """End a fault's wait, or let its start finish. Return whether it missed its trigger."""
@@ -289,6 +310,8 @@ def fault_packages(
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
     minority_kinds: frozenset[Fault] = frozenset(),
     program: Program | None = None,
+    *,
+    awaits_restarts: bool = False,
 ) -> Sequence[FaultPackage]:
     """Return one package that schedules the ``--nemesis`` faults and can inject all ``faults``."""
     context, options = FaultContext(run, faults.system), RotationOptions.of(run.spec)
@@ -298,6 +321,7 @@ def fault_packages(
         injectors,
         counts_disk_calls=waiting.needs_disk,
         watches_calls=waiting.needs_calls,
+        awaited_kinds=minority_kinds & STOPPING_FAULTS if awaits_restarts else frozenset(),
     )
     nemeses = {name: context.instance(faults.nemeses[name]) for name in run.spec.nemesis}
     within_s = _WITHIN_T * run.election_s

@@ -33,8 +33,8 @@ _REASONS = {
     OVERLOADED: UnknownReason("", "lower `--jobs`, or stop other work on this machine"),
     PREFIXED: UnknownReason(
         "",
-        "if no finding followed, check that the client keeps keys with different prefixes apart, "
-        "and hunt with only this workload",
+        "if no finding followed, read the report of that run; the failure is real unless the "
+        "client maps keys with different prefixes to one key",
     ),
     BROKE_ONCE: UnknownReason(
         "",

@@ -15,6 +15,7 @@ from splitbrain.contracts.fault import (
     CLOCK_FAULTS,
     DATA_FAULTS,
     DISK_FAULTS,
+    STOPPING_FAULTS,
     Fault,
     minority_kinds,
 )
@@ -67,6 +68,7 @@ from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import (
     REPEATED_WITNESS_READS_VERSION,
+    STRICT_LIMITS_VERSION,
     WITNESS_KEYS_VERSION,
     PythonOptions,
 )
@@ -192,6 +194,11 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         raise not_installed
 
     is_simulated_program = spec.substrate == "sim" and capabilities_of(system).simulates_program
+    has_old_limits = (
+        is_simulated_program and PythonOptions.of(spec).sim_version < STRICT_LIMITS_VERSION
+    )
+    limited_kinds = minority_kinds(fault_model) & possible_kinds
+    has_random_faults = bool(spec.nemesis) and not spec.sequences
     return Test(
         spec=spec,
         workload=_avoiding_witness_keys(_for_simulator_version(workload, spec)),
@@ -202,7 +209,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             fault_packages,
             faults=faults,
             waiting=waiting,
-            minority_kinds=minority_kinds(fault_model) & possible_kinds,
+            minority_kinds=limited_kinds & STOPPING_FAULTS if has_old_limits else limited_kinds,
+            awaits_restarts=has_random_faults and not has_old_limits,
             program=program,
         ),
         faults=allowed_kinds,

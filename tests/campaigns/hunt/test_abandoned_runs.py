@@ -6,6 +6,7 @@ import time
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, execution
@@ -134,6 +135,8 @@ def test_a_crash_in_a_native_driver_is_explained_and_is_not_a_finding(lies, tmp_
     assert f"client crashed with SIGSEGV, in get ({path}:" in crash
     assert [finding.cause.kind for finding in result.findings] == ["garbage-read"] * lies
     assert list(result.own.undecided) == [CLIENT_CRASHED] * (not lies)
+    with_valid_runs = replace(result, own=replace(result.own, runs=10))
+    assert with_valid_runs.exit_code == (1 if lies else 3)
     err = capsys.readouterr().err
     assert "--client-program" in err
     assert "repeating a run alone" not in err

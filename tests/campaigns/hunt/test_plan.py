@@ -171,6 +171,13 @@ def test_plan_continues_after_earlier_hunts_and_repeats_a_lost_run():
     assert chooser.choose(6, totals).goal.names == spec.sequences
 
 
+@pytest.mark.parametrize("settings", [{}, {"nemesis": "kill"}])
+def test_only_the_named_sequences_are_played(settings):
+    target, _, _, specs = planned(4, sequences=("blackout",), **settings)
+    assert {spec.sequences for spec in specs} == {("blackout",)}
+    assert target.sequences == ("blackout",)
+
+
 @pytest.mark.parametrize("settings", [{"nemesis": "none"}, {"nemesis_interval": 1.0}])
 def test_settings_that_exclude_sequences_are_explained(settings):
     target, _, _, specs = planned(6, **settings)

@@ -193,8 +193,10 @@ def test_a_failure_with_prefixed_keys_counts_only_if_it_recurs_on_a_new_cluster(
     result, _ = hunt(tmp_path, workers, seconds=12, substrate="local", shrink=False)
     assert bool(result.findings) == recurs
     assert result.own.undecided
-    if not recurs:
-        assert [task.spec.seed == 1 for task in workers.tasks[:5]] == [True] * 4 + [False]
+    assert result.exit_code == (1 if recurs else 3)
+    shared, alone = (task.spec for task in workers.tasks[:2])
+    assert alone.seed == shared.seed
+    assert alone.time_limit_s > shared.time_limit_s  # the failure may depend on the uptime
 
 
 def test_another_anomaly_in_a_rerun_is_a_finding_of_its_own(tmp_path):

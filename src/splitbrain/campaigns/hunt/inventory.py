@@ -98,7 +98,9 @@ class Survey:
         scope = self._scope
         lead = scope.plain[self._leads[0]]
         system = make_system(lead, scope.catalog)
-        needs_faults = bool(scope.named_faults or TriggerOptions.of(scope.given).points)
+        needs_faults = bool(
+            scope.named_faults or scope.named_sequences or TriggerOptions.of(scope.given).points
+        )
         full_loads = 0
         if lead.vocabulary == "txn" and not needs_faults:
             full_loads = 1 if len(lead.nodes) > 1 else _SERVER_FULL_LOADS
@@ -115,7 +117,7 @@ class Survey:
             full_loads=full_loads,
             has_composed_faults=COMPOSED in self.sequences,
             has_disk_calls=capabilities_of(system).is_external,
-            faults=faults,
+            faults=() if scope.named_sequences else faults,
             is_stack=bool(services_of(system, lead)),
             varies_clients="concurrency" not in scope.settings,
             starts_clusters=starts_clusters,

@@ -43,8 +43,10 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
     def reason_for(fault: type[FaultInjector]) -> str:
         is_promised = fault.name in system.faults(spec).also
         kinds = fault.kinds if is_promised else fault.kinds.intersection(model)
-        if len(spec.nodes) == 1 and fault.kinds & {*BETWEEN_NODES, Fault.PAUSE}:
+        if len(spec.nodes) == 1 and fault.kinds & BETWEEN_NODES:
             return "the system has only one node"
+        if len(spec.nodes) == 1 and Fault.PAUSE in kinds:
+            return "with only one node, only fault sequences inject it"
         if fault.kinds and not kinds:
             return f"not in the fault model of {spec.system}"
         if kinds and kinds.isdisjoint(available):
@@ -52,6 +54,8 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
         missing = why_missing(fault, spec, system) or ""
         if issubclass(fault, RoutineFault) and "does not declare" in missing:
             return f"{spec.system} declares no such operation. See docs/guides/routine-operations.md"
+        if spec.sequences:
+            return missing or "not used by the sequences in --sequence"
         return missing or _UNNAMED_FAULT
 
     hidden = set(used)

@@ -109,7 +109,7 @@ class PlanDraws(Draws):
         needs: dict[str, ClusterNeeds] = {}
         reasons = dict.fromkeys(self._catalog.sequences, "")
         clusters = self._clusters(Sequences(workload, ()), 0, Hints(), (_ALWAYS, *PRESETS))
-        largest = 0
+        largest, named = 0, self._scope.named_sequences
         for _, (spec, system, _) in zip(range(_SURVEYED_CLUSTERS), clusters, strict=False):
             try:
                 reject_conflicts(spec)
@@ -119,7 +119,10 @@ class PlanDraws(Draws):
                 )
             support = self._support(spec)
             for name in list(reasons):
-                if not (reason := support.why_not(name)):
+                reason = support.why_not(name)
+                if not reason and named and name not in named:
+                    reason = "not named in --sequence"
+                if not reason:
                     needs[name] = _needs_of(self._catalog.sequences[name], spec, system)
                     del reasons[name]
                 elif len(spec.nodes) > largest:

@@ -33,6 +33,7 @@ from splitbrain.campaigns.hunt.tasks import (
     command_of,
 )
 from splitbrain.campaigns.shrink.plays import Repeat
+from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.results.hunt_text import (
@@ -51,6 +52,8 @@ from splitbrain.substrates.sim.python.overload import Overloaded
 _SHRINK_S = 300.0
 _SHRINK_RUNS_MIN = 4
 """On real nodes, shrinking is skipped if there is time for fewer runs than this."""
+_UNSHARED_FACTOR = 6
+"""A shared run is repeated this much longer, in case its failure needs the cluster's whole uptime."""
 _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun alone."""
 _WATCHED_MIN_S = 10.0
@@ -264,8 +267,6 @@ class RealPolicy(Policy):
         """The number of doubtful failures that were rerun alone, by finding key."""
         self._unconfirmed: dict[int, Finding] = {}
         """Doubtful failures, by the number of the task that reruns them."""
-        self._unshared_attempts: dict[int, int] = {}
-        """For each task that repeats a shared run on a new cluster, the number of its attempt."""
         self._followed_groups: set[Hashable] = set()
         self._unwatched_workloads: set[str] = set()
         """The workloads whose runs would end at a known bug, before they could find another."""
@@ -329,21 +330,19 @@ class RealPolicy(Policy):
         return FollowUp(task, purpose, repeat.seconds)
 
     def review(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> str:
-        doubtful = self._unconfirmed.pop(task.number, None)
-        attempt = self._unshared_attempts.pop(task.number, _CONFIRMATIONS_MAX)
+        self._unconfirmed.pop(task.number, None)
         findings = [failure.finding for failure in failures]
         if not findings:
             self._discard(reply)
-            if doubtful is not None and attempt < _CONFIRMATIONS_MAX:
-                self._repeat_unshared(doubtful, attempt + 1)
             return ""
-        if reply.has_prefixed_keys:
+        has_crashed = any(finding.cause.checker == NODE_CRASH for finding in findings)
+        if reply.has_prefixed_keys and not has_crashed:  # colliding keys do not excuse a crash
             first = findings[0]
             self._state.complain(
                 "repeating a run on a new cluster, to rule out the data of other workloads: "
                 f"{first.sentence}\nreport  {first.directory}/report.html"
             )
-            self._repeat_unshared(first, 1)
+            self._repeat_unshared(first)
             return PREFIXED
         if reply.client_crash and isinstance(reply.value, BrokenRun):
             return CLIENT_CRASHED
@@ -374,10 +373,11 @@ class RealPolicy(Policy):
             )
             self._state.queue.append(task)
 
-    def _repeat_unshared(self, failure: Finding, attempt: int) -> None:
-        task = self._state.make_run(failure.spec)
+    def _repeat_unshared(self, failure: Finding) -> None:
+        limit_s = _UNSHARED_FACTOR * failure.spec.time_limit_s
+        spec = replace(failure.spec, time_limit_s=limit_s)
+        task = self._state.make_run(spec, ends_early=self.ends_early(spec))
         self._unconfirmed[task.number] = failure
-        self._unshared_attempts[task.number] = attempt
         self._state.queue.append(task)
 
     def _discard(self, reply: Reply) -> None:

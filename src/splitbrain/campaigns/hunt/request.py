@@ -9,6 +9,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
+from splitbrain.results.hunt_text import CLIENT_CRASHED, PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.evaluation import worst_exit
 
@@ -108,10 +109,16 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def exit_code(self) -> int:
-        """The exit code of the worst run. Unknown verdicts count only if every run had one."""
+        """The exit code of the worst run.
+
+        Undecided runs count if all runs were undecided, or if the reason may well hide a bug. A
+        driver tends to crash in just those runs in which a fault has an effect.
+        """
         undecided = sum(tally.runs for tally in self.own.undecided.values())
         codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
         codes.append(4 if self.unsupported else 0)
+        if not self.own.undecided.keys().isdisjoint((PREFIXED, CLIENT_CRASHED)):
+            codes.append(3)
         for finding in self.findings:
             harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK
             codes.append(4 if harness else 3 if stuck else 1)

@@ -70,6 +70,7 @@ class Scope:
         plain: each workload's test without any draws.
         given: the options that the user specified.
         draws_faults: whether the hunt may add faults to the user's ``named_faults``.
+        named_sequences: the sequences to which the user has restricted the hunt, if any.
         has_existing_nodes: whether all runs use the same servers, containers or hosts.
         has_running_servers: whether these nodes already run the system.
         fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
@@ -92,6 +93,7 @@ class Scope:
         self.named_faults = tuple(name for name in named_faults if name != "all")
         self.plain = {name: self._plain_spec(name) for name in workloads}
         self.workloads = tuple(workloads) or self._default_workloads()
+        self.named_sequences = {name for spec in self.plain.values() for name in spec.sequences}
         tests = [resolve(spec, catalog) for spec in self.plain.values()]
         self._outside = {test.spec.workload: test.outside for test in tests}
         """The faults outside the fault model that the user has requested, by workload."""
@@ -99,6 +101,8 @@ class Scope:
 
     def faults_for(self, spec: TestSpec) -> Sequence[str]:
         """Return the faults that the hunt may inject with the nodes and options of a spec."""
+        if self.named_sequences:
+            return self.plain[spec.workload].nemesis
         if not self.draws_faults:
             return self.named_faults
         groups = fault_groups(spec, make_system(spec, self.catalog), self.catalog)

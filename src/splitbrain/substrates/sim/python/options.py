@@ -13,14 +13,16 @@ WITNESS_KEYS_VERSION = 3
 """The first version in which a simulation of any system writes witness keys."""
 REPEATED_WITNESS_READS_VERSION = 4
 """The first version in which a simulation reads a missing witness key again."""
+STRICT_LIMITS_VERSION = 4
+"""The first version in which a limit to a minority covers all faults, and nodes that are starting."""
 
 
 class PythonOptions(StallOptions, owner="sim"):
     sim_version: int = option(
         1,
         "Version of the rules by which a system is simulated. Version 3 adds witness keys. "
-        "Version 4 reads a missing witness key again, and shortens the fault sequences of a "
-        "system that reports no leader. A "
+        "Version 4 reads a missing witness key again, shortens the fault sequences of a "
+        "system that reports no leader, and confines random faults to a minority more strictly. A "
         "stored run or a script of operations without this option uses version 1, so that it "
         "repeats exactly, and so does minitikv. Every other run records the latest version.",
         between=(1, LATEST_VERSION),
