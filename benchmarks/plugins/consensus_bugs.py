@@ -1,4 +1,4 @@
-"""Fifteen further consensus bugs for minitikv, which were written without reading the hunt's plan.
+"""Fifteen further consensus bugs for minitikv, with which composed faults were tuned.
 
     splitbrain selftest NAME --outside --load benchmarks/plugins/consensus_bugs.py
 

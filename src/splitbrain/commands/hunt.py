@@ -85,7 +85,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
         0: "No failure was found.",
         1: "A run failed.",
         3: "Clients still failed after the faults were healed, every run was "
-            "inconclusive, a client crashed, or a failure on a shared cluster did not recur.",
+            "inconclusive, a client crashed, or a failure could not be confirmed.",
         4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(
@@ -148,7 +148,8 @@ def command(
     promises to withstand. To use only certain workloads, name them as arguments. When a run fails,
     the hunt reduces it to a smaller test that still fails, and writes a report.
 
-    Any setting or option that you specify stays fixed. On real nodes, several clusters run at once
+    Any setting or option that you specify stays fixed, except that the first run of each workload
+    may be shorter than --time-limit. On real nodes, several clusters run at once
     while the CPUs have room. With --on sim, a Python program runs in the simulator. A simulated hunt
     of minitikv accepts only --bug, --option and --load.
     """

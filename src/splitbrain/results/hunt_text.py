@@ -37,7 +37,7 @@ _REASONS = {
         "client maps keys with different prefixes to one key",
     ),
     BROKE_ONCE: UnknownReason(
-        "",
+        "unless it is reported above",
         "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
     ),
     CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),

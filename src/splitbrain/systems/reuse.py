@@ -30,6 +30,8 @@ from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.programs import program_on
 
 _PROBE_KEY: Final = "0"
+_EXIT_S: Final = 0.5
+"""The time within which the testbed notices that a node has exited."""
 
 
 class ClusterReuse:
@@ -50,15 +52,20 @@ class ClusterReuse:
         self.openers: Mapping[str, Opener] = cluster.openers
 
     async def admit(self, spec: TestSpec) -> bool:
-        """Give a test an empty namespace. Return False if that, or the servers, cannot suit it."""
+        """Give a test an empty namespace. Return False if that, or the servers, cannot suit it.
+
+        A node's crash is no reason to reject the test, whose history must record that crash.
+        """
         try:
             if not (self._can_separate(spec) and self._has_servers_for(spec)):
                 return False
             self._deployment.spec = spec
             async with asyncio.timeout(RunOptions.of(spec).ready_seconds):
                 return await self._separate(spec, next(self._prefixes))
-        except Exception:  # noqa: BLE001  # a real problem recurs on the test's own cluster
-            return False
+        except Exception:  # noqa: BLE001  # any other problem recurs on the test's own cluster
+            await asyncio.sleep(_EXIT_S)
+            nodes = self._deployment.testbed.nodes.values()
+            return any(node.state().status == "exited" for node in nodes)
 
     def end(self) -> None:
         """Return the deployment to the first test, as which it is closed."""
@@ -78,11 +85,9 @@ class ClusterReuse:
         return spec.vocabulary in ("kv", "watch")
 
     def _has_servers_for(self, spec: TestSpec) -> bool:
-        """Whether all nodes still run, with the configuration that the test would give them."""
-        first, nodes = self._first_spec, self._deployment.testbed.nodes.values()
+        """Whether the nodes have the configuration that the test would give them."""
+        first = self._first_spec
         if spec.nodes != first.nodes or spec.concurrency > first.concurrency:
-            return False
-        if any(node.state().status != "running" for node in nodes):
             return False
         # Servers may derive their limit of connections from the number of clients.
         comparable = replace(spec, concurrency=first.concurrency, seed=first.seed)

@@ -222,3 +222,5 @@ def test_a_crash_on_a_shared_cluster_keeps_the_verdict_of_the_first_run(lies, tm
     (reply,) = replies
     assert reply.value.invalid if lies else reply.value.valid
     assert bool(reply.client_crash) != lies  # nothing runs after a failure
+    checked = [each.value.spec.workload for each in reply.later]
+    assert checked == ([] if lies else ["cas-register"])

@@ -25,6 +25,13 @@ Client.request = lambda self, method, key, body=None: request(
     self, method, "".join(filter(str.isdigit, key)), body
 )
 """
+ABORT_AT_PROBE = """
+import http.server, os
+parse = http.server.BaseHTTPRequestHandler.parse_request
+http.server.BaseHTTPRequestHandler.parse_request = lambda self: (
+    os.abort() if b"ya-" in self.raw_requestline else parse(self)
+)
+"""
 
 
 def first_batch(workloads, catalogs, **settings):
@@ -67,6 +74,22 @@ def test_a_plugin_shares_its_cluster_only_if_the_data_stays_apart(ignores_prefix
         assert f"splitbrain run {result.spec.workload} " in result.again
         assert (result.directory / "logs/n1.log").exists()
     assert len(list((tmp_path / "runs").glob("*/*/config"))) == 1  # only one run had nodes
+
+
+@pytest.mark.deep
+def test_a_crash_between_two_runs_is_reported(tmp_path):
+    plugin = tmp_path / "plugin.py"
+    plugin.write_text(OWN_SERVICE.read_text())
+    (tmp_path / "server.py").write_text(
+        ABORT_AT_PROBE + OWN_SERVICE.with_name("server.py").read_text()
+    )
+    catalogs = Catalogs()
+    specs = first_batch(
+        ["register"], catalogs, system="own-service", load=(str(plugin),), nodes=1
+    )
+    first, second = results_of(specs, catalogs, tmp_path / "runs")
+    assert not first.invalid
+    assert "n1 crashed" in second.sentence
 
 
 @pytest.mark.deep

@@ -21,7 +21,7 @@ import msgspec
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.findings import STUCK
 from splitbrain.campaigns.hunt.heartbeat import Heartbeat, ReportingObserver, silence_limit_s
-from splitbrain.campaigns.hunt.shared_runs import perform_shared
+from splitbrain.campaigns.hunt.shared_runs import check_later_runs, perform_shared
 from splitbrain.campaigns.hunt.tasks import (
     HangingRun,
     LocalWorkers,
@@ -64,6 +64,7 @@ class _Job(msgspec.Struct):
         heard_s, phase_s: when the heartbeat and its phase last changed.
         stopped_s: when the task was interrupted.
         is_hung: whether it was interrupted because it had no heartbeat.
+        is_unrecovered: whether the hunt ended during a slow recovery, which may be a failure.
         broken: the reply of a task that ended without a verdict. Its history is being checked.
     """
 
@@ -73,6 +74,7 @@ class _Job(msgspec.Struct):
     heartbeat: Heartbeat = Heartbeat()
     stopped_s: float | None = None
     is_hung: bool = False
+    is_unrecovered: bool = False
     broken: Reply | None = None
 
 
@@ -129,11 +131,10 @@ class ClusterWorkers:
         return busy_s - busy_before_s < _BUSY_MAX * (total_s - total_before_s)
 
     def _is_any_slow(self) -> bool:
-        now_s = self._clock()
-        return any(
-            job.heartbeat.phase == "final" and now_s - job.phase_s > _SLOW_RECOVERY_S
-            for job in self._jobs.values()
-        )
+        return any(map(self._is_slow, self._jobs.values()))
+
+    def _is_slow(self, job: _Job) -> bool:
+        return job.heartbeat.phase == "final" and self._clock() - job.phase_s > _SLOW_RECOVERY_S
 
     def start(self, task: Task) -> None:
         if isinstance(task, Run) and task.alone:
@@ -203,9 +204,12 @@ class ClusterWorkers:
         del self._jobs[reply.number]
         if job.is_hung and _is_cut_short(reply):
             text = f"the run made no progress for {silence_limit_s(job.task):g} s"
-            hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
-            return Reply(reply.number, hung, reply.processor_s)
-        return reply
+        elif job.is_unrecovered and not _has_failure(reply):
+            text = f"a run had not recovered or finished {_SLOW_RECOVERY_S:g} s after its main phase"
+        else:
+            return reply
+        hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
+        return Reply(reply.number, hung, reply.processor_s)
 
     def _checked_reply(self, job: _Job, broken: Reply, checked: Reply) -> Reply:
         """Choose between a run's error and the check of its history. A finding takes priority."""
@@ -213,16 +217,13 @@ class ClusterWorkers:
         assert isinstance(error, BrokenRun)
         if isinstance(result, BrokenRun) and (error.interrupted or result.error != error.error):
             self._complain_unchecked(job, result.sentence)
-        is_failure = isinstance(result, RunResult) and (
-            result.invalid or result.reason in STUCK
-        )
+        is_failure = _has_failure(checked)
         processor_s = broken.processor_s + checked.processor_s
         checked = msgspec.structs.replace(checked, processor_s=processor_s)
         if error.error == ClientCrash.__name__:
             # The observation of the check lets the plan requeue what the run did not reach.
             error = msgspec.structs.replace(error, directory=job.heartbeat.directory)
-            # A valid history has ended, so the crash came later, as in the next run on its cluster.
-            has_verdict = is_failure or (isinstance(result, RunResult) and result.valid)
+            has_verdict = is_failure or bool(checked.later)  # the first run ended before those
             return msgspec.structs.replace(
                 checked, value=result if has_verdict else error, client_crash=error.sentence
             )
@@ -246,6 +247,7 @@ class ClusterWorkers:
         self._lone_task, began_s = None, self._clock()
         for job in self._jobs.values():
             job.stopped_s = job.stopped_s or began_s
+            job.is_unrecovered = self._is_slow(job)
         replies: list[Reply] = []
         while self._pool.running and self._clock() - began_s < _GIVE_UP_S:
             replies += self.replies(_POLL_S)
@@ -257,6 +259,11 @@ class ClusterWorkers:
 
 def _name_of(job: _Job) -> str:
     return f"the run in {job.heartbeat.directory}" if job.heartbeat.directory else "a run"
+
+
+def _has_failure(reply: Reply) -> bool:
+    runs = [each.value for each in (reply, *reply.later) if isinstance(each.value, RunResult)]
+    return any(run.invalid or run.reason in STUCK for run in runs)
 
 
 def _is_cut_short(reply: Reply) -> bool:
@@ -289,4 +296,7 @@ def _check_in_worker(task: Task, heartbeat: Heartbeat) -> Reply:
     heal()
     if not isinstance(task, Run) or heartbeat.directory is None:
         return Reply(task.number, None)
-    return check_abandoned(task, _WORKER_CATALOGS, heartbeat.directory, heartbeat.stall_s)
+    first = check_abandoned(task, _WORKER_CATALOGS, heartbeat.directory, heartbeat.stall_s)
+    return msgspec.structs.replace(
+        first, later=check_later_runs(task, _WORKER_CATALOGS, heartbeat)
+    )

@@ -225,6 +225,7 @@ class Hunt:
             unsupported=self._policy.unsupported,
             nondeterminism=self._policy.nondeterminism,
             client_crashes=dict(self._state.client_crashes),
+            unconfirmed=tuple(self._policy.unconfirmed()),
         )
 
     def _finish(self) -> None:
@@ -328,10 +329,6 @@ class Hunt:
         assert run is None or isinstance(run, RunResult | BrokenRun)
         self._state.broken_runs += isinstance(run, BrokenRun) and not reply.client_crash
         self._state.add(totals_of(spec, reply, failures, doubt))
-        if reply.client_crash and isinstance(run, RunResult) and run.valid:
-            run = (
-                None  # any later run on its cluster may have crashed, so they must be separated
-            )
         self._chooser.learn(spec, run, reply.observation, reply.processor_s)
         for text in warnings_of(reply):
             self._state.complain_once(text)

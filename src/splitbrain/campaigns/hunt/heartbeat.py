@@ -20,13 +20,18 @@ _PERIOD_S = 1.0
 
 
 class Heartbeat(msgspec.Struct, frozen=True):
-    """The status of a task. It changes only while the task makes progress."""
+    """The status of a task. It changes only while the task makes progress.
+
+    Attributes:
+        later_directories: the runs that have followed the first one on a shared cluster.
+    """
 
     phase: str = "start"
     directory: Path | None = None
     time_s: float = 0.0
     stall_s: float = 0.0
     step: str = ""
+    later_directories: tuple[Path, ...] = ()
 
 
 def silence_limit_s(task: Task) -> float:
@@ -45,10 +50,14 @@ class ReportingObserver(Observer):
         self._time_limit_s = time_limit_s
         self._main_end_s = self._next_s = 0.0
         self._reported: tuple[object, ...] = ()
+        self._later: tuple[Path, ...] = ()
 
     def on_directory(self, directory: Path) -> None:
-        super().on_directory(directory)
-        report_status(Heartbeat(directory=directory))
+        if self.directory is None:
+            super().on_directory(directory)
+        else:
+            self._later += (directory,)
+        report_status(Heartbeat(directory=self.directory, later_directories=self._later))
 
     def on_shrunk(self, best: Shrunk) -> None:
         """Report the number of the run that a search for a smaller configuration has reached."""
@@ -64,5 +73,12 @@ class ReportingObserver(Observer):
         if current != self._reported and time.monotonic() >= self._next_s:
             self._reported, self._next_s = current, time.monotonic() + _PERIOD_S
             report_status(
-                Heartbeat(state.phase, self.directory, state.time_s, self.stall_s, state.step)
+                Heartbeat(
+                    state.phase,
+                    self.directory,
+                    state.time_s,
+                    self.stall_s,
+                    state.step,
+                    self._later,
+                )
             )

@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
-from splitbrain.results.hunt_text import CLIENT_CRASHED, PREFIXED
+from splitbrain.results.hunt_text import PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.evaluation import worst_exit
 
@@ -86,6 +86,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         nondeterminism: how two runs of a simulated program with one seed differed, if they did.
         left_out: the reason for each workload, fault and sequence that this hunt did not try.
         client_crashes: the number of runs in which a client crashed, by its description.
+        unconfirmed: the doubtful failures that the hunt had no time to repeat.
     """
 
     own: HuntTotals
@@ -100,6 +101,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     nondeterminism: str = ""
     left_out: Mapping[str, Mapping[str, str]] = {}
     client_crashes: Mapping[str, int] = {}
+    unconfirmed: tuple[Finding, ...] = ()
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -117,7 +119,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         undecided = sum(tally.runs for tally in self.own.undecided.values())
         codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
         codes.append(4 if self.unsupported else 0)
-        if not self.own.undecided.keys().isdisjoint((PREFIXED, CLIENT_CRASHED)):
+        if self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided:
             codes.append(3)
         for finding in self.findings:
             harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK

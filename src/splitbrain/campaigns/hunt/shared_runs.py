@@ -10,14 +10,16 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.heartbeat import Heartbeat
 from splitbrain.campaigns.hunt.observations import Observer
-from splitbrain.campaigns.hunt.tasks import Reply, Run, broken_run, perform
+from splitbrain.campaigns.hunt.tasks import Reply, Run, broken_run, check_abandoned, perform
 from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.harness.driver import Progress
+from splitbrain.results.runs import read_run
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.rootless import Callbacks, run_in_user_namespace
-from splitbrain.runner.run import Abandoned
+from splitbrain.runner.run import Abandoned, BrokenRun
 from splitbrain.runner.shared_cluster import SharedCluster
 from splitbrain.substrates import user_namespace
 
@@ -27,7 +29,7 @@ def perform_shared(
 ) -> Reply:
     """Return the reply of the first run, with those of the later runs that could use its cluster.
 
-    ``observer`` receives the directory of the first run, and the progress of all runs.
+    ``observer`` receives the directories and the progress of all runs.
     """
     if task.spec.substrate != "netns" or not user_namespace.is_needed():
         return _perform_all(
@@ -80,15 +82,37 @@ def _perform_all(
             is_bundled = spec.workload not in catalogs.of(spec.load).plugin_workloads
             if not (is_bundled and cluster.admit(spec)):
                 continue
-            observer = _Relay(progress)
+            observer = _Relay(progress, on_directory)
             run = replace(template, spec=spec)
             reply = perform_one(run, observer=observer, prepare=cluster.continue_with)
+            if isinstance(reply.value, BrokenRun) and observer.directory is not None:
+                checked = check_abandoned(run, catalogs, observer.directory, observer.stall_s)
+                if isinstance(checked.value, RunResult) and checked.value.invalid:
+                    reply = checked
             if _counts(reply):
                 reply = replace(reply, has_prefixed_keys=cluster.prefixes_keys)
                 later.append(_with_startup_of(first, reply))
             elif observer.directory is not None:
                 shutil.rmtree(observer.directory, ignore_errors=True)
     return replace(first, later=tuple(later))
+
+
+def check_later_runs(task: Run, catalogs: Catalogs, heartbeat: Heartbeat) -> tuple[Reply, ...]:
+    """Check the later runs of a task whose process has died, including the unfinished one."""
+    specs = {spec.seed: spec for spec in task.later}
+    replies = []
+    for directory in heartbeat.later_directories:
+        try:
+            spec = specs[read_run(directory).spec.seed]
+        except (OSError, SplitbrainError):  # it was discarded, or has recorded nothing yet
+            continue
+        reply = check_abandoned(
+            replace(task, spec=spec), catalogs, directory, heartbeat.stall_s
+        )
+        if isinstance(reply.value, RunResult):
+            is_plugin = spec.system in catalogs.of(spec.load).plugin_systems
+            replies.append(replace(reply, has_prefixed_keys=is_plugin))
+    return tuple(replies)
 
 
 def _counts(reply: Reply) -> bool:
@@ -115,7 +139,7 @@ class _Relay(Observer):
     def __init__(
         self,
         progress: Callable[[Progress], None],
-        on_directory: Callable[[Path], None] = lambda _: None,
+        on_directory: Callable[[Path], None],
     ) -> None:
         super().__init__()
         self._pass_progress, self._pass_directory = progress, on_directory
