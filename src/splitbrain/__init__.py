@@ -70,7 +70,7 @@ if TYPE_CHECKING:
     from splitbrain.nemesis.sequences.definition import sequence
     from splitbrain.nemesis.sequences.play import Play
     from splitbrain.runner.catalog import bundled
-    from splitbrain.runner.check import check
+    from splitbrain.runner.checking.check import check
     from splitbrain.runner.request import run
     from splitbrain.runner.result import RunResult
     from splitbrain.skeletons import stand_in
@@ -271,7 +271,7 @@ _HOMES = {
     "Workload": "splitbrain.contracts.workload",
     "always": "splitbrain.env.assertions",
     "bundled": "splitbrain.runner.catalog",
-    "check": "splitbrain.runner.check",
+    "check": "splitbrain.runner.checking.check",
     "checker_scope": "splitbrain.checkers.scope",
     "decode_value": "splitbrain.systems.sessions",
     "end_tasks": "splitbrain.env.tasks",

@@ -16,7 +16,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.env.random import Random
 from splitbrain.history.history import History, renumbered
 from splitbrain.history.op import Op
-from splitbrain.runner.evaluation import enforced
+from splitbrain.runner.checking.evaluation import enforced
 
 MIB = 1 << 20
 
@@ -202,7 +202,7 @@ CHECKING_MODULE = """
 import time
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.runner.evaluation import enforced
+from splitbrain.runner.checking.evaluation import enforced
 
 began = time.process_time()
 with enforced(Budget(0.0)):

@@ -18,9 +18,10 @@ from splitbrain.history.edn import write_edn
 from splitbrain.history.history import History, renumbered
 from splitbrain.history.jsonl import write_history
 from splitbrain.history.op import Op
-from splitbrain.runner import catalog, check
-from splitbrain.runner.check_options import CheckOptions
-from splitbrain.runner.evaluation import make_checker
+from splitbrain.runner import catalog
+from splitbrain.runner.checking import check
+from splitbrain.runner.checking.evaluation import make_checker
+from splitbrain.runner.checking.options import CheckOptions
 from tests.checkers.isolation.schedules import Txn, history, random_txns
 
 FUNCTIONS = {

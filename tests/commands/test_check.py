@@ -273,7 +273,7 @@ def test_parallel_check_prints_the_same_as_sequential_check(
     paths[5].unlink()
     results = []
     for alone_s in (60.0, 0.0):
-        monkeypatch.setattr("splitbrain.runner.check._ALONE_S", alone_s)
+        monkeypatch.setattr("splitbrain.runner.checking.check._ALONE_S", alone_s)
         results.append(invoke("check", *paths, "--model", "register", *args.split()))
     sequential, parallel = results
     assert (sequential.exit_code, parallel.exit_code) == (1, 1)
@@ -299,7 +299,7 @@ def test_valid_verdicts_take_one_line_when_several_paths_are_checked(invoke: Inv
 def test_file_descriptor_paths_are_checked_in_this_process(
     invoke: Invoke, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("splitbrain.runner.check._ALONE_S", 0.0)
+    monkeypatch.setattr("splitbrain.runner.checking.check._ALONE_S", 0.0)
     path = tmp_path / "history.jsonl"
     path.write_text(JSONL.replace("READ", "1"))
     with path.open() as first, path.open() as second:
@@ -411,7 +411,7 @@ def test_read_only_run_can_be_checked(
     invoke: Invoke, invalid_run: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from splitbrain.errors import HostError
-    from splitbrain.runner import check as module
+    from splitbrain.runner.checking import check as module
 
     def fail_to_write(*_: object) -> None:
         raise HostError("cannot write result.json: Read-only file system")

@@ -24,7 +24,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.coverage import Visits
 from splitbrain.history.history import History
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.bugs import BUGS, SCHEDULES
 from tests.runs import record_run

@@ -17,7 +17,7 @@ from splitbrain.history import formats
 from splitbrain.history.edn_ops import value_text
 from splitbrain.history.jsonl import write_history
 from splitbrain.results.verdict_text import verdict_text
-from splitbrain.runner import check as check_module
+from splitbrain.runner.checking import check as check_module
 
 Event = dict[str, Any]
 

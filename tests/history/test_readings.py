@@ -13,7 +13,7 @@ import pytest
 
 import splitbrain
 from splitbrain.errors import RequestError
-from splitbrain.runner import check as check_module
+from splitbrain.runner.checking import check as check_module
 
 Record = dict[str, Any]
 

@@ -29,7 +29,7 @@ from splitbrain.nemesis.base import FaultContext, FaultInjector
 from splitbrain.nemesis.packages import fault_packages
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.faults import bundled_faults, faults_of, roles_and_shapes
 from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.local import LocalSubstrate

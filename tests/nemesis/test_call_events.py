@@ -7,7 +7,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.errors import NotInstalled, SplitbrainError
-from splitbrain.nemesis.events import Event, split_points
+from splitbrain.nemesis.triggers.events import Event, split_points
 from tests.systems.test_stacks import stack
 
 SHOP = Path(__file__).parents[2] / "examples/shop/stack.py"

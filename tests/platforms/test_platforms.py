@@ -231,10 +231,10 @@ def test_simulation_on_macos_has_the_same_history(files, tmp_path):
 
 
 CHECK_IN_ALL_WAYS = """
-import splitbrain.runner.check, splitbrain.__main__
-splitbrain.runner.check._ALONE_S = -1.0  # use worker processes at once
-splitbrain.runner.ways.SMALL_BYTES = 1000
-splitbrain.runner.ways.estimated_bytes = lambda *_: 1 << 60  # check in parts
+import splitbrain.runner.checking.check, splitbrain.__main__
+splitbrain.runner.checking.check._ALONE_S = -1.0  # use worker processes at once
+splitbrain.runner.checking.ways.SMALL_BYTES = 1000
+splitbrain.runner.checking.ways.estimated_bytes = lambda *_: 1 << 60  # check in parts
 splitbrain.__main__.main()
 """
 
@@ -258,7 +258,7 @@ def test_verdicts_are_the_same_as_on_linux(files, tmp_path):
 EXCEED_BUDGETS = """
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.env.memory import resident_bytes
-from splitbrain.runner.evaluation import enforced
+from splitbrain.runner.checking.evaluation import enforced
 
 whole = resident_bytes() / 2**20 + 30
 

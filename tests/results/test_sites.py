@@ -23,7 +23,7 @@ from splitbrain.results.stored_result import (
     sites_of,
 )
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.check import CheckOptions, check_path
+from splitbrain.runner.checking.check import CheckOptions, check_path
 from splitbrain.systems.minitikv.system import MinitikvSystem
 
 SPEC = TestSpec(

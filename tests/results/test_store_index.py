@@ -23,7 +23,7 @@ from splitbrain.results.store_index import StoreEntry, StoreIndex, walk
 from splitbrain.results.store_index.query import BadQuery, parse
 from splitbrain.results.stored_result import StoredResult
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.check import CheckOptions, check_path
+from splitbrain.runner.checking.check import CheckOptions, check_path
 from tests.runs import run_stored
 
 WORDS = ("stale", "read", "of", "key", "lost", "write", "7", "17")

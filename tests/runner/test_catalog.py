@@ -12,8 +12,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.checking.evaluation import expectation
 from splitbrain.runner.draws import with_draws
-from splitbrain.runner.evaluation import expectation
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.plugins import FIRST

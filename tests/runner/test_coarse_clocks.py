@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.check import check_path
-from splitbrain.runner.check_options import CheckOptions
+from splitbrain.runner.checking.check import check_path
+from splitbrain.runner.checking.options import CheckOptions
 
 Event = dict[str, Any]
 

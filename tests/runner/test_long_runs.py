@@ -24,8 +24,9 @@ from splitbrain.cli import main
 from splitbrain.harness import disk_ledger
 from splitbrain.history import streaming
 from splitbrain.results.export import export
-from splitbrain.runner import catalog, check, ways
-from splitbrain.runner.long_history import Splitting, splitting_of
+from splitbrain.runner import catalog
+from splitbrain.runner.checking import check, ways
+from splitbrain.runner.checking.long_history import Splitting, splitting_of
 from splitbrain.workloads import txn_rounds
 
 PLUGIN = """

@@ -12,8 +12,8 @@ from splitbrain.history.jsonl import JsonlWriter
 from splitbrain.history.op import Op
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import Parts, builtin, load, parts_of
-from splitbrain.runner.follower import Follower
-from splitbrain.runner.long_history import is_checked_in_parts
+from splitbrain.runner.checking.follower import Follower
+from splitbrain.runner.checking.long_history import is_checked_in_parts
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec
 from splitbrain.workloads.register import register

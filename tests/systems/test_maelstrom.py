@@ -23,8 +23,8 @@ from splitbrain.contracts.testbed import Links
 from splitbrain.env.random import Random
 from splitbrain.errors import HarnessError, NodeFailed, Unsupported
 from splitbrain.runner import catalog
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.draws import possible_faults
-from splitbrain.runner.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run as run_test

@@ -16,7 +16,7 @@ from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from tests.runs import run_in_memory
 
 SECONDS = 3.0

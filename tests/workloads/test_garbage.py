@@ -16,7 +16,7 @@ from splitbrain.harness.workers import NEVER_NS, ClientWorker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.evaluation import evaluate_history
+from splitbrain.runner.checking.evaluation import evaluate_history
 from splitbrain.systems.minitikv.sessions import KvSession
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.set import SetClient

@@ -14,8 +14,8 @@ from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.check import check
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.check import check
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 
 CATALOG = catalogs.builtin()

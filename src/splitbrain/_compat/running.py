@@ -21,7 +21,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.result import RunResult, WatchedResult
 
 

@@ -18,7 +18,7 @@ from splitbrain.checkers.verdict import Verdict
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.signals import Signals
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.evaluation import worst_exit
+from splitbrain.runner.checking.evaluation import worst_exit
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 

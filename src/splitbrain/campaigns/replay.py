@@ -30,7 +30,7 @@ from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import StoredRun, is_run, read_run, read_spec
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.evaluation import stored_verdict
+from splitbrain.runner.checking.evaluation import stored_verdict
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 from splitbrain.substrates.sim.python.debugging import Breakpoint

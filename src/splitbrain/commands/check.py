@@ -37,7 +37,7 @@ from splitbrain.commands.output import (
 )
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.errors import HostError, RequestError
-from splitbrain.runner.check_options import (
+from splitbrain.runner.checking.options import (
     CheckOptions,
     Guarantee,
     NilReads,
@@ -47,7 +47,7 @@ from splitbrain.runner.check_options import (
 
 if TYPE_CHECKING:
     from splitbrain.runner.catalog import Catalog
-    from splitbrain.runner.check import Checked
+    from splitbrain.runner.checking.check import Checked
 
 _ENGINES = ("auto", "zones", "distinct", "sums", "jit", "wgl", "reference")
 TALLY_ABOVE = 10
@@ -239,7 +239,7 @@ def command(
     the stored verdict is printed.
     """
     start_s = time.monotonic()
-    from splitbrain.runner.evaluation import worst_exit
+    from splitbrain.runner.checking.evaluation import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
         raise RequestError(
@@ -300,7 +300,7 @@ class PathReport(msgspec.Struct, frozen=True, kw_only=True):
 
 def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterator[PathReport]:
     """Yield a report for each path. With several paths, an error is reported instead of raised."""
-    from splitbrain.runner.check import map_paths
+    from splitbrain.runner.checking.check import map_paths
 
     _catalog(request.load)  # fail early if a plugin has an error
     if len(paths) == 1:
@@ -316,8 +316,8 @@ def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterato
 def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     from splitbrain.checkers.observations import unchecked
     from splitbrain.results.text import shorten, visible
-    from splitbrain.runner.check import check_path
-    from splitbrain.runner.evaluation import EXIT_CODES
+    from splitbrain.runner.checking.check import check_path
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     checked = check_path(path, request.options, _catalog(request.load), began=start_s)
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]

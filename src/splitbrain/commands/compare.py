@@ -66,7 +66,7 @@ def command(first: Path, second: Path, html: Path | None, as_json: bool) -> None
 
 def _exit_code(comparison: Comparison) -> int:
     """Return the second verdict's exit code if it is worse than the first, and otherwise 0."""
-    from splitbrain.runner.evaluation import EXIT_CODES
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     first, second = (run.verdict or UNKNOWN for run in (comparison.first, comparison.second))
     return EXIT_CODES[second] if first != second == worst([first, second]) else 0

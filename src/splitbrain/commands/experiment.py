@@ -75,7 +75,7 @@ def command(
     from splitbrain.campaigns.experiment import perform, plan_of, read_experiment
     from splitbrain.results.experiment.claims import read_claims, write_claims
     from splitbrain.results.experiment.record import EXPERIMENTS
-    from splitbrain.runner.evaluation import worst_exit
+    from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.pool import jobs_here
 
     shipped_names = tuple(shipped(EXPERIMENTS))

@@ -162,7 +162,7 @@ def command(
     from splitbrain.contracts.settings import DEFAULTS
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
-    from splitbrain.runner.evaluation import worst_exit
+    from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.specify import options_of
 
     catalogs = Catalogs()

@@ -249,7 +249,7 @@ def listing(kind: str, catalog: Catalog) -> Sequence[tuple[str, ...]]:
         tables = Table[str]("FAILPOINTS", "nemesis.faults").by_module().values()
         return [row for table in tables for row in table.items()]
     if kind in ("coverage-points", "trigger-points"):
-        from splitbrain.nemesis.events import EVENTS
+        from splitbrain.nemesis.triggers.events import EVENTS
 
         events = EVENTS if kind == "trigger-points" else {}
         return [(name, f"event: {text}") for name, text in events.items()] + [

@@ -94,7 +94,7 @@ def _replay_attempt(path: Path, store: Path | None, *, as_json: bool) -> int:
     """Repeat an attempt of a sweep, and return the exit code of its verdict."""
     from splitbrain.campaigns.sweep.replay import repetition_of, run_pytest, run_sweep_command
     from splitbrain.results.stored_sweeps import read_sweep
-    from splitbrain.runner.evaluation import EXIT_CODES
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     repetition = repetition_of(path)
     click.echo(f"repeat  {visible(shlex.join(repetition.words))}", err=as_json)

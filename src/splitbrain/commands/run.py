@@ -109,8 +109,8 @@ def command(
     If WORKLOAD is the path of a run directory, such as store/latest, that run's test is run again
     with the same settings, seed and plugins.
     """
-    from splitbrain.runner.capacity import capacity_warnings
     from splitbrain.runner.catalog import Parts
+    from splitbrain.runner.checking.capacity import capacity_warnings
     from splitbrain.runner.crash_reporter import reporting_crashes
     from splitbrain.runner.request import Request
 
@@ -132,7 +132,7 @@ def command(
     for warning in capacity_warnings(parts, store):
         click.echo(f"warning {warning}", err=True)
     if settings.get("stop_on_anomaly"):
-        from splitbrain.runner.follower import late_checkers_note
+        from splitbrain.runner.checking.follower import late_checkers_note
 
         if late_note := late_checkers_note(test.workload):
             click.echo(f"note    {late_note}", err=as_json or dry_run)
@@ -223,7 +223,7 @@ def _run_all(
 ) -> NoReturn:
     """Run the test with ``count`` consecutive seeds. An error in one run does not stop the others."""
     from splitbrain.env.signals import Signals
-    from splitbrain.runner.evaluation import worst_exit
+    from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.run import Abandoned
 
     signals = Signals(own_process=True)

@@ -66,7 +66,7 @@ def command(
     need_driver("starlette", "serve")
     need_driver("uvicorn", "serve")
     from splitbrain.results.serve.server import serve_store
-    from splitbrain.runner.follower import watch_stored_run
+    from splitbrain.runner.checking.follower import watch_stored_run
 
     serve_store(
         store,

@@ -259,7 +259,7 @@ def command(
     from splitbrain.campaigns.sweep.copies import Copy, CopyCommand, take_connection
     from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
     from splitbrain.campaigns.sweep.settings import SweepSettings
-    from splitbrain.runner.evaluation import EXIT_CODES
+    from splitbrain.runner.checking.evaluation import EXIT_CODES
 
     connection = take_connection()
     argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]

@@ -1,7 +1,7 @@
 """Decides what the error of an operation says about its outcome.
 
 Only the user's options and a few unmistakable texts have a meaning. Any other text has none, and
-``runner.readings`` refuses a verdict that depends on it.
+``runner.checking.readings`` refuses a verdict that depends on it.
 """
 
 from __future__ import annotations

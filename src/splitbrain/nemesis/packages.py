@@ -29,8 +29,6 @@ from splitbrain.nemesis.base import (
     checked_call,
     gather_in_order,
 )
-from splitbrain.nemesis.call_actions import CALL_FAULTS
-from splitbrain.nemesis.call_faults import strike_call
 from splitbrain.nemesis.chains import chain_schedule
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
 from splitbrain.nemesis.ledger import HOLDS
@@ -43,10 +41,12 @@ from splitbrain.nemesis.rotation import (
 from splitbrain.nemesis.sequences.faults import SequenceFaults
 from splitbrain.nemesis.sequences.player import Player, Program
 from splitbrain.nemesis.targets import follow_leader
-from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, WaitingFaults, missed
+from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
+from splitbrain.nemesis.triggers.call_faults import strike_call
+from splitbrain.nemesis.triggers.points import WITHIN_S_MAX, WaitingFaults, missed
 
 if TYPE_CHECKING:
-    from splitbrain.nemesis.call_events import Hold
+    from splitbrain.nemesis.triggers.call_events import Hold
 
 _WITHIN_T = 4.0
 """The longest wait of a random fault for its trigger point, in election timeouts.

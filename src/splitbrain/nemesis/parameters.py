@@ -13,7 +13,7 @@ from typing import Any, Final
 from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import UnknownName
 from splitbrain.nemesis.base import FaultInjector
-from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS
+from splitbrain.nemesis.triggers.points import TRIGGER_PARAMETERS
 
 _RECORDED_FOR_ALL: Final = ("leader", "service")
 _NEEDS_TRIGGER: Final = ("within_s", "delay_s")

@@ -46,10 +46,10 @@ from splitbrain.env.random import Random, Stream
 from splitbrain.harness.generator.lift import DONE
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultInjector, checked_draw
-from splitbrain.nemesis.events import RESTART, Event
 from splitbrain.nemesis.faults.partition import MINORITY_SHAPES, PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.targets import ROLES
+from splitbrain.nemesis.triggers.events import RESTART, Event
 
 
 class RotationOptions(Options, owner="nemesis"):
@@ -140,7 +140,7 @@ class TriggerPointOptions(msgspec.Struct, frozen=True, kw_only=True):
         share: the fraction of eligible faults that wait.
         moments: the trigger points from which each fault chooses a few.
         within_s: the maximum wait.
-        are_events: whether the trigger points are events (see ``nemesis.events``).
+        are_events: whether the trigger points are events (see ``nemesis.triggers.events``).
         provokes: whether faults that do not wait are injected to cause an awaited event.
         needs_disk: whether any fault, random or scheduled, waits for a disk call.
         needs_calls: whether any such fault waits for a call between nodes.

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from splitbrain.contracts.option import Options, option
-from splitbrain.nemesis.events import split_points
+from splitbrain.nemesis.triggers.events import split_points
 
 
 class SequenceOptions(Options, owner="nemesis"):

@@ -251,7 +251,15 @@ def bundled(
 
 def builtin_options() -> Table[Option]:
     """Return the options of all bundled modules."""
-    return Table("OPTIONS", "contracts", "nemesis", "nemesis.faults", "workloads", "substrates")
+    return Table(
+        "OPTIONS",
+        "contracts",
+        "nemesis",
+        "nemesis.faults",
+        "nemesis.triggers",
+        "workloads",
+        "substrates",
+    )
 
 
 def load(paths: Iterable[str], catalog: Catalog) -> Catalog:

@@ -36,10 +36,10 @@ from splitbrain.results.stored_result import with_fields
 from splitbrain.results.stored_sweeps import is_attempt, is_sweep
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.checking.evaluation import evaluate_run, stored_verdict
+from splitbrain.runner.checking.follower import Follower
 from splitbrain.runner.clients import with_retries
-from splitbrain.runner.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.faults import faults_of
-from splitbrain.runner.follower import Follower
 from splitbrain.runner.specify import rerun_command
 from splitbrain.version import full_version
 
@@ -107,7 +107,7 @@ def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
     """Read a run. Of a long history, only an excerpt is kept."""
     file = directory / "history.jsonl"
     if is_long(file):
-        from splitbrain.runner.long_history import excerpt_around
+        from splitbrain.runner.checking.long_history import excerpt_around
 
         run = read_run(directory, History())
         parts = parts_of(run.spec, catalog)

@@ -46,10 +46,10 @@ from splitbrain.errors import (
 from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.generator.reserved_keys import AvoidingKeys
 from splitbrain.nemesis.base import FaultInjector, FaultSet
-from splitbrain.nemesis.events import DISK_CALL
 from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.clock import beyond_size
 from splitbrain.nemesis.packages import fault_packages
+from splitbrain.nemesis.triggers.events import DISK_CALL
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
 from splitbrain.runner.catalog import (
@@ -60,7 +60,7 @@ from splitbrain.runner.catalog import (
     make_workload,
     reject_foreign_options,
 )
-from splitbrain.runner.check_options import Guarantee
+from splitbrain.runner.checking.options import Guarantee
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options

@@ -15,7 +15,7 @@ from splitbrain.history.history import History
 from splitbrain.results.anomaly_kinds import AnomalyKind
 from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.results.verdict_text import VerdictText, verdict_text
-from splitbrain.runner.evaluation import EXIT_CODES
+from splitbrain.runner.checking.evaluation import EXIT_CODES
 
 
 class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):

@@ -56,15 +56,15 @@ from splitbrain.results.runs import (
 from splitbrain.results.stored_result import complete_result, with_tried_faults
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts, builtin, load
+from splitbrain.runner.causes import try_faults
+from splitbrain.runner.checking.evaluation import evaluate_run
+from splitbrain.runner.checking.follower import Follower, has_registers, late_checkers_note
 from splitbrain.runner.cpu_time import cpu_s
-from splitbrain.runner.evaluation import evaluate_run
-from splitbrain.runner.follower import Follower, has_registers, late_checkers_note
 from splitbrain.runner.marks import marks_of
 from splitbrain.runner.report import cause_of, with_option_names, write_run_report
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
-from splitbrain.runner.triggers import try_faults
 from splitbrain.substrates import user_namespace
 from splitbrain.substrates.real.testbed import RealSubstrate
 

@@ -49,7 +49,7 @@ from splitbrain.history.text import read_utf8
 from splitbrain.nemesis.faults.partition import CLIENT, ONE_WAY_SHAPES, explicit_cut
 from splitbrain.nemesis.parameters import parameter_problems
 from splitbrain.nemesis.stacks.unused import unused_parameter
-from splitbrain.nemesis.trigger_points import TRIGGER_PARAMETERS, names_of
+from splitbrain.nemesis.triggers.points import TRIGGER_PARAMETERS, names_of
 from splitbrain.results.runs import is_run, read_spec
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import MIN_NODES, fault_name, faults_of, roles_and_shapes

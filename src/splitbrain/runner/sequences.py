@@ -11,13 +11,13 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.nemesis.base import FaultSet
-from splitbrain.nemesis.events import REQUESTS
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE, FaultSequence
 from splitbrain.nemesis.sequences.player import Program
-from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.nemesis.triggers.events import REQUESTS
+from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.faults import Faults
 from splitbrain.substrates.sim.python.options import PythonOptions

@@ -14,11 +14,17 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.nemesis.call_faults import side_problem
-from splitbrain.nemesis.call_patterns import CallPattern
-from splitbrain.nemesis.events import EVENTS, LEADER_CHANGE, Event, is_event, is_request
 from splitbrain.nemesis.rotation import RotationOptions, TriggerPointOptions
-from splitbrain.nemesis.trigger_points import (
+from splitbrain.nemesis.triggers.call_faults import side_problem
+from splitbrain.nemesis.triggers.call_patterns import CallPattern
+from splitbrain.nemesis.triggers.events import (
+    EVENTS,
+    LEADER_CHANGE,
+    Event,
+    is_event,
+    is_request,
+)
+from splitbrain.nemesis.triggers.points import (
     TriggerOptions,
     names_of,
     supports_trigger_points,

@@ -17,8 +17,8 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.nemesis.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.call_points import Name, Point
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_points import Name, Point
 
 
 def call(shape, occurrence=1, *, caller="web", callee="db", **fields):

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 
 import pytest
 
-from splitbrain.nemesis.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.substrates.tools.procfs import find_program, processes, read_process
 
 pytestmark = [

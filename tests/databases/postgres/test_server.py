@@ -22,7 +22,7 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined, Unsupported
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin, parts_of
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.systems.common.timeouts import ReusableTimeout
 from splitbrain.systems.postgres import launch
 from splitbrain.systems.postgres.system import find_binaries

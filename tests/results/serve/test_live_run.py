@@ -15,7 +15,7 @@ from splitbrain.results.serve.application import StoreViews, application
 from splitbrain.results.serve.guards import Access
 from splitbrain.results.serve.live_run import LiveFigures, LiveRun
 from splitbrain.results.store_index import StoreIndex
-from splitbrain.runner.follower import watch_stored_run
+from splitbrain.runner.checking.follower import watch_stored_run
 
 
 def test_figures_stay_accurate_when_steps_are_merged():

@@ -33,7 +33,7 @@ from splitbrain.results.drill.outputs import write_outputs
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.prune import Pruned, Retention, prune
 from splitbrain.results.runs import ci_job, fresh_directory
-from splitbrain.runner.evaluation import worst_exit
+from splitbrain.runner.checking.evaluation import worst_exit
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
 

@@ -28,7 +28,7 @@ from splitbrain.results.drill.record import (
     ScenarioRecord,
     Status,
 )
-from splitbrain.runner.evaluation import worst_exit
+from splitbrain.runner.checking.evaluation import worst_exit
 
 ANOTHER_SHARD = "another shard"
 DEADLINE = "deadline"

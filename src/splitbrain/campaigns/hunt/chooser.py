@@ -17,8 +17,8 @@ from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.plan import Plan
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
-from splitbrain.nemesis.events import EVENTS, Event
-from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.nemesis.triggers.events import EVENTS, Event
+from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 

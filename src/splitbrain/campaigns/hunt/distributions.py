@@ -10,8 +10,8 @@ import msgspec
 
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar
-from splitbrain.nemesis.events import DISK_CALL, LEADER_CHANGE, RESTART
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.triggers.events import DISK_CALL, LEADER_CHANGE, RESTART
 from splitbrain.substrates.sim.knobs import KnobOptions
 from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.txn_micros import MicroOptions

@@ -49,11 +49,11 @@ from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import SystemUnderTest, draw_options, op_timeout_of
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
-from splitbrain.nemesis.events import DISK_CALL, RESTART
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.stacks.unused import why_unused_shapes
-from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.nemesis.triggers.events import DISK_CALL, RESTART
+from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.faults import bundled_faults
 from splitbrain.runner.resolve import resolve

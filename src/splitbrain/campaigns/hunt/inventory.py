@@ -13,7 +13,7 @@ from splitbrain.campaigns.hunt.probing import COMPOSED
 from splitbrain.campaigns.hunt.scope import Scope
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.services import services_of
-from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import make_system
 
 _STRONGEST = ("append", "kv", "register", "set", "queue")

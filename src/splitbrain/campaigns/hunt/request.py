@@ -11,7 +11,7 @@ import msgspec
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
 from splitbrain.results.hunt_text import PREFIXED
 from splitbrain.results.hunts import Finding
-from splitbrain.runner.evaluation import worst_exit
+from splitbrain.runner.checking.evaluation import worst_exit
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):

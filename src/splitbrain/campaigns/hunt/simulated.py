@@ -31,7 +31,7 @@ from splitbrain.errors import NotInstalled, RequestError, UnknownName, Unsupport
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.nemesis.trigger_points import TriggerOptions, trigger_point_names
+from splitbrain.nemesis.triggers.points import TriggerOptions, trigger_point_names
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import bundled_faults

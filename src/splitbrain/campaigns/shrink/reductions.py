@@ -28,7 +28,7 @@ from splitbrain.errors import RequestError, SplitbrainError
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
-from splitbrain.nemesis.trigger_points import TriggerOptions
+from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.trigger_points import reject_idle_triggers

@@ -21,7 +21,7 @@ from splitbrain.errors import CannotError, RequestError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.evaluation import stored_verdict
+from splitbrain.runner.checking.evaluation import stored_verdict
 from splitbrain.runner.report import cause_of
 from splitbrain.runner.result import RunResult
 

@@ -26,7 +26,7 @@ from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY,
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.nemesis.call_points import Point
+from splitbrain.nemesis.triggers.call_points import Point
 from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 

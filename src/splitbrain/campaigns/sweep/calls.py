@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from splitbrain.errors import RequestError
-from splitbrain.nemesis.call_actions import CALL_FAULTS
-from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.substrates.proxy.digests import WORDS
 
 CLIENT: Final = "client"

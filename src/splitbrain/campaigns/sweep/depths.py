@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Step
-from splitbrain.nemesis.call_points import BEFORE, Point
+from splitbrain.nemesis.triggers.call_points import BEFORE, Point
 
 WRITES, CALLS, FULL = range(3)
 """Positions in ``results.sweeps.DEPTHS``."""

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from fnmatch import fnmatchcase
 
 from splitbrain.campaigns.sweep.application import Bypass
-from splitbrain.nemesis.call_patterns import CallPattern, split_call
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_patterns import CallPattern, split_call
+from splitbrain.nemesis.triggers.call_points import Name
 
 
 class Exclusions:

@@ -24,7 +24,7 @@ from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.checkers.attempts import CHECK, NO_EFFECT
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.errors import NodeFailed
-from splitbrain.nemesis.call_points import Point
+from splitbrain.nemesis.triggers.call_points import Point
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
 from splitbrain.runner.run import open_journal
 

@@ -15,8 +15,8 @@ from splitbrain.campaigns.sweep.programs import Programs
 from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
-from splitbrain.nemesis.call_actions import describe
-from splitbrain.nemesis.call_points import Point
+from splitbrain.nemesis.triggers.call_actions import describe
+from splitbrain.nemesis.triggers.call_points import Point
 from splitbrain.substrates.proxy import HeldCall
 
 _LATE_REPLY_S: Final = 0.3

@@ -20,7 +20,7 @@ from splitbrain.campaigns.sweep.ledger import (
     UNSTABLE,
     Ledger,
 )
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
 
 BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from splitbrain.campaigns.sweep.calls import Observed
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.substrates.proxy import Likeness
 from splitbrain.substrates.proxy.digests import WORDS
 

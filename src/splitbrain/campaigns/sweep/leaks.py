@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 
 
 class FirstCalls:

@@ -13,7 +13,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.calls import Observed, Schedule
 from splitbrain.campaigns.sweep.depths import FULL
-from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.results.sweeps import SweptCall
 
 # Each reason follows the words "a call" or "3 calls".

@@ -8,7 +8,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.traffic import Traffic
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
 
 _UNDELIVERED: Final = ("dropped-request", "rejected-request", "partition")

@@ -34,8 +34,8 @@ from splitbrain.campaigns.sweep.calls import (
 from splitbrain.campaigns.sweep.ledger import Entry, Ledger
 from splitbrain.campaigns.sweep.selection import Recording, select_calls, select_startup_calls
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.nemesis.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.results.sweeps import DEPTHS, PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (

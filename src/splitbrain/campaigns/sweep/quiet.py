@@ -21,7 +21,7 @@ from splitbrain.campaigns.sweep.passivity import Passivity
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.settings import ENDLESS, PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.traffic import Traffic
-from splitbrain.nemesis.call_points import Point
+from splitbrain.nemesis.triggers.call_points import Point
 
 _RECHECK_S: Final = 0.25
 

@@ -21,7 +21,7 @@ from typing import Final
 from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed
 from splitbrain.campaigns.sweep.traffic import Traffic
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 
 _LOCK_WAIT_S: Final = 0.1
 """A call to a server that has been asleep for this long is assumed to wait for a lock."""

@@ -13,7 +13,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
 from splitbrain.campaigns.sweep.ledger import IDLE, REPEATED, UNSTABLE, VARYING_STARTUP, Entry
-from splitbrain.nemesis.call_points import BEFORE, Point
+from splitbrain.nemesis.triggers.call_points import BEFORE, Point
 
 Recording = Sequence[Observed]
 _FLUSHES_MAX: Final = 2

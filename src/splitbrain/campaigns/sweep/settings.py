@@ -11,7 +11,7 @@ import msgspec
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.nemesis.call_patterns import split_call
+from splitbrain.nemesis.triggers.call_patterns import split_call
 from splitbrain.results.sweeps import DEPTHS, Depth
 
 PATIENCE: Final = 4

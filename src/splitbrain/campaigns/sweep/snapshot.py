@@ -15,7 +15,7 @@ from functools import reduce
 from typing import Final, Literal
 
 from splitbrain.campaigns.sweep.calls import Observed
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 
 FAILED: Final = "the test did not pass after a second start"
 _MANY_WRITES: Final = 10

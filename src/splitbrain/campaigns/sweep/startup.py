@@ -17,7 +17,7 @@ from splitbrain.campaigns.sweep.programs import GAP_S, LONG_START, POLL_S, Progr
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S
 from splitbrain.campaigns.sweep.snapshot import Start, is_write
 from splitbrain.campaigns.sweep.traffic import Traffic, UsualStart
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.systems.stack.running import Launch
 
 _LONGEST_S: Final = LONG_START * READY_S

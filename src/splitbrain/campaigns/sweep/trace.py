@@ -10,7 +10,7 @@ from splitbrain.campaigns.sweep.attempt import Attempt
 from splitbrain.campaigns.sweep.calls import Choice, Observed, Schedule
 from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.checkers.attempts import ACT
-from splitbrain.nemesis.call_points import Name
+from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.sweeps import AttemptResult
 
 

@@ -13,7 +13,7 @@ from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, UNPARSED, Obse
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.snapshot import Snapshot
-from splitbrain.nemesis.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 
 _CLEANUP_S: Final = 0.1

@@ -15,8 +15,8 @@ from splitbrain.campaigns.sweep.application import Application
 from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, Step
 from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.traffic import Traffic
-from splitbrain.nemesis.call_actions import action_of
-from splitbrain.nemesis.call_points import PROXY_SIDES, Point
+from splitbrain.nemesis.triggers.call_actions import action_of
+from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, Point
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 _RACE_ID: Final = 0

@@ -19,15 +19,15 @@ from splitbrain.contracts.director import Load
 from splitbrain.contracts.fault import Injection
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, RequestError
-from splitbrain.nemesis.call_faults import side_problem
-from splitbrain.nemesis.events import is_request
 from splitbrain.nemesis.faults.partition import cut_between
 from splitbrain.nemesis.parameters import parameter_problems, settable_parameters
 from splitbrain.nemesis.sequences.clients import Clients
 from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
 from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
 from splitbrain.nemesis.sequences.faults import SequenceFaults, Started
-from splitbrain.nemesis.trigger_points import WITHIN_S_MAX, names_of
+from splitbrain.nemesis.triggers.call_faults import side_problem
+from splitbrain.nemesis.triggers.events import is_request
+from splitbrain.nemesis.triggers.points import WITHIN_S_MAX, names_of
 
 T = TypeVar("T")
 Nodes = str | Iterable[str]

@@ -13,12 +13,12 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext, FaultInjector, FaultSet
-from splitbrain.nemesis.call_faults import DroppedRequest, ErrorReply, RejectedRequest
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.nemesis.stacks.calls import StackLateRequest, StackLostReply, StackPartition
 from splitbrain.nemesis.stacks.targets import StackTargets, narrowed
 from splitbrain.nemesis.targets import ROLES, SystemFaults
+from splitbrain.nemesis.triggers.call_faults import DroppedRequest, ErrorReply, RejectedRequest
 
 _COPIED: Final = (
     "optional_parameters",

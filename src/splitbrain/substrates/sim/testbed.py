@@ -211,7 +211,7 @@ class SimTestbed:
         return self._loop.now_ns - self._opened_ns
 
     async def moment(self, names: Collection[str], nodes: Collection[str]) -> tuple[str, str]:
-        """Wait until a node reaches one of the trigger points. See ``nemesis.trigger_points``."""
+        """Wait until a node reaches one of the trigger points. See ``nemesis.triggers.points``."""
         visited: asyncio.Future[tuple[str, str]] = self._loop.create_future()
 
         def on_visit(name: str, node: str) -> None:

@@ -13,7 +13,7 @@ from splitbrain.cluster.edge.core import Answer, Batch, Keys, deliver, number_ke
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.evaluation import evaluate_run
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.resolve import resolve
 from splitbrain.systems.minitikv.workloads.edge import edge
 from tests.runs import record_run

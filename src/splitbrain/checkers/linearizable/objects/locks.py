@@ -463,8 +463,8 @@ def fence_of(op: Op) -> int | None:
 def require_known_entries(invoke: Op, end: Op, model: str) -> None:
     """Raise BadOperation for an entry that locks do not have, or that contradicts the request.
 
-    Other entries of a request are left to ``runner.field_audit``, which names them and rejects one
-    that may be the key.
+    Other entries of a request are left to ``runner.checking.field_audit``, which names them and
+    rejects one that may be the key.
     """
     requested = invoke.value if isinstance(invoke.value, dict) else ()
     for op in (invoke, end):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from splitbrain.nemesis.call_points import AFTER, BEFORE, PROXY_SIDES
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, PROXY_SIDES
 from splitbrain.substrates.proxy import Action, Flow, LinkState
 
 CALL_FAULTS: Final = {

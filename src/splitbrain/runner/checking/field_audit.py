@@ -37,9 +37,9 @@ from splitbrain.history.stand_ins import (
     stand_ins,
 )
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.check_options import CheckOptions
-from splitbrain.runner.evaluation import applicable_options, make_checker
-from splitbrain.runner.readings import Reading, with_options
+from splitbrain.runner.checking.evaluation import applicable_options, make_checker
+from splitbrain.runner.checking.options import CheckOptions
+from splitbrain.runner.checking.readings import Reading, with_options
 
 UNUSED_FIELDS: Final = "unused_fields"
 _READER_FIELDS: Final = ("process", "independent", UNDECODABLE)

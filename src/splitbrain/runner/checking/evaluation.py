@@ -53,7 +53,7 @@ from splitbrain.history.op import NEMESIS
 from splitbrain.results.bands import left_out_counts
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
-from splitbrain.runner.check_options import flag_of
+from splitbrain.runner.checking.options import flag_of
 
 if TYPE_CHECKING:
     from splitbrain.checkers.earned import Expectation
@@ -85,7 +85,7 @@ def expectation(parts: Parts) -> Expectation:
     from splitbrain.checkers.earned import Expectation
     from splitbrain.contracts.services import services_of
     from splitbrain.nemesis.rotation import RotationOptions
-    from splitbrain.nemesis.trigger_points import required_triggers
+    from splitbrain.nemesis.triggers.points import required_triggers
     from splitbrain.runner.faults import faults_of
 
     spec, workload, system = parts.spec, parts.workload, parts.system

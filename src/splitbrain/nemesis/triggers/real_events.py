@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.base import gather_in_order
-from splitbrain.nemesis.event_watch import (
+from splitbrain.nemesis.triggers.event_watch import (
     POLL_S,
     EventWatch,
     Occurrence,
@@ -25,13 +25,13 @@ from splitbrain.nemesis.event_watch import (
     log_text,
     point_of,
 )
-from splitbrain.nemesis.events import LOG, Event
+from splitbrain.nemesis.triggers.events import LOG, Event
 from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.real.testbed import RealTestbed
 
 if TYPE_CHECKING:
-    from splitbrain.nemesis.call_events import CallWait
+    from splitbrain.nemesis.triggers.call_events import CallWait
 
 _DISK_POLL_S = 0.02
 _READ_BYTES = 1 << 18

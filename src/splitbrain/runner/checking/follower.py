@@ -32,13 +32,13 @@ from splitbrain.history.excerpt import Unsplittable
 from splitbrain.history.jsonl import GrowingFile
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.runner.catalog import Parts, builtin, load, make_workload
+from splitbrain.runner.checking.ways import choose_ways
 from splitbrain.runner.pool import WorkerExit, WorkerPool, report_status
-from splitbrain.runner.ways import choose_ways
 
 if TYPE_CHECKING:
     from splitbrain.checkers.split.parts import SplitCheck
     from splitbrain.harness.driver import Progress
-    from splitbrain.runner.long_history import CheckedParts, Splitting
+    from splitbrain.runner.checking.long_history import CheckedParts, Splitting
 
 _START_SHARE: Final = 0.2
 """A history is expected to become long once it has this fraction of the size of a long one."""
@@ -229,7 +229,9 @@ class Follower:
         self._worker = self._resources.enter_context(closing(_Worker(task)))
 
     def _splitting(self) -> Splitting:
-        from splitbrain.runner.long_history import splitting_of  # short runs do not need it
+        from splitbrain.runner.checking.long_history import (
+            splitting_of,  # short runs do not need it
+        )
 
         return splitting_of(self._parts)
 

@@ -20,7 +20,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.nemesis.call_patterns import CallPattern
+from splitbrain.nemesis.triggers.call_patterns import CallPattern
 
 LOG, LEADER_CHANGE, RESTART, DISK_CALL = "log", "leader-change", "restart", "disk-call"
 REQUESTS: Final = ("before-request", "after-request")

@@ -38,7 +38,9 @@ def capacity_warnings(parts: Parts, store: Path) -> Iterator[str]:
             f"{estimate}, but the disk of {store} has {size_text(free)} free. Lower --rate or "
             "--time-limit, or choose another --results-dir"
         )
-    from splitbrain.runner.long_history import is_checked_in_parts  # short runs do not need it
+    from splitbrain.runner.checking.long_history import (
+        is_checked_in_parts,  # short runs do not need it
+    )
 
     if size > _WHOLE_BYTES_MAX and not is_checked_in_parts(parts):
         yield (

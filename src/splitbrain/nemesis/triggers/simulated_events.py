@@ -17,7 +17,7 @@ from collections.abc import Callable, Sequence
 from typing import Protocol, cast
 
 from splitbrain.contracts.test import RunContext
-from splitbrain.nemesis.event_watch import (
+from splitbrain.nemesis.triggers.event_watch import (
     EventWatch,
     Occurrence,
     Wait,
@@ -25,7 +25,7 @@ from splitbrain.nemesis.event_watch import (
     log_text,
     point_of,
 )
-from splitbrain.nemesis.events import LOG
+from splitbrain.nemesis.triggers.events import LOG
 from splitbrain.substrates.lossy_disk.calls import Call, Side, Traps
 
 

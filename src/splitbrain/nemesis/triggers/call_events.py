@@ -15,10 +15,10 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from splitbrain.contracts.test import RunContext
-from splitbrain.nemesis.call_actions import FORWARD
-from splitbrain.nemesis.call_points import PROXY_SIDES, Name, Point
-from splitbrain.nemesis.event_watch import Occurrence
-from splitbrain.nemesis.events import Event
+from splitbrain.nemesis.triggers.call_actions import FORWARD
+from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, Name, Point
+from splitbrain.nemesis.triggers.event_watch import Occurrence
+from splitbrain.nemesis.triggers.events import Event
 from splitbrain.substrates.local.links import proxy_name
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 

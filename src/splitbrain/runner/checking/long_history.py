@@ -32,11 +32,11 @@ from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.excerpt import Excerpt, Unsplittable
 from splitbrain.history.op import Op
 from splitbrain.history.streaming import Blocks
-from splitbrain.runner.ambiguity import CheckedHistory, make_model_check, with_nil_note
 from splitbrain.runner.catalog import Catalog, Parts
-from splitbrain.runner.check_options import CheckOptions
-from splitbrain.runner.evaluation import enforced, make_checker, unless_vacuous
-from splitbrain.runner.field_audit import FieldAudit
+from splitbrain.runner.checking.ambiguity import CheckedHistory, make_model_check, with_nil_note
+from splitbrain.runner.checking.evaluation import enforced, make_checker, unless_vacuous
+from splitbrain.runner.checking.field_audit import FieldAudit
+from splitbrain.runner.checking.options import CheckOptions
 
 
 class CheckedParts(msgspec.Struct, frozen=True):

@@ -13,9 +13,9 @@ within ``within_s``, or before the fault is stopped, nothing is injected and the
 miss.
 
 On real nodes and in simulated Python programs, the trigger points are the events in
-``nemesis.events``, and the completion also describes the event (``event``). A replay waits for the
-same event again. Elections are not repeatable on real nodes, so a fault that followed any node
-there (``any_node``) also does so in the replay.
+``nemesis.triggers.events``, and the completion also describes the event (``event``). A replay
+waits for the same event again. Elections are not repeatable on real nodes, so a fault that followed
+any node there (``any_node``) also does so in the replay.
 """
 
 from __future__ import annotations
@@ -34,15 +34,21 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.coverage import CoveragePoint
-from splitbrain.nemesis.call_actions import CALL_FAULTS
-from splitbrain.nemesis.call_faults import is_targeted
-from splitbrain.nemesis.events import LEADER_POLL_S, Event, is_event, is_request, split_points
 from splitbrain.nemesis.targets import LEADER_ROLES, SystemFaults, exchange_names, resolve_roles
+from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
+from splitbrain.nemesis.triggers.call_faults import is_targeted
+from splitbrain.nemesis.triggers.events import (
+    LEADER_POLL_S,
+    Event,
+    is_event,
+    is_request,
+    split_points,
+)
 
 if TYPE_CHECKING:
-    from splitbrain.nemesis.call_events import CallGates, CallWait, Hold
-    from splitbrain.nemesis.event_watch import EventWatch
-    from splitbrain.nemesis.simulated_events import SimulatedEvents
+    from splitbrain.nemesis.triggers.call_events import CallGates, CallWait, Hold
+    from splitbrain.nemesis.triggers.event_watch import EventWatch
+    from splitbrain.nemesis.triggers.simulated_events import SimulatedEvents
 
 
 class TriggerOptions(Options, owner="nemesis"):
@@ -149,7 +155,9 @@ class WaitingFaults:
         self._moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
         self._simulated_events: SimulatedEvents | None = None
         if hasattr(run.testbed, "observers"):
-            from splitbrain.nemesis import simulated_events  # minitikv does not need it
+            from splitbrain.nemesis.triggers import (
+                simulated_events,  # minitikv does not need it
+            )
 
             self._moment, self._simulated_events = None, simulated_events.SimulatedEvents(run)
 
@@ -163,13 +171,15 @@ class WaitingFaults:
         if self._simulated_events is not None:
             self._simulated_events.count_disk_calls()
         else:
-            from splitbrain.nemesis.real_events import count_disk_calls
+            from splitbrain.nemesis.triggers.real_events import count_disk_calls
 
             await count_disk_calls(self._run)
 
     def watch_calls(self) -> None:
         """Allow faults to wait for calls. The run's proxies must recognize them."""
-        from splitbrain.nemesis.call_events import CallGates  # most runs do not need it
+        from splitbrain.nemesis.triggers.call_events import (
+            CallGates,  # most runs do not need it
+        )
 
         self._gates = CallGates(self._run, self._system.services_by_node(self._run.spec))
 
@@ -254,7 +264,7 @@ class WaitingFaults:
         )
         if not points or gates is None:
             return
-        from splitbrain.nemesis.call_events import CallWait
+        from splitbrain.nemesis.triggers.call_events import CallWait
 
         targets = injection.targets if injection.fault in CALL_FAULTS else ()
         known = [name for node in self._run.spec.nodes for name in gates.names(node)]
@@ -272,12 +282,14 @@ class WaitingFaults:
         name, points = f"{injection.fault} {injection.id}", names_of(injection.parameters["at"])
         skipped = injection.parameters.get("except")
         if source := self._simulated_events:
-            from splitbrain.nemesis.simulated_events import SimulatedEventWatch
+            from splitbrain.nemesis.triggers.simulated_events import SimulatedEventWatch
 
             return SimulatedEventWatch(
                 source, name, points, nodes, within_s=within_s, skipped=skipped
             )
-        from splitbrain.nemesis.real_events import RealEventWatch  # simulations do not need it
+        from splitbrain.nemesis.triggers.real_events import (
+            RealEventWatch,  # simulations do not need it
+        )
 
         watch = RealEventWatch(
             self._run, name, points, nodes, within_s=within_s, kills=kills, skipped=skipped

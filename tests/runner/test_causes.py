@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.runner import run as runs
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.check import CheckOptions, check_path
+from splitbrain.runner.checking.check import CheckOptions, check_path
 from splitbrain.runner.result import RunResult
 from tests.runs import run_stored
 

@@ -15,7 +15,7 @@ from collections.abc import AsyncGenerator, Coroutine, Sequence
 from typing import Any, NamedTuple
 
 from splitbrain.contracts.test import RunContext
-from splitbrain.nemesis.events import LEADER_CHANGE, LEADER_POLL_S, Event
+from splitbrain.nemesis.triggers.events import LEADER_CHANGE, LEADER_POLL_S, Event
 from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 
 POLL_S = 0.005

@@ -69,22 +69,22 @@ from splitbrain.results.stored_sweeps import (
 from splitbrain.results.text import visible
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.ambiguity import (
+from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.checking.ambiguity import (
     TRANSACTIONS,
     CheckedHistory,
     check_recorded,
     make_model_check,
 )
-from splitbrain.runner.catalog import Catalog, Parts, parts_of
-from splitbrain.runner.check_options import CheckOptions, flag_of, parse_arguments
-from splitbrain.runner.evaluation import (
+from splitbrain.runner.checking.evaluation import (
     enforced,
     evaluate_run,
     over_budget,
     with_witness_record,
 )
-from splitbrain.runner.plume_levels import check_with_sessions
-from splitbrain.runner.ways import Way, choose_ways, try_ways
+from splitbrain.runner.checking.options import CheckOptions, flag_of, parse_arguments
+from splitbrain.runner.checking.plume_levels import check_with_sessions
+from splitbrain.runner.checking.ways import Way, choose_ways, try_ways
 
 T = TypeVar("T")
 
@@ -361,7 +361,7 @@ def _evaluate_stored_run(
         return _CheckedRun(evaluate_run(parts, run.history, budget, **checker_options), run)
 
     def in_parts() -> _CheckedRun:
-        from splitbrain.runner.long_history import splitting_of
+        from splitbrain.runner.checking.long_history import splitting_of
 
         splitting = splitting_of(parts, checker_options, options.budget_seconds)
         checked = splitting.check(streaming.Blocks(file), budget)
@@ -642,7 +642,7 @@ def _check_file_in_parts(
     catalog: Catalog,
     budget: Budget,
 ) -> CheckedHistory:
-    from splitbrain.runner.long_history import (
+    from splitbrain.runner.checking.long_history import (
         check_file_in_parts,  # short checks do not need it
     )
 

@@ -12,12 +12,12 @@ from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.nemesis.base import FaultInjector
-from splitbrain.nemesis.call_actions import CALL_FAULTS, action_of, describe
-from splitbrain.nemesis.call_points import AFTER
-from splitbrain.nemesis.events import is_request
+from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS, action_of, describe
+from splitbrain.nemesis.triggers.call_points import AFTER
+from splitbrain.nemesis.triggers.events import is_request
 
 if TYPE_CHECKING:
-    from splitbrain.nemesis.call_events import Hold
+    from splitbrain.nemesis.triggers.call_events import Hold
 
 _STALL_T: Final = 2.5
 """For how many election timeouts a call is withheld, so that its caller may give up."""

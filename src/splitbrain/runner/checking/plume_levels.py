@@ -18,8 +18,8 @@ from splitbrain.checkers.isolation.levels import (
 )
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import RequestError
-from splitbrain.runner.ambiguity import CheckedHistory
-from splitbrain.runner.check_options import CheckOptions
+from splitbrain.runner.checking.ambiguity import CheckedHistory
+from splitbrain.runner.checking.options import CheckOptions
 
 _PREFIX: Final = "strong-session-"
 _SESSION_LEVELS: Final = {

@@ -24,15 +24,15 @@ from splitbrain.history.formats import Recorded
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import Catalog
-from splitbrain.runner.check_options import CheckOptions, TxnModel
-from splitbrain.runner.evaluation import (
+from splitbrain.runner.checking.evaluation import (
     applicable_options,
     enforced,
     evaluate_history,
     make_checker,
 )
-from splitbrain.runner.field_audit import FieldAudit
-from splitbrain.runner.readings import (
+from splitbrain.runner.checking.field_audit import FieldAudit
+from splitbrain.runner.checking.options import CheckOptions, TxnModel
+from splitbrain.runner.checking.readings import (
     Reading,
     initial_readings,
     stricter_readings,

@@ -16,8 +16,8 @@ from typing import Final, NamedTuple
 
 from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.errors import RequestError
-from splitbrain.nemesis.call_patterns import split_call
-from splitbrain.nemesis.events import Event
+from splitbrain.nemesis.triggers.call_patterns import split_call
+from splitbrain.nemesis.triggers.events import Event
 
 BEFORE, AFTER = "before", "after"
 PROXY_SIDES: Final = {BEFORE: "request", AFTER: "reply"}
