@@ -15,13 +15,13 @@ from splitbrain.systems.jsonlines import decode, error_of
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "guides" / "add-a-database.md").read_text()
-PROTOCOL = (ROOT / "docs" / "guides" / "client-programs.md").read_text()
+PROTOCOL = (ROOT / "docs" / "reference" / "client-programs.md").read_text()
 EXAMPLE = ROOT / "examples" / "my_etcd" / "my_etcd.py"
 QUEUE = ROOT / "examples" / "my_queue" / "my_queue.py"
 
 
 def test_code_blocks_are_copied_from_the_example():
-    section = PAGE.partition("## A key-value store")[2].partition("\n## ")[0]
+    section = PAGE.partition("## Write the client")[2].partition("\n### Servers")[0]
     blocks = re.findall(r"```python\n(.*?)```", section, flags=re.DOTALL)
     for block, example in zip(blocks, (EXAMPLE, EXAMPLE), strict=True):
         assert block in example.read_text()
@@ -40,11 +40,10 @@ def test_documented_messages_and_error_codes_match_the_protocol():
 
 
 def run_command(directory, command, **changes):
-    """Run a documented command in the directory, with an absolute plugin path and extra flags."""
+    """Run a documented command in the directory, with the examples and extra flags."""
+    (directory / "examples").symlink_to(ROOT / "examples")
+    shutil.copy(EXAMPLE, directory)
     arguments = shlex.split(command)
-    arguments[arguments.index("--load") + 1] = str(
-        ROOT / arguments[arguments.index("--load") + 1]
-    )
     options = [word for name, value in changes.items() for word in (f"--{name}", str(value))]
     return subprocess.run(
         [sys.executable, "-m", "splitbrain", *arguments, *options],

@@ -24,7 +24,8 @@ from splitbrain.substrates.docker.substrate import DockerSubstrate
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples" / "own_service"
 PAGE = (ROOT / "docs" / "getting-started" / "own-service.md").read_text()
-(COMPOSE_COMMAND,) = re.findall(r"^splitbrain (.*--compose.*)$", PAGE, flags=re.MULTILINE)
+GUIDE = (ROOT / "docs" / "guides" / "where-nodes-run.md").read_text()
+(COMPOSE_COMMAND,) = re.findall(r"^splitbrain (.*--compose.*)$", GUIDE, flags=re.MULTILINE)
 VALID, INVALID = re.findall(r"```console\n\$ splitbrain (.*?)\n(.*?)```", PAGE, flags=re.DOTALL)
 STALE_READ = r"INVALID: (stale read|lost write) on key \d+\n(.*\n)*.* s  process \d+ .*read"
 FIGURES = re.compile(r"\d[\dT,.]*")
@@ -32,8 +33,8 @@ SATURATION_NOTE = re.compile(r"  note +the client process was saturated.*\n {11}
 FAULT_LINES = re.compile(r"^ *(faults|overlap|\d+ indeterminate) .*\n", re.MULTILINE)
 
 
-def run(directory: Path, command: str) -> tuple[int, str, StoredRun]:
-    """Run a documented command, and return its exit code, its output and the saved run."""
+def execute(directory: Path, command: str) -> subprocess.CompletedProcess[str]:
+    """Run a documented command in a directory that has the examples."""
     if not (directory / "examples").exists():
         (directory / "examples").symlink_to(ROOT / "examples")
     done = subprocess.run(
@@ -46,6 +47,12 @@ def run(directory: Path, command: str) -> tuple[int, str, StoredRun]:
         stdin=subprocess.DEVNULL,
     )
     assert "Traceback" not in done.stderr, done.stderr
+    return done
+
+
+def run(directory: Path, command: str) -> tuple[int, str, StoredRun]:
+    """Run a documented command, and return its exit code, its output and the saved run."""
+    done = execute(directory, command)
     return done.returncode, done.stdout, read_run((directory / "store" / "latest").resolve())
 
 
@@ -110,6 +117,14 @@ def assert_invalid(directory: Path, command: str) -> None:
     assert re.search(f"{STALE_READ}|INVALID: overwritten value reappeared", stdout), stdout
     report = (directory / "store" / "latest" / "report.html").read_text()
     assert stdout.splitlines()[1].removeprefix("INVALID: ")[:60] in report
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+def test_the_hunt_finds_the_bug(tmp_path: Path) -> None:
+    (command,) = re.findall(r"^splitbrain (hunt .*)$", PAGE, flags=re.MULTILINE)
+    done = execute(tmp_path, f"{command} --minutes 2")
+    assert done.returncode == 1, done.stdout + done.stderr
 
 
 class Compose:

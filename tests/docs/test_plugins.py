@@ -1,4 +1,4 @@
-"""The plugins in the guides are extracted from their pages, and give the documented verdicts."""
+"""The plugins in the docs are extracted from their pages, and give the documented verdicts."""
 
 from __future__ import annotations
 
@@ -11,9 +11,13 @@ from click.testing import CliRunner
 from splitbrain.cli import main
 from splitbrain.results.runs import StoredRun, read_run
 
-GUIDES = Path(__file__).resolve().parents[2] / "docs" / "guides"
-TEXT = (GUIDES / "plugins.md").read_text() + (GUIDES / "custom-faults.md").read_text()
-SYSTEM, WORKLOAD, CHECKER, MODEL, FAULT, FAULT_CLASS = re.findall(
+DOCS = Path(__file__).resolve().parents[2] / "docs"
+TEXT = (
+    (DOCS / "reference" / "systems.md").read_text().partition("## Complete examples")[2]
+    + (DOCS / "guides" / "plugins.md").read_text()
+    + (DOCS / "reference" / "plugins.md").read_text()
+)
+SYSTEM, WORKLOAD, CHECKER, FAULT, MODEL, FAULT_CLASS = re.findall(
     r"```python\n(.*?)```", TEXT, flags=re.DOTALL
 )
 COMMANDS = re.findall(r"^splitbrain (run .* --load my_.*)$", TEXT, re.MULTILINE)
@@ -46,9 +50,10 @@ def run(code: str, command: str = FAULT_COMMAND) -> tuple[int, str, StoredRun]:
         ),
         (WORKLOAD, 2, "VALID: .*unique"),
         (CHECKER, 3, r"INVALID: slow response.*\n.* of key \d+ took 1\.\d+ s"),
-        (MODEL, 4, "VALID: .*linearizable"),
+        (CHECKER, 4, "VALID: "),
+        (MODEL, 5, "VALID: .*linearizable"),
     ],
-    ids=["system", "system-killed", "workload", "checker", "model"],
+    ids=["system", "system-killed", "workload", "checker", "checker-option", "model"],
 )
 def test_each_plugin_gives_the_documented_verdict(
     code: str, command: int, verdict: str

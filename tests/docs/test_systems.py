@@ -48,6 +48,11 @@ def test_variations_become_options_and_reach_the_program():
     assert program.argv[1:] == ("--listen=a:1", "--cache-mb=1", "--snapshot-every=10")
 
 
+def test_the_typed_deployment_implements_its_protocol():
+    system = defined("reference/systems.md", "sb.protocols", Client=object)["Store"]
+    assert isinstance(system.Deployment(), sb.protocols.LeaderCheck)
+
+
 class Buckets:
     """A client of an in-memory server."""
 
@@ -74,10 +79,10 @@ class Buckets:
 
 @pytest.mark.processes
 @pytest.mark.parametrize(
-    ("page", "options"), [("add-a-database", {}), ("client-faults", {"driver-retries": True})]
+    ("page", "options"), [("systems", {}), ("client-faults", {"driver-retries": True})]
 )
 def test_deployments_run_on_existing_servers_and_leave_no_data(page, options, tmp_path):
-    names = defined(f"guides/{page}.md", "def open_client", Client=Buckets)
+    names = defined(f"reference/{page}.md", "def open_client", Client=Buckets)
     system = names.get("Shop") or type(
         "Store", (sb.SystemUnderTest,), {"Deployment": names["Deployment"]}
     )

@@ -1,4 +1,4 @@
-"""The custom system in the guide to watches passes, and fails if it drops events."""
+"""The custom system in the reference for watches passes, and fails if it drops events."""
 
 import re
 import shlex
@@ -12,7 +12,7 @@ from tests.commands import conftest
 tool = conftest.tool
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "guides" / "watches.md").read_text()
+PAGE = (ROOT / "docs" / "reference" / "workload-details.md").read_text()
 EXAMPLE = "examples/my_feed/my_feed.py"
 SOURCE = (ROOT / EXAMPLE).read_text()
 
