@@ -36,6 +36,13 @@ PUBLIC = {
         SqlDatabase SqlDeployment StandardOptions Node Links Testbed RunContext Installation
         Endpoint split_address decode_value CallThread Grpc end_tasks Txn TxnOptions Footprint
         HostError NotInstalled install_hint
+        encode_value undetermined_after_retry OTHER_VERSION reads_own_node may_have_fault
+        op_timeout_of GO_DURATION_UNITS QUERY_TIMEOUT_S protocols
+    """,
+    "splitbrain.protocols": """
+        AppliedSettings Cleanup Initialization JoiningProgram Launch LeaderCheck LeaderTransfer
+        Leaders Membership Namespace Preflight Readiness SavedData ServerSettings ServerTime
+        ServerVersion Sessions Startup
     """,
     "splitbrain.generators": """
         Context Emit Generator PENDING Promise Random any_of cache clients concat
@@ -62,7 +69,7 @@ def test_no_other_module_has_a_list_of_exports() -> None:
         for path in sorted(SOURCE.rglob("*.py"))
         if re.search(r"^__all__\b", path.read_text(), re.MULTILINE)
     ]
-    assert files == ["__init__.py", "cluster/__init__.py", "generators.py"]
+    assert files == ["__init__.py", "cluster/__init__.py", "generators.py", "protocols.py"]
 
 
 @pytest.mark.parametrize("name", ["splitbrain", "splitbrain.cluster"])
@@ -109,7 +116,12 @@ def test_documentation_and_generated_plugins_import_only_public_names(tmp_path: 
         write_system(
             f"mine{number}", tmp_path, builtin(), endpoints=number > 1, sql=number % 2 == 1
         )
-    files = [ROOT / "README.md", PLUGIN]
+    files = [
+        ROOT / "README.md",
+        PLUGIN,
+        SOURCE / "systems/nats.py",
+        SOURCE / "systems/zookeeper.py",
+    ]
     for directory in (ROOT / "docs", ROOT / "examples", tmp_path):
         files += [
             path for path in directory.rglob("*") if path.suffix in (".md", ".py", ".yml")

@@ -2,19 +2,25 @@
 
 from __future__ import annotations
 
+import ast
 import inspect
+import re
 from collections.abc import Iterator
 from enum import Enum
 from functools import cached_property
+from importlib import import_module
+from itertools import pairwise
 from typing import Any, Protocol
 
 import splitbrain
 import splitbrain.cluster
-from scripts.reference.markdown import code_list, docstring, fenced, signature, table
+from scripts.reference.markdown import code_list, docstring, fenced, inline, signature, table
+from splitbrain.contracts.deployment import PROTOCOLS
 
 INTRODUCTION = """
-The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md) and
-`splitbrain.cluster`. All other modules are internal. For examples, see
+The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md),
+[`splitbrain.protocols`](#deployment-protocols) and `splitbrain.cluster`.
+All other modules are internal. For examples, see
 [Using splitbrain from Python](../guides/python.md), [Plugins](../guides/plugins.md) and
 [Systems](systems.md). `splitbrain.__version__` is the installed version.
 """
@@ -23,13 +29,16 @@ TOPICS = {
     "Errors": "RequestError CannotError Unsupported NotInstalled HostError HarnessError "
     "install_hint",
     "Systems": "SystemUnderTest Deployment Server Driver Timeouts FaultModel Fault Limit "
-    "Variations OnlyIf StandardOptions Setting stand_in",
+    "Variations OnlyIf stand_in",
+    "Deployment protocols": "protocols",
+    "Options and server settings": "StandardOptions reads_own_node may_have_fault op_timeout_of "
+    "Setting GO_DURATION_UNITS QUERY_TIMEOUT_S",
     "Nodes and servers": "Program together Node Links Testbed Installation Endpoint split_address",
     "SQL databases": "SqlDatabase SqlDeployment Dialect",
     "Stacks": "Stack Sweep Service",
     "Routine operations": "operation maintenance",
-    "Clients": "Definite Undetermined Undecodable Taken outcome Versioned DriverOptions proxied "
-    "decode_value CallThread Grpc end_tasks",
+    "Clients": "Definite Undetermined Undecodable Taken outcome undetermined_after_retry "
+    "Versioned OTHER_VERSION DriverOptions proxied encode_value decode_value CallThread Grpc end_tasks",
     "Transactions": "Txn TxnOptions Footprint",
     "Assertions in simulated programs": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
@@ -66,11 +75,53 @@ def page() -> Iterator[str]:
         yield f"## {topic}"
         for name, value in values.items():
             yield f"### {name}"
-            if inspect.isfunction(value) or _has_constructor(value):
-                yield fenced("python", signature(name, value))
-            yield from docstring(value.__doc__)
-            if inspect.isclass(value):
-                yield from _members(value)
+            yield from _section(name, value)
+
+
+def _section(name: str, value: Any) -> Iterator[str]:
+    if type(value) in (str, float, dict):
+        yield fenced("python", f"{name} = {value!r}")
+        yield from docstring(_constant_docstring(name))
+        return
+    if inspect.isfunction(value) or _has_constructor(value):
+        yield fenced("python", signature(name, value))
+    yield from docstring(value.__doc__)
+    if inspect.isclass(value):
+        yield from _members(value)
+    elif value is splitbrain.protocols:
+        yield table(("Protocol", "Method", "Description"), _protocol_methods())
+
+
+def _constant_docstring(name: str) -> str:
+    """Return the string that follows a constant's definition, which Python does not keep."""
+    module = ast.parse(inspect.getsource(import_module(splitbrain._HOMES[name])))
+    for statement, following in pairwise(module.body):
+        match statement, following:
+            case ast.AnnAssign(ast.Name(target)), ast.Expr(ast.Constant(str(text))):
+                if target == name:
+                    return text
+    raise ValueError(f"the public constant {name} needs an annotation and a docstring")
+
+
+def _protocol_methods() -> Iterator[tuple[str, str, str]]:
+    for protocol in PROTOCOLS:
+        for name, method in vars(protocol).items():
+            if name in protocol.__abstractmethods__:
+                yield (
+                    f"`{protocol.__name__}`",
+                    f"`{_typed_signature(method)}`",
+                    inline(method.__doc__),
+                )
+
+
+def _typed_signature(method: Any) -> str:
+    annotations = dict(method.__annotations__)
+    result = annotations.pop("return").replace("ReportedSetting", "Setting")
+    # A code span in a table cannot contain a vertical bar.
+    result = re.sub(r"\[(.*) \| None\]", r"[Optional[\1]]", result)
+    parameters = ", ".join(f"{name}: {annotation}" for name, annotation in annotations.items())
+    prefix = "async " if inspect.iscoroutinefunction(method) else ""
+    return f"{prefix}{method.__name__}({parameters}) -> {result}"
 
 
 def _has_constructor(value: Any) -> bool:

@@ -3,8 +3,9 @@
 splitbrain runs a workload against a cluster while it injects faults, records every operation, and
 checks the history against the system's consistency guarantees.
 
-This module and ``splitbrain.generators`` are the public API (see docs/reference/api.md). Names are
-imported on first use, because every minitikv node process also imports this package.
+This module, ``splitbrain.generators`` and ``splitbrain.protocols`` are the public API (see
+docs/reference/api.md). Names are imported on first use, because every minitikv node process also
+imports this package.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from splitbrain import protocols
     from splitbrain._compat.systems.base import System
     from splitbrain._compat.systems.bundled import SqlSystem
     from splitbrain._compat.systems.programs import (
@@ -38,7 +40,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.revisions import report_revision
     from splitbrain.contracts.routine import maintenance, operation
     from splitbrain.contracts.spec import TestSpec
-    from splitbrain.contracts.system import SystemUnderTest
+    from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
     from splitbrain.contracts.test import RunContext
     from splitbrain.contracts.testbed import Links, Node, Program, Testbed
     from splitbrain.contracts.variation import OnlyIf, Variations
@@ -76,6 +78,14 @@ if TYPE_CHECKING:
     from splitbrain.skeletons import stand_in
     from splitbrain.substrates.addresses import split_address
     from splitbrain.systems.clients import outcome
+    from splitbrain.systems.common.options import may_have_fault, reads_own_node
+    from splitbrain.systems.common.sessions import (
+        GO_DURATION_UNITS,
+        OTHER_VERSION,
+        QUERY_TIMEOUT_S,
+        encode_value,
+        undetermined_after_retry,
+    )
     from splitbrain.systems.endpoints import Endpoint
     from splitbrain.systems.installation import Installation
     from splitbrain.systems.read_back import Setting
@@ -93,6 +103,9 @@ __version__ = "0.2.0"
 
 __all__ = [
     "ANY",
+    "GO_DURATION_UNITS",
+    "OTHER_VERSION",
+    "QUERY_TIMEOUT_S",
     "Agreement",
     "Anomaly",
     "Budget",
@@ -174,15 +187,20 @@ __all__ = [
     "check",
     "checker_scope",
     "decode_value",
+    "encode_value",
     "end_tasks",
     "fault",
     "install_hint",
     "kv_ops",
     "maintenance",
+    "may_have_fault",
+    "op_timeout_of",
     "operation",
     "option",
     "outcome",
+    "protocols",
     "proxied",
+    "reads_own_node",
     "report_revision",
     "run",
     "sequence",
@@ -190,6 +208,7 @@ __all__ = [
     "split_address",
     "stand_in",
     "together",
+    "undetermined_after_retry",
 ]
 
 _HOMES = {
@@ -213,6 +232,7 @@ _HOMES = {
     "FaultInjector": "splitbrain.nemesis.base",
     "FaultModel": "splitbrain.contracts.declarations",
     "Footprint": "splitbrain.checkers.transactions.evidence",
+    "GO_DURATION_UNITS": "splitbrain.systems.common.sessions",
     "Grpc": "splitbrain.env.grpc_channels",
     "Harm": "splitbrain.nemesis.ledger",
     "HarnessError": "splitbrain.errors",
@@ -227,6 +247,7 @@ _HOMES = {
     "NamespacedSystem": "splitbrain._compat.systems.programs",
     "Node": "splitbrain.contracts.testbed",
     "NotInstalled": "splitbrain.errors",
+    "OTHER_VERSION": "splitbrain.systems.common.sessions",
     "Observation": "splitbrain.checkers.verdict",
     "OnlyIf": "splitbrain.contracts.variation",
     "Op": "splitbrain.history.op",
@@ -235,6 +256,7 @@ _HOMES = {
     "Program": "splitbrain.contracts.testbed",
     "ProgramSystem": "splitbrain._compat.systems.programs",
     "Proof": "splitbrain.contracts.fault",
+    "QUERY_TIMEOUT_S": "splitbrain.systems.common.sessions",
     "RequestError": "splitbrain.errors",
     "Result": "splitbrain.checkers.verdict",
     "RunContext": "splitbrain.contracts.test",
@@ -274,15 +296,20 @@ _HOMES = {
     "check": "splitbrain.runner.checking.check",
     "checker_scope": "splitbrain.checkers.scope",
     "decode_value": "splitbrain.systems.sessions",
+    "encode_value": "splitbrain.systems.common.sessions",
     "end_tasks": "splitbrain.env.tasks",
     "fault": "splitbrain.nemesis.custom",
     "install_hint": "splitbrain.env.install_hints",
     "kv_ops": "splitbrain.workloads.kv",
     "maintenance": "splitbrain.contracts.routine",
+    "may_have_fault": "splitbrain.systems.common.options",
+    "op_timeout_of": "splitbrain.contracts.system",
     "operation": "splitbrain.contracts.routine",
     "option": "splitbrain.contracts.option",
     "outcome": "splitbrain.systems.clients",
+    "protocols": "splitbrain",
     "proxied": "splitbrain.contracts.clients",
+    "reads_own_node": "splitbrain.systems.common.options",
     "report_revision": "splitbrain.contracts.revisions",
     "run": "splitbrain.runner.request",
     "sequence": "splitbrain.nemesis.sequences.definition",
@@ -290,12 +317,15 @@ _HOMES = {
     "split_address": "splitbrain.substrates.addresses",
     "stand_in": "splitbrain.skeletons",
     "together": "splitbrain.systems.together",
+    "undetermined_after_retry": "splitbrain.systems.common.sessions",
 }
 
 
 def __getattr__(name: str) -> Any:
     if name not in _HOMES:  # ``_Module`` then tries the old names
         raise AttributeError(f"module 'splitbrain' has no attribute {name!r}")
+    if _HOMES[name] == __name__:  # a submodule
+        return import_module(f"{__name__}.{name}")
     value = getattr(__import__(_HOMES[name], fromlist=[name]), name)
     if name in ("always", "sometimes"):  # services call these in their inner loops
         globals()[name] = value

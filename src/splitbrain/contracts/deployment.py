@@ -1,25 +1,84 @@
-"""``Deployment``, the object that a system has for each run, and its optional protocols."""
+"""``Deployment``, the object that a system has for each run, and its optional protocols.
+
+A deployment has a feature if it defines the feature's methods, whether or not it inherits from the
+protocol. The base class must therefore not define them, or every system would appear to have every
+feature. The protocols' methods are abstract, so that an inherited stub is never called.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from abc import abstractmethod
+from collections.abc import (
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from itertools import compress
-from typing import Any, Final, Protocol, TypeVar, runtime_checkable
+from types import GenericAlias
+from typing import (
+    TYPE_CHECKING,
+    Any,
+    Final,
+    ParamSpec,
+    Protocol,
+    TypeAlias,
+    TypeVar,
+    runtime_checkable,
+)
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, NodeFailed, Undetermined
 
+if TYPE_CHECKING:
+    from typing import Generic
+
+    import typing_extensions  # typing.TypeVar accepts a default only since Python 3.13
+
+    # With this default, a plugin that names no system can still use its system's own attributes.
+    S = typing_extensions.TypeVar("S", bound="Description", default=Any)
+else:
+    S = TypeVar("S")
+
+    class Generic:
+        """Accepts a type argument. ``typing.Generic`` would restrict the order of a plugin's bases."""
+
+        __class_getitem__ = classmethod(GenericAlias)
+
+
 D = TypeVar("D", bound="Deployment")
+P = ParamSpec("P")
+T = TypeVar("T")
+MaybeAwaitable: TypeAlias = T | Awaitable[T]
 
 _POLL_S: Final = 0.05
 _LEADER_TIMEOUT_S: Final = 1.0
 
 
-class Deployment:
+class Description(Protocol):
+    """Stands for ``SystemUnderTest``, whose module imports this one."""
+
+    def consistency(self, spec: TestSpec) -> str: ...
+
+
+def overridable_with_def(
+    method: Callable[P, Coroutine[Any, Any, T]],
+) -> Callable[P, Coroutine[Any, Any, T] | Any]:
+    """Make type checkers accept an ordinary method as an override of this ``async`` method.
+
+    The result is not ``MaybeAwaitable``, because an override may await the inherited method.
+    """
+    return method
+
+
+class Deployment(Generic[S]):
     """The servers of one run, which splitbrain has started or was given with ``--endpoints``.
 
     Subclass it for everything that contacts the servers or keeps state during a run. splitbrain sets
@@ -28,6 +87,12 @@ class Deployment:
 
     Further methods enable leaders, membership changes, maintenance actions, server information and
     existing servers. See docs/reference/systems.md.
+
+    To have mypy check a deployment, give the class of its system as a type argument, and list the
+    ``splitbrain.protocols`` that it implements::
+
+        class StoreDeployment(Deployment["Store"], protocols.LeaderCheck):
+            def is_leader(self, node: str) -> bool: ...
 
     Attributes:
         system: the system's description.
@@ -39,7 +104,7 @@ class Deployment:
             adds to keys, which is empty for servers that it started.
     """
 
-    system: Any
+    system: S
     spec: TestSpec
     testbed: Testbed
     timeout_s: float
@@ -51,6 +116,7 @@ class Deployment:
         """Return a node's ``host:port``, or its entry in ``--endpoints`` as the user wrote it."""
         return self._endpoint_of.get(node) or self.testbed.client_address(node)
 
+    @overridable_with_def
     async def is_ready(self, node: str) -> bool:
         """Return whether a started node serves clients. By default, it must accept a connection.
 
@@ -79,96 +145,205 @@ class Deployment:
             raise_crash(self.testbed)
             await asyncio.sleep(_POLL_S)
 
+    @overridable_with_def
     async def close(self) -> None:
         """Release the deployment's connections and tasks, before splitbrain stops the nodes."""
 
 
+class ReportedSetting(Protocol):
+    """The interface of ``splitbrain.Setting``, which is defined in a higher layer."""
+
+    @property
+    def is_essential(self) -> bool: ...
+
+    def is_applied(self) -> bool: ...
+
+    def describe(self) -> str: ...
+
+
+# A result of type ``object`` permits both ``def`` and ``async def``. Parameters are positional, so
+# that a plugin can choose their names.
+
+
 @runtime_checkable
 class Launch(Protocol):
-    def launch(self, start: Callable[[Iterable[str]], Awaitable[None]]) -> Any:
-        """Start the nodes in a particular order, with ``await start(names)``."""
+    """A deployment that starts its nodes in a particular order."""
+
+    @abstractmethod
+    async def launch(self, start: Callable[[Iterable[str]], Awaitable[None]], /) -> object:
+        """Start the nodes, with ``await start(names)``."""
+
+
+@runtime_checkable
+class Initialization(Protocol):
+    """A deployment that forms its cluster after the nodes have started."""
+
+    @abstractmethod
+    def initialize(self) -> object:
+        """Form the cluster. The call is repeated after ``OSError`` or ``Definite``."""
 
 
 @runtime_checkable
 class Startup(Protocol):
-    def wait_ready(self) -> Any:
+    """A deployment that waits for the cluster as a whole."""
+
+    @abstractmethod
+    def wait_ready(self) -> object:
         """Wait for a condition of the whole cluster, once."""
 
 
 @runtime_checkable
+class Readiness(Protocol):
+    """A deployment that reports when a node is ready."""
+
+    @abstractmethod
+    def is_ready(self, node: str, /) -> MaybeAwaitable[bool]:
+        """Return whether the node serves clients."""
+
+
+@runtime_checkable
 class Sessions(Protocol):
-    def open_session(self, node: str, vocabulary: str) -> Any:
-        """Open an asynchronous client that finds its own servers."""
+    """A deployment that opens clients that find their own servers."""
+
+    @abstractmethod
+    async def open_session(self, node: str, vocabulary: str, /) -> object:
+        """Open an asynchronous client with the methods of the vocabulary."""
 
 
 @runtime_checkable
 class Leaders(Protocol):
-    def leaders(self) -> Any:
+    """A deployment that reports all of its leaders at once."""
+
+    @abstractmethod
+    def leaders(self) -> MaybeAwaitable[Sequence[str] | None]:
         """Return the current leaders, the most recent first."""
 
 
 @runtime_checkable
 class LeaderCheck(Protocol):
-    def is_leader(self, node: str) -> Any:
+    """A deployment that queries each node for its role."""
+
+    @abstractmethod
+    def is_leader(self, node: str, /) -> MaybeAwaitable[bool]:
         """Return whether the node is a leader."""
 
 
 @runtime_checkable
+class LeaderTransfer(Protocol):
+    """A deployment that supports the fault ``transfer``."""
+
+    @abstractmethod
+    def transfer_leader(self, leader: str, to: str, /) -> object:
+        """Move the leadership. A system that chooses the new leader itself may ignore ``to``."""
+
+
+@runtime_checkable
+class Membership(Protocol):
+    """A deployment that supports the fault ``change-members``."""
+
+    @abstractmethod
+    def members(self, node: str, /) -> MaybeAwaitable[Collection[str]]:
+        """Return the nodes that this node reports as members."""
+
+    @abstractmethod
+    def remove_node(self, node: str, via: str, /) -> object:
+        """Remove ``node`` through the member ``via``."""
+
+    @abstractmethod
+    def add_node(self, node: str, via: str, /) -> object:
+        """Add ``node`` through the member ``via``."""
+
+
+@runtime_checkable
+class JoiningProgram(Protocol):
+    """A deployment that starts new members with a different command."""
+
+    @abstractmethod
+    def joining_program(self, node: Node, links: Links, /) -> Program:
+        """Return the program of a node that joins a running cluster."""
+
+
+@runtime_checkable
 class Preflight(Protocol):
-    def check_servers(self) -> Any:
+    """A deployment that checks existing servers before it uses them."""
+
+    @abstractmethod
+    def check_servers(self) -> object:
         """Reject unusable existing servers, before the namespace is created."""
 
 
 @runtime_checkable
 class Namespace(Protocol):
-    def create_namespace(self) -> Any:
+    """A deployment that keeps each run's data in a separate namespace."""
+
+    @abstractmethod
+    def create_namespace(self) -> object:
         """Create the table, collection or bucket for the run's data."""
 
 
 @runtime_checkable
 class Cleanup(Protocol):
-    def drop_namespace(self) -> Any:
+    """A deployment that deletes its own data."""
+
+    @abstractmethod
+    def drop_namespace(self) -> object:
         """Remove the run's data from existing servers."""
 
 
 @runtime_checkable
 class ServerVersion(Protocol):
-    def server_version(self, node: str) -> Any:
+    """A deployment that reports the versions of its servers."""
+
+    @abstractmethod
+    def server_version(self, node: str, /) -> MaybeAwaitable[str | None]:
         """Return the server's name and version."""
 
 
 @runtime_checkable
 class ServerTime(Protocol):
-    def server_time(self, node: str) -> Any:
+    """A deployment that reads the servers' clocks, to prove that clock faults took effect."""
+
+    @abstractmethod
+    def server_time(self, node: str, /) -> MaybeAwaitable[float | None]:
         """Return the server's wall-clock time in seconds since 1970."""
 
 
 @runtime_checkable
 class ServerSettings(Protocol):
-    def server_settings(self) -> Any:
+    """A deployment that provides the settings for the system's ``explain`` method."""
+
+    @abstractmethod
+    def server_settings(self) -> MaybeAwaitable[Mapping[str, str]]:
         """Return the settings that could explain an anomaly."""
 
 
 @runtime_checkable
 class AppliedSettings(Protocol):
-    def applied_settings(self, node: str) -> Any:
+    """A deployment that verifies the configuration of its servers."""
+
+    @abstractmethod
+    def applied_settings(self, node: str, /) -> MaybeAwaitable[Iterable[ReportedSetting]]:
         """Return a ``Setting`` for each value that the server was given."""
 
 
 @runtime_checkable
 class SavedData(Protocol):
-    def save_data(self) -> Any:
+    """A deployment that resets its data for each attempt of a sweep."""
+
+    @abstractmethod
+    def save_data(self) -> object:
         """Save the servers' data, or raise ``Unsupported`` to have their files copied instead."""
 
-    def restore_data(self) -> Any:
+    @abstractmethod
+    def restore_data(self) -> object:
         """End all sessions, and return to the saved data. This is called many times."""
 
 
 PROTOCOLS: Final = (
-    Launch, Startup, Sessions, Leaders, LeaderCheck, Preflight, Namespace, Cleanup, ServerVersion,
-    ServerTime, ServerSettings, AppliedSettings, SavedData,
+    Launch, Initialization, Startup, Readiness, Sessions, Leaders, LeaderCheck, LeaderTransfer,
+    Membership, JoiningProgram, Preflight, Namespace, Cleanup, ServerVersion, ServerTime,
+    ServerSettings, AppliedSettings, SavedData,
 )  # fmt: skip
-"""The protocols besides the routine operations, which ``contracts.routine`` defines."""
 
 
 def new_deployment(kind: type[D], **attributes: Any) -> D:
@@ -200,7 +375,9 @@ def raise_crash(testbed: Testbed) -> None:
         raise NodeFailed(crash.node, crash.reason, crash.log)
 
 
-async def poll_leaders(is_leader: Callable[[str], Any], nodes: Collection[str]) -> list[str]:
+async def poll_leaders(
+    is_leader: Callable[[str], MaybeAwaitable[bool]], nodes: Collection[str]
+) -> list[str]:
     """Return the nodes that report being a leader in time."""
 
     async def check(node: str) -> bool:

@@ -188,7 +188,12 @@ def draw_options(
 
 
 def op_timeout_of(system: SystemUnderTest, spec: TestSpec) -> float:
-    """Return the client timeout for one operation."""
+    """Return the clients' timeout for one operation, in seconds.
+
+    This is the option ``op-timeout`` if it is set, and otherwise follows from ``system.timeouts``.
+    Use it in ``program``, for a server setting that must stay below the timeout. A deployment has
+    the same value in ``timeout_s``.
+    """
     timeouts = system.timeouts(spec)
     return RunOptions.of(spec).op_timeout or timeouts.operation_s or 2 * timeouts.election_s
 

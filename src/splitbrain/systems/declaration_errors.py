@@ -75,6 +75,7 @@ def _problems(system: type[SystemUnderTest]) -> Iterator[str]:
         if inspect.isfunction(value) and MARK not in vars(value):
             yield from _misnamed(name, kind, _METHODS)
     yield from _wrong_signatures(kind)
+    yield from _unimplemented(kind)
     if issubclass(system, SqlDatabase):
         connects = (
             system.connect is not SqlDatabase.connect
@@ -136,6 +137,16 @@ def _wrong_signatures(kind: type[Deployment]) -> Iterator[str]:
             yield f"must define {name} with {'def' if is_async else 'async def'}"
     if not takes(kind.__init__, 0):
         yield "has a Deployment whose __init__ requires arguments. Use self.spec instead"
+
+
+def _unimplemented(kind: type[Deployment]) -> Iterator[str]:
+    for protocol in PROTOCOLS:
+        for name in sorted(protocol.__abstractmethods__):
+            if inspect.getattr_static(kind, name, None) is vars(protocol)[name]:
+                yield (
+                    f"has a Deployment that lists the protocol {protocol.__name__}, but does not "
+                    f"define {name}. Define the method, or remove the protocol"
+                )
 
 
 def _own_members(kind: type) -> Iterator[tuple[str, object]]:

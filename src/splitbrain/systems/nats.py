@@ -1,4 +1,9 @@
-"""Tests NATS JetStream as a queue, using the nats-py driver."""
+"""Tests NATS JetStream as a queue, using the nats-py driver.
+
+A copy of this file works as a plugin. Change the system's name in ``name`` and in ``SYSTEMS``. A
+plugin's options are named ``SYSTEM.OPTION``, so also add that prefix to the ``options`` in
+``variations``.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,8 @@ from http.client import HTTPConnection
 from typing import Any, Final, Literal
 
 from splitbrain import (
+    GO_DURATION_UNITS,
+    QUERY_TIMEOUT_S,
     Definite,
     Deployment,
     Driver,
@@ -34,12 +41,13 @@ from splitbrain import (
     Undetermined,
     Variations,
     decode_value,
+    encode_value,
+    may_have_fault,
     option,
     outcome,
+    protocols,
     split_address,
 )
-from splitbrain.systems.common.options import may_have_failed
-from splitbrain.systems.common.sessions import GO_UNITS, QUERY_TIMEOUT_S, encoded
 
 _SYNC_INTERVAL_SINCE: Final = (2, 10)
 _ACK_WAIT_S: Final = 2.0  # an unacknowledged element is redelivered after this time
@@ -75,7 +83,7 @@ class Session:
     async def _publish(self, queue: str, element: Any) -> int:
         await self._prepare(queue)
         with outcome(Undetermined, refusals={"NoStreamResponseError": "no-leader"}):
-            return int((await self._js.publish(f"queues.{queue}", encoded(element))).seq)
+            return int((await self._js.publish(f"queues.{queue}", encode_value(element))).seq)
 
     async def dequeue(self, queue: str) -> Any:
         await self._prepare(queue)
@@ -190,7 +198,12 @@ def _since(*version: int) -> Callable[[TestSpec], bool]:
     return holds
 
 
-class NatsDeployment(Deployment):
+class NatsDeployment(
+    Deployment["NatsSystem"],
+    protocols.Readiness,
+    protocols.ServerVersion,
+    protocols.AppliedSettings,
+):
     def open_client(self, address: str, vocabulary: str) -> Session:
         options = NatsOptions.of(self.spec)
         return Session(
@@ -228,7 +241,7 @@ class NatsDeployment(Deployment):
         elif interval:
             wanted["sync_interval"] = interval
         return settings + [
-            Setting(name, wanted[name], f"{reported[name]}ns", units=GO_UNITS)
+            Setting(name, wanted[name], f"{reported[name]}ns", units=GO_DURATION_UNITS)
             for name in wanted
             if name in reported
         ]
@@ -237,7 +250,10 @@ class NatsDeployment(Deployment):
 class NatsSystem(SystemUnderTest):
     """A NATS JetStream cluster that splitbrain starts."""
 
-    name, client, vocabularies, election_s = "nats", Session, frozenset({"queue"}), 2.0
+    name = "nats"
+    client = Session
+    vocabularies = frozenset({"queue"})
+    election_s = 2.0
     server = Server(
         requires={"nats-server": "nats-server"},
         ports=("routes", "monitor"),
@@ -291,7 +307,7 @@ class NatsSystem(SystemUnderTest):
                 "with storage=memory, messages are lost when a majority of the replicas restart"
             )
         interval = options.sync_interval or "2m"
-        if interval != "always" and may_have_failed(spec, "power"):
+        if interval != "always" and may_have_fault(spec, "power"):
             return f"acknowledged messages are synced only every {interval} (sync-interval)"
         return ""
 

@@ -1,4 +1,8 @@
-"""Tests a ZooKeeper ensemble, using the kazoo driver."""
+"""Tests a ZooKeeper ensemble, using the kazoo driver.
+
+A copy of this file works as a plugin. Change the system's name in ``name``, in ``presets`` and in
+``SYSTEMS``.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain import (
+    OTHER_VERSION,
     Definite,
     Deployment,
     Driver,
@@ -31,11 +36,14 @@ from splitbrain import (
     Variations,
     Versioned,
     decode_value,
+    encode_value,
+    may_have_fault,
     outcome,
+    protocols,
+    reads_own_node,
     split_address,
+    undetermined_after_retry,
 )
-from splitbrain.systems.common.options import may_have_failed, reads_own_node
-from splitbrain.systems.common.sessions import OTHER_VERSION, after_retry, encoded
 
 _LAUNCH: Final = """cd "$2" && echo "$1" >myid || exit
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
@@ -117,7 +125,7 @@ class Session(Versioned):
         with outcome(Definite):
             self._connect()
             self._call(self._zk.ensure_path_async, key)
-        data = b"" if value is None else encoded(value)
+        data = b"" if value is None else encode_value(value)
         attempt_count = 0
 
         def send() -> Any:
@@ -130,7 +138,7 @@ class Session(Versioned):
                 self._call(send)
         except Definite as failure:
             if attempt_count > 1:
-                raise after_retry(failure) from failure
+                raise undetermined_after_retry(failure) from failure
             raise
 
     def close(self) -> None:
@@ -138,7 +146,13 @@ class Session(Versioned):
         self._zk.close()
 
 
-class ZooKeeperDeployment(Deployment):
+class ZooKeeperDeployment(
+    Deployment["ZooKeeperSystem"],
+    protocols.Readiness,
+    protocols.LeaderCheck,
+    protocols.ServerVersion,
+    protocols.AppliedSettings,
+):
     def open_client(self, address: str, vocabulary: str) -> Session:
         synced = not reads_own_node(self.spec)
         retries = DriverOptions.of(self.spec).driver_retries
@@ -167,7 +181,9 @@ class ZooKeeperDeployment(Deployment):
 class ZooKeeperSystem(SystemUnderTest):
     """A ZooKeeper ensemble that splitbrain starts."""
 
-    name, client, election_s = "zookeeper", Session, 2.0
+    name = "zookeeper"
+    client = Session
+    election_s = 2.0
     server = Server(
         requires={"/usr/share/zookeeper/bin/zkServer.sh": "zookeeper"},
         ports=("quorum", "election"),
@@ -190,10 +206,7 @@ class ZooKeeperSystem(SystemUnderTest):
             "snapCount": (2, 10, 100),
             "preAllocSize": (8, 64),  # kilobytes
             "txnLogSizeLimitInKb": (16,),
-            "snapshotSizeFactor": (
-                -1,
-                1000,
-            ),  # never or always synchronize from the log on disk
+            "snapshotSizeFactor": (-1, 1000),  # never or always catch up from the log on disk
             "snapshot.compression.method": ("gz",),
             "autopurge.purgeInterval": (1,),  # also purges at every start
             "maxBatchSize": (1, 5),
@@ -218,7 +231,7 @@ class ZooKeeperSystem(SystemUnderTest):
             return (
                 "a server serves reads from its local state unless the client calls sync first"
             )
-        if may_have_failed(spec, "partition", "pause"):
+        if may_have_fault(spec, "partition", "pause"):
             return (
                 "a partitioned or paused leader still acknowledges sync until it steps down "
                 "(syncLimit)"

@@ -10,7 +10,6 @@ from splitbrain import (
     Options,
     RequestError,
     StandardOptions,
-    SystemUnderTest,
     TestSpec,
     Unsupported,
     option,
@@ -66,12 +65,24 @@ def reject_read_from(spec: TestSpec, system: str) -> None:
 
 
 def reads_own_node(spec: TestSpec) -> bool:
-    """Whether clients read from their own node, whose data may be stale."""
+    """Return whether clients must read from their own node, whose data may be stale.
+
+    >>> reads_own_node(TestSpec(workload="register", options={"read-from": "eventual"}))
+    True
+    """
     return StandardOptions.of(spec).read_from == "eventual"
 
 
-def may_have_failed(spec: TestSpec, *faults: str) -> bool:
-    """Whether any of these faults may have occurred, which is always true for existing servers."""
+def may_have_fault(spec: TestSpec, *faults: str) -> bool:
+    """Return whether any of these faults, named as in ``--nemesis``, may occur in the test.
+
+    Use it in ``explain``, for a setting that permits an anomaly only after a fault. The result is
+    always true for existing servers, because they can fail without splitbrain's involvement.
+
+    >>> spec = TestSpec(workload="register", nemesis=("kill",))
+    >>> may_have_fault(spec, "kill", "pause"), may_have_fault(spec, "power")
+    (True, False)
+    """
     return spec.has_endpoints or not {*faults}.isdisjoint(spec.fault_names)
 
 
@@ -82,14 +93,6 @@ def has_several_nodes(spec: TestSpec) -> bool:
 def dotted(version: Sequence[int]) -> str:
     """Format a version number, such as 3.4.23."""
     return ".".join(map(str, version))
-
-
-def op_timeout_s(system: SystemUnderTest, spec: TestSpec) -> float:
-    """Return the clients' timeout, for a server setting that must stay below it."""
-    timeouts = system.timeouts(spec)
-    return (
-        StandardOptions.of(spec).op_timeout or timeouts.operation_s or 2 * timeouts.election_s
-    )
 
 
 def require_own_single_server(spec: TestSpec) -> None:

@@ -15,9 +15,11 @@ T = TypeVar("T")
 Body = Callable[[Txn], Awaitable[T]]
 
 QUERY_TIMEOUT_S: Final = 10.0
-"""The timeout for reading a server's settings."""
-GO_UNITS: Final = {"m": 60}
+"""A timeout for reading a server's settings, which can take longer than a client's operation."""
+GO_DURATION_UNITS: Final[Mapping[str, float]] = {"m": 60}
+"""The ``units`` of a ``Setting`` such as ``1m30s``, in which ``m`` means minutes, not megabytes."""
 OTHER_VERSION: Final = "other-version"
+"""The code of the ``Definite`` that ``Versioned.write`` raises if the key has another version."""
 
 
 class _Closable(Protocol):
@@ -35,24 +37,32 @@ async def closing(connection: C) -> AsyncIterator[C]:
         await connection.close()
 
 
-def encoded(value: Any) -> bytes:
+def encode_value(value: Any) -> bytes:
     """Encode a value as canonical JSON, so that the database can compare values as bytes.
 
-    >>> encoded({"b": 1, "a": [2]}) == encoded({"a": [2], "b": 1})
-    True
+    ``decode_value`` is the inverse.
+
+    >>> encode_value({"b": 1, "a": [2]})
+    b'{"a":[2],"b":1}'
     """
     return msgspec.json.encode(value, order="deterministic")
 
 
-def after_retry(failure: Definite) -> Undetermined:
+def undetermined_after_retry(failure: Definite) -> Undetermined:
     """Return the outcome of an operation whose last attempt failed after an earlier one was sent.
 
-    The earlier attempt may have taken effect, and may even be the reason for the failure.
+    The earlier attempt may have taken effect, and may even be the reason for the failure. A client
+    that retries writes must raise this error in place of ``failure``, or it can cause a false anomaly.
 
-    >>> after_retry(Definite("lock-held"))
+    >>> undetermined_after_retry(Definite("lock-held"))
     Undetermined('retried: a later attempt failed with lock-held')
     """
     return Undetermined("retried", f"a later attempt failed with {failure}")
+
+
+# The names that minitikv's clients import.
+encoded = encode_value
+after_retry = undetermined_after_retry
 
 
 class WithoutTimestamps:

@@ -8,8 +8,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from splitbrain import Installation, Setting, TestSpec
-from splitbrain.systems.common.sessions import GO_UNITS
+from splitbrain import GO_DURATION_UNITS, Installation, Setting, TestSpec
 
 _RENAMED_IN: Final = (3, 6)
 """This version accepts either name, so one file also serves both versions of an upgrade."""
@@ -50,7 +49,7 @@ def logged_settings(wanted: Mapping[str, object], log: Sequence[str]) -> list[Se
             value,
             logged[name],
             name.startswith("snapshot-"),
-            {**GO_UNITS, "": _UNITS.get(name, 1)},
+            {**GO_DURATION_UNITS, "": _UNITS.get(name, 1)},
         )
         for name, value in wanted.items()
         if name in logged

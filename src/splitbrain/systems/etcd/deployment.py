@@ -20,11 +20,12 @@ from splitbrain import (
     Program,
     Setting,
     StandardOptions,
+    encode_value,
     maintenance,
+    reads_own_node,
     split_address,
 )
-from splitbrain.systems.common.options import reads_own_node
-from splitbrain.systems.common.sessions import closing, encoded
+from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.etcd.config import logged_settings
 from splitbrain.systems.etcd.settings import (
     CONFIG_FILE,
@@ -175,7 +176,7 @@ class EtcdDeployment(Deployment):
             **json.loads(program.files[CONFIG_FILE]),
             "initial-cluster-state": "existing",
         }
-        files = {**program.files, CONFIG_FILE: encoded(settings)}
+        files = {**program.files, CONFIG_FILE: encode_value(settings)}
         return msgspec.structs.replace(program, files=files)
 
     async def _oldest_readable_revision(self, node: str) -> int:

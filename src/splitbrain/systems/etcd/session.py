@@ -13,15 +13,10 @@ from splitbrain import (
     TxnOptions,
     Undetermined,
     decode_value,
+    encode_value,
     report_revision,
 )
-from splitbrain.systems.common.sessions import (
-    Body,
-    OptimisticTxn,
-    WithoutTimestamps,
-    encoded,
-    pairs_of,
-)
+from splitbrain.systems.common.sessions import Body, OptimisticTxn, WithoutTimestamps, pairs_of
 from splitbrain.systems.etcd.member import Member
 
 T = TypeVar("T")
@@ -53,7 +48,9 @@ class KvSession:
         return _value_in(response, key)
 
     async def put(self, key: str, value: Any) -> None:
-        response = await self._member.ask(pb.PutRequest(key=key.encode(), value=encoded(value)))
+        response = await self._member.ask(
+            pb.PutRequest(key=key.encode(), value=encode_value(value))
+        )
         self._report(response.header.revision)
 
     async def delete(self, key: str) -> None:
@@ -67,7 +64,7 @@ class KvSession:
         if old is None:
             comparison = pb.Compare(target=pb.Compare.MOD, key=name, mod_revision=0)
         else:
-            comparison = pb.Compare(target=pb.Compare.VALUE, key=name, value=encoded(old))
+            comparison = pb.Compare(target=pb.Compare.VALUE, key=name, value=encode_value(old))
         read = pb.RequestOp(request_range=pb.RangeRequest(key=name))
         response = await self._member.ask(
             pb.TxnRequest(compare=[comparison], success=[change_of(name, new)], failure=[read])
@@ -90,7 +87,7 @@ def change_of(name: bytes, value: Any) -> pb.RequestOp:
     """Return the transaction operation that sets a key, or deletes it if the value is None."""
     if value is None:
         return pb.RequestOp(request_delete_range=pb.DeleteRangeRequest(key=name))
-    return pb.RequestOp(request_put=pb.PutRequest(key=name, value=encoded(value)))
+    return pb.RequestOp(request_put=pb.PutRequest(key=name, value=encode_value(value)))
 
 
 def end_of(prefix: str) -> bytes:

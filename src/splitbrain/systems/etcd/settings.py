@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from splitbrain import Node, Options, RequestError, TestSpec, option
-from splitbrain.systems.common.options import may_have_failed, reject_server_options
+from splitbrain import Node, Options, RequestError, TestSpec, may_have_fault, option
+from splitbrain.systems.common.options import reject_server_options
 
 CONFIG_FILE: Final = "etcd.yaml"
 PEER: Final = "peer"
@@ -82,10 +82,10 @@ def bug_behind(spec: TestSpec, version: str) -> str:
     ''
     """
     major, minor, *_ = numbers = numbers_of(version)
-    if (3, 5, 0) <= numbers < (3, 5, 3) and may_have_failed(spec, "kill"):
+    if (3, 5, 0) <= numbers < (3, 5, 3) and may_have_fault(spec, "kill"):
         return f"etcd {version} may lose writes when a member is killed; this is fixed in 3.5.3"
     fixed_in = _STALE_READS_FIXED.get(minor, "")
-    may_have_paused = may_have_failed(spec, "pause", "cpu")
+    may_have_paused = may_have_fault(spec, "pause", "cpu")
     if major == 3 and fixed_in and numbers < numbers_of(fixed_in) and may_have_paused:
         return (
             f"etcd {version} may return stale reads after its leader was paused; this is "

@@ -21,14 +21,11 @@ from splitbrain import (
     TestSpec,
     Timeouts,
     Variations,
-)
-from splitbrain.systems.common.options import (
-    DISK_FAULTS,
-    may_have_failed,
+    encode_value,
+    may_have_fault,
     reads_own_node,
-    reject_read_from,
 )
-from splitbrain.systems.common.sessions import encoded
+from splitbrain.systems.common.options import DISK_FAULTS, reject_read_from
 from splitbrain.systems.etcd.config import for_version
 from splitbrain.systems.etcd.deployment import EtcdDeployment
 from splitbrain.systems.etcd.settings import (
@@ -135,7 +132,7 @@ class EtcdSystem(SystemUnderTest):
                 f"an etcd lock is released when its lease expires ({lease_s} s after the "
                 "last keep-alive), and a partitioned or paused client does not notice"
             )
-        if EtcdOptions.of(spec).unsafe_no_fsync and may_have_failed(spec, "power"):
+        if EtcdOptions.of(spec).unsafe_no_fsync and may_have_fault(spec, "power"):
             return "with unsafe-no-fsync, etcd acknowledges writes before they reach the disk"
         if settings and (bugs := watch_bugs_behind(spec, kind, settings["version"])):
             return bugs
@@ -175,7 +172,7 @@ class EtcdSystem(SystemUnderTest):
         return Program(
             name=self.name,
             argv=("etcd", "--config-file", f"{node.config_dir}/{CONFIG_FILE}"),
-            files={CONFIG_FILE: encoded(settings)},
+            files={CONFIG_FILE: encode_value(settings)},
         )
 
     def server_tuning(self, spec: TestSpec) -> dict[str, object]:

@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from splitbrain import TestSpec
-from splitbrain.systems.common.options import may_have_failed
+from splitbrain import TestSpec, may_have_fault
 from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
 
 _BUGS: Final = {
@@ -42,13 +41,13 @@ def watch_bugs_behind(spec: TestSpec, kind: str, version: str) -> str:
 def _candidates(spec: TestSpec, kind: str) -> Iterator[int]:
     options = EtcdOptions.of(spec)
     is_replicated = len(spec.nodes) > 1
-    was_compacted = may_have_failed(spec, "compact")
-    was_interrupted = was_compacted and may_have_failed(spec, "kill", "power")
+    was_compacted = may_have_fault(spec, "compact")
+    was_interrupted = was_compacted and may_have_fault(spec, "kill", "power")
     if kind in ("false-progress", "stale-progress") and options.watch_progress == "requested":
         yield 15220
     if kind == "stale-progress" and is_replicated:
         yield 20221
-    if is_replicated and may_have_failed(spec, "partition", "pause"):
+    if is_replicated and may_have_fault(spec, "partition", "pause"):
         yield from {"duplicate-event": [15271], "event-order": [15271, 20221]}.get(kind, [])
     if kind in ("lost-event", "false-progress") and was_compacted:
         if options.watch_copies:

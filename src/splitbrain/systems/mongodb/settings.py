@@ -17,9 +17,10 @@ from splitbrain import (
     StandardOptions,
     TestSpec,
     Unsupported,
+    may_have_fault,
     option,
 )
-from splitbrain.systems.common.options import may_have_failed, reject_value
+from splitbrain.systems.common.options import reject_value
 
 DATABASE: Final = "splitbrain"
 """The database of the run's collection, unless the connection string names another."""
@@ -213,7 +214,7 @@ def explanation_of(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
         return ""
     if spec.vocabulary == "txn" and kind.startswith(("G2", "write-skew")):
         return "MongoDB's transactions provide snapshot isolation, which allows write skew"
-    has_faults = may_have_failed(spec, *spec.nemesis) or bool(spec.schedule)
+    has_faults = may_have_fault(spec, *spec.nemesis) or bool(spec.schedule)
     if not _has_majority_writes(spec) and (has_faults or settings.read_concern != "local"):
         causes.append(
             f"with write-concern={settings.write_concern}, a write is acknowledged before it "

@@ -7,11 +7,11 @@ from functools import cached_property
 from itertools import cycle
 from typing import TYPE_CHECKING
 
-from splitbrain import Dialect, Links, Setting
+from splitbrain import QUERY_TIMEOUT_S, Dialect, Links, Setting
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
-from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
+from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.mysql import variables
 from splitbrain.systems.mysql.endpoints import Server, servers_of
 from splitbrain.systems.mysql.replication import FixedPrimary, Galera

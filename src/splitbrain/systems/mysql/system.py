@@ -34,15 +34,15 @@ from splitbrain import (
     Timeouts,
     Unsupported,
     Variations,
+    may_have_fault,
+    op_timeout_of,
     option,
+    reads_own_node,
     split_address,
 )
 from splitbrain.systems.common.options import (
     READ_FROM,
     ReplicationOptions,
-    may_have_failed,
-    op_timeout_s,
-    reads_own_node,
     reject_server_options,
     reject_value,
 )
@@ -340,7 +340,7 @@ class MySqlSystem(SqlDatabase):
             f"--bind-address={host}",
             f"--port={port}",
             # The minimum is 1 s. The default of 50 s is longer than many tests.
-            f"--innodb-lock-wait-timeout={max(1, int(op_timeout_s(self, spec) / 2))}",
+            f"--innodb-lock-wait-timeout={max(1, int(op_timeout_of(self, spec) / 2))}",
             # A paused server keeps old connections
             f"--max-connections={100 + 4 * spec.concurrency}",
         ]
@@ -411,7 +411,7 @@ def cause_of(
         if replication not in ("", _GALERA) and reads_own_node(spec):
             return "read-from=eventual reads from replicas, which lag behind the primary"
     synced_late = has_setting(settings, "innodb_flush_log_at_trx_commit", "2")
-    if kind in SINGLE_KEYS and synced_late and may_have_failed(spec, "power"):
+    if kind in SINGLE_KEYS and synced_late and may_have_fault(spec, "power"):
         return (
             "with innodb_flush_log_at_trx_commit=2, a commit is acknowledged before it is "
             "on disk, so a power loss may lose it"
@@ -419,12 +419,12 @@ def cause_of(
     unsynced_log = has_setting(settings, "log_bin", "ON") and has_setting(
         settings, "sync_binlog", "0"
     )
-    if kind in SINGLE_KEYS and unsynced_log and may_have_failed(spec, "power"):
+    if kind in SINGLE_KEYS and unsynced_log and may_have_fault(spec, "power"):
         return (
             "with sync_binlog=0, the binary log is not synced, and commits that are missing "
             "from it after a power loss are rolled back"
         )
-    may_have_ended = may_have_failed(spec, "kill", "power", "disk-error", "disk-full")
+    may_have_ended = may_have_fault(spec, "kill", "power", "disk-error", "disk-full")
     if kind in SINGLE_KEYS and not replication and may_have_ended:
         if has_setting(settings, "innodb_flush_log_at_trx_commit", "0"):
             return (

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from splitbrain import Setting, maintenance
+from splitbrain import QUERY_TIMEOUT_S, Setting, maintenance
 from splitbrain.systems.common.options import require_own_single_server
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
-from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
+from splitbrain.systems.common.sessions import closing
 
 if TYPE_CHECKING:
     from splitbrain.systems.postgres.saved_data import SavedDatabases

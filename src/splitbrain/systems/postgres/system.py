@@ -33,7 +33,10 @@ from splitbrain import (
     Timeouts,
     Unsupported,
     Variations,
+    may_have_fault,
+    op_timeout_of,
     option,
+    reads_own_node,
     split_address,
 )
 from splitbrain.systems.common.failover import Group
@@ -42,9 +45,6 @@ from splitbrain.systems.common.options import (
     FailoverOptions,
     ReplicationOptions,
     has_several_nodes,
-    may_have_failed,
-    op_timeout_s,
-    reads_own_node,
     reject_read_from,
     reject_server_options,
     reject_value,
@@ -248,7 +248,7 @@ class PostgresSystem(SqlDatabase):
             f"synchronous_commit={options.synchronous_commit}",
             f"fsync={options.fsync}",
             "deadlock_timeout=100",  # the default of 1 s is too long for a short test
-            f"lock_timeout={round(500 * op_timeout_s(self, spec))}",
+            f"lock_timeout={round(500 * op_timeout_of(self, spec))}",
             f"max_connections={100 + 4 * spec.concurrency}",  # a paused server keeps old connections
         ]
         if StandardOptions.of(spec).sql_access:
@@ -339,7 +339,7 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
     >>> cause_of(spec, "lost-write", {"synchronous_commit": "on"})
     ''
     """
-    may_lose_unsynced = has_setting(settings, "fsync", "off") and may_have_failed(spec, "power")
+    may_lose_unsynced = has_setting(settings, "fsync", "off") and may_have_fault(spec, "power")
     if may_lose_unsynced and kind == "node-crash":
         return "with fsync=off, a power loss may corrupt the database"
     if not is_late(kind):
@@ -349,7 +349,7 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
     existing = spec.has_endpoints
     if existing and has_setting(settings, "in_hot_standby", "on"):
         return "one of the servers is a standby, which lags behind the primary"
-    if has_setting(settings, "synchronous_commit", "off") and may_have_failed(
+    if has_setting(settings, "synchronous_commit", "off") and may_have_fault(
         spec, "kill", "power"
     ):
         return (
@@ -357,7 +357,7 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
             "a kill may lose it"
         )
     has_standbys = len(spec.nodes) > 1 or existing
-    if has_standbys and may_have_failed(spec, "kill", "pause", "partition", "one-way"):
+    if has_standbys and may_have_fault(spec, "kill", "pause", "partition", "one-way"):
         for name, value in (("synchronous_standby_names", ""), ("synchronous_commit", "local")):
             if has_setting(settings, name, value):
                 return (

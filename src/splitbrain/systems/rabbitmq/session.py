@@ -23,8 +23,8 @@ from aiormq.exceptions import (
 )
 from yarl import URL
 
-from splitbrain import Definite, Taken, Undecodable, Undetermined, decode_value
-from splitbrain.systems.common.sessions import encoded, routed
+from splitbrain import Definite, Taken, Undecodable, Undetermined, decode_value, encode_value
+from splitbrain.systems.common.sessions import routed
 from splitbrain.systems.rabbitmq.settings import Version, release_of, version_of
 
 _POLL_S: Final = 0.05
@@ -225,7 +225,7 @@ class Session:
         channel = await self._channel_for(queue)
         await self._ask(
             channel.basic_publish(
-                encoded(element),
+                encode_value(element),
                 routing_key=queue,
                 mandatory=True,
                 properties=aiormq.spec.Basic.Properties(delivery_mode=_PERSISTENT),

@@ -21,8 +21,8 @@ from redis.backoff import FullJitterBackoff
 from redis.exceptions import ConnectionError as NoConnection
 from redis.exceptions import RedisError, ResponseError
 
-from splitbrain import Definite, Undetermined, split_address
-from splitbrain.systems.common.sessions import after_retry, routed
+from splitbrain import Definite, Undetermined, split_address, undetermined_after_retry
+from splitbrain.systems.common.sessions import routed
 from splitbrain.systems.common.timeouts import ReusableTimeout
 from splitbrain.systems.redis.node import PRIMARY
 
@@ -275,7 +275,7 @@ class ReconnectingConnection:
             last = failures[-1]
             if isinstance(last, Undetermined) or all(isinstance(f, Definite) for f in failures):
                 raise last from None
-            raise after_retry(last) from None
+            raise undetermined_after_retry(last) from None
 
     def _retry_policy(self) -> Any:
         return _default_retry()

@@ -7,6 +7,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from splitbrain import (
+    QUERY_TIMEOUT_S,
     Definite,
     Deployment,
     Endpoint,
@@ -16,9 +17,9 @@ from splitbrain import (
     StandardOptions,
     Undetermined,
     maintenance,
+    reads_own_node,
 )
-from splitbrain.systems.common.options import reads_own_node
-from splitbrain.systems.common.sessions import QUERY_TIMEOUT_S, closing
+from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.side_effects import allows_side_effects
 from splitbrain.systems.redis.options import RedisOptions, unless_older_than
 

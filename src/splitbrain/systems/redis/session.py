@@ -11,14 +11,16 @@ from typing import Any, Final, TypeVar
 from redis.asyncio import Connection
 from redis.exceptions import ResponseError
 
-from splitbrain import Definite, Footprint, TxnOptions, Undetermined, decode_value, end_tasks
-from splitbrain.systems.common.sessions import (
-    Body,
-    OptimisticTxn,
-    WithoutTimestamps,
-    encoded,
-    pairs_of,
+from splitbrain import (
+    Definite,
+    Footprint,
+    TxnOptions,
+    Undetermined,
+    decode_value,
+    encode_value,
+    end_tasks,
 )
+from splitbrain.systems.common.sessions import Body, OptimisticTxn, WithoutTimestamps, pairs_of
 from splitbrain.systems.redis.connection import Command, ReconnectingConnection, outcome
 
 T = TypeVar("T")
@@ -70,13 +72,13 @@ class KvSession:
         return decode_value(await self._reads.ask("GET", key), key)
 
     async def put(self, key: str, value: Any) -> None:
-        await self._primary.ask("SET", key, encoded(value))
+        await self._primary.ask("SET", key, encode_value(value))
 
     async def delete(self, key: str) -> None:
         await self._primary.ask("DEL", key)
 
     async def cas(self, key: str, old: Any, new: Any) -> None:
-        arguments = (_ABSENT if value is None else encoded(value) for value in (old, new))
+        arguments = (_ABSENT if value is None else encode_value(value) for value in (old, new))
 
         def check(reply: Any) -> None:
             if isinstance(reply, list):
@@ -286,7 +288,7 @@ class _Txn(OptimisticTxn):
         index = self._prefix + _KEY_INDEX
         if value is None:
             return ("DEL", self._prefix + key), ("ZREM", index, key)
-        return ("SET", self._prefix + key, encoded(value)), ("ZADD", index, "0", key)
+        return ("SET", self._prefix + key, encode_value(value)), ("ZADD", index, "0", key)
 
     async def _watch_and_read(self, keys: Sequence[str], *read_command: str) -> Sequence[Any]:
         """Watch these keys, and return the reply to ``read_command``."""

@@ -26,13 +26,13 @@ from splitbrain import (
     Timeouts,
     Unsupported,
     Variations,
+    may_have_fault,
+    reads_own_node,
 )
 from splitbrain.systems.common.options import (
     DISK_FAULTS,
     dotted,
     has_several_nodes,
-    may_have_failed,
-    reads_own_node,
     reject_read_from,
     reject_server_options,
 )
@@ -140,7 +140,7 @@ class RedisSystem(SystemUnderTest):
             return "read-from=eventual reads from replicas, which lag behind the primary"
         if settings is None:  # old runs did not record the settings
             settings = {} if spec.has_endpoints else _initial_settings(spec)
-        loss = explanation(settings, killed=may_have_failed(spec, "kill", "oom", "power"))
+        loss = explanation(settings, killed=may_have_fault(spec, "kill", "oom", "power"))
         if kind == "two-holders" and StandardOptions.of(spec).locks != "transactions":
             expiry = (
                 f"a Redis lock expires {StandardOptions.of(spec).lease_s} s after its last renewal, "

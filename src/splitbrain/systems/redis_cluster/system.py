@@ -18,9 +18,10 @@ from splitbrain import (
     StandardOptions,
     TestSpec,
     Unsupported,
+    reads_own_node,
     split_address,
 )
-from splitbrain.systems.common.options import dotted, reads_own_node
+from splitbrain.systems.common.options import dotted
 from splitbrain.systems.redis import node as nodes
 from splitbrain.systems.redis.options import RedisOptions
 from splitbrain.systems.redis.system import NOT_CAUSED_BY_LOSS, RedisSystem

@@ -6,12 +6,19 @@ import asyncio
 import contextlib
 from collections.abc import Mapping, Sequence
 from functools import cached_property, partial
-from typing import Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
-from splitbrain.contracts.deployment import Deployment, LeaderCheck, poll_leaders
+from splitbrain.contracts.deployment import (
+    Deployment,
+    Description,
+    LeaderCheck,
+    overridable_with_def,
+    poll_leaders,
+)
 from splitbrain.contracts.shared_options import ConsistencyOptions
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, Transactions
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined
@@ -29,11 +36,27 @@ from splitbrain.systems.sql.table import Dialect
 from splitbrain.systems.sql.trial import try_variant
 from splitbrain.systems.sql.variants import Variant, variant_of
 
+if TYPE_CHECKING:
+    import typing_extensions  # typing.TypeVar accepts a default only since Python 3.13
+
+    S = typing_extensions.TypeVar("S", bound="SqlDescription", default=Any)
+else:
+    S = TypeVar("S")
+
 _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
 
 
-class SqlDeployment(Deployment):
+class SqlDescription(Description, Protocol):
+    """Stands for ``SqlDatabase``, whose module imports this one."""
+
+    @property
+    def dialect(self) -> Dialect: ...
+
+    def isolation(self, spec: TestSpec) -> str: ...
+
+
+class SqlDeployment(Deployment[S]):
     """The ``Deployment`` of a ``SqlDatabase``. It creates and drops the tables, and opens sessions.
 
     Subclass it to add protocols such as ``is_leader``, or to replace the PEP 249 driver by
@@ -65,7 +88,7 @@ class SqlDeployment(Deployment):
 
     def dialect(self) -> Dialect:
         """Return the dialect of this run's servers. The default is the system's."""
-        return cast("Dialect", self.system.dialect)
+        return self.system.dialect
 
     def describe_server(self, node: str) -> str:
         """Return the address of a node's server for use in messages."""
@@ -91,6 +114,7 @@ class SqlDeployment(Deployment):
         variant = variant_of(replace(self.spec, options=options), dialect := self.dialect())
         return Layout(dialect, self.namespace, variant, self.spec.seed)
 
+    @overridable_with_def
     async def leaders(self) -> Sequence[str]:
         if isinstance(self, LeaderCheck):
             return await poll_leaders(self.is_leader, self.spec.nodes)
@@ -107,6 +131,7 @@ class SqlDeployment(Deployment):
             return str(node)
         raise Definite("no-leader", "no node reports being a leader")
 
+    @overridable_with_def
     async def check_servers(self) -> None:
         """Log in to every server before anything is written.
 
@@ -134,6 +159,7 @@ class SqlDeployment(Deployment):
                 f"cannot log in to {self.__addresses[node]}: {error.detail}"
             ) from None
 
+    @overridable_with_def
     async def create_namespace(self) -> None:
         await self.__make_table()
         if not self.spec.has_endpoints:
@@ -231,6 +257,7 @@ class SqlDeployment(Deployment):
                     return True
             return False
 
+    @overridable_with_def
     async def drop_namespace(self) -> None:
         """Drop the table, and leave the servers running.
 
@@ -252,6 +279,7 @@ class SqlDeployment(Deployment):
                 f"{'; '.join(self.__layout.drop)}"
             ) from error
 
+    @overridable_with_def
     async def server_settings(self) -> Mapping[str, str]:
         """Return the servers' settings. Values that differ between servers are joined with ``|``."""
         statement = self.__layout.first.dialect.settings
@@ -268,6 +296,7 @@ class SqlDeployment(Deployment):
             settings["sql-variant"] = self.__layout.variant.describe()
         return settings
 
+    @overridable_with_def
     async def server_version(self, node: str) -> str:
         dialect = self.__layout.first.dialect
         if not dialect.version:
@@ -278,6 +307,7 @@ class SqlDeployment(Deployment):
             return dialect.server_name(text)
         return f"{dialect.system} {text}" if text[:1].isdigit() else text
 
+    @overridable_with_def
     async def server_time(self, node: str) -> float | None:
         if not self.__layout.first.dialect.time:
             return None

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.systems.common.sessions import encoded
+from splitbrain.systems.common.sessions import encode_value
 from splitbrain.systems.sql.predicates import RowTable
 
 PRIMARY_KEY: Final = "primary-key"
@@ -184,4 +184,4 @@ def concat_of(dialect: Dialect) -> str:
 
 def text_of(value: Any) -> str:
     """Encode a value as canonical JSON text, so that the server can compare values."""
-    return encoded(value).decode()
+    return encode_value(value).decode()

@@ -26,16 +26,16 @@ from splitbrain import (
     Timeouts,
     Unsupported,
     Variations,
+    may_have_fault,
+    op_timeout_of,
     operation,
+    reads_own_node,
     split_address,
 )
 from splitbrain.systems.common.options import (
     FailoverOptions,
     dotted,
     has_several_nodes,
-    may_have_failed,
-    op_timeout_s,
-    reads_own_node,
     reject_read_from,
     reject_value,
 )
@@ -226,7 +226,7 @@ class OracleMySqlSystem(MySqlSystem):
             if cause := _group_cause(spec, kind):
                 return cause
             replication = ""
-        elif replication and may_have_failed(spec, "kill", "power", "pause", "partition"):
+        elif replication and may_have_fault(spec, "kill", "power", "pause", "partition"):
             # A transaction that observed a lost write conflicts with everything that follows it.
             is_loss = is_late(kind) or kind == "incompatible-order"
             if is_loss and (cause := _why_failover_loses_writes(spec)):
@@ -258,7 +258,7 @@ class OracleMySqlSystem(MySqlSystem):
         settings = [
             f"--bind-address={host}",
             f"--port={port}",
-            f"--innodb-lock-wait-timeout={max(1, int(op_timeout_s(self, spec) / 2))}",
+            f"--innodb-lock-wait-timeout={max(1, int(op_timeout_of(self, spec) / 2))}",
             f"--max-connections={100 + 4 * spec.concurrency}",
             "--max-connect-errors=1000000",  # partitions would otherwise block a peer's host
             "--log-bin=binlog" if options.log_bin == "on" else "--skip-log-bin",
