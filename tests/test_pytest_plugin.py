@@ -12,11 +12,9 @@ from splitbrain.runner.request import run_trial
 
 pytest_plugins = "pytester"
 
-PAGE = Path(__file__).parents[1] / "docs" / "guides" / "pytest.md"
-STORE = (
-    "import asyncio\n"
-    + PAGE.read_text().partition("import asyncio\n")[2].partition("@pytest.mark")[0]
-)
+DOCS = Path(__file__).parents[1] / "docs"
+PAGES = (DOCS / "guides/pytest.md").read_text() + (DOCS / "reference/python.md").read_text()
+STORE = "import asyncio\n" + PAGES.partition("import asyncio\n")[2].partition("@pytest.mark")[0]
 GOOD = """
 import pytest
 @pytest.mark.splitbrain("register", nodes=1, time_limit=2)
@@ -403,7 +401,7 @@ def test_runs_are_recorded_as_junit_properties(pytester):
 
 @pytest.mark.integration
 def test_documented_examples_pass(pytester):
-    blocks = re.findall(r"```python\n(.*?)```", PAGE.read_text(), flags=re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", PAGES, flags=re.DOTALL)
     blocks = [block for block in blocks if "etcd" not in block]  # a deep test runs that one
     assert len(blocks) == 5
     pytester.makepyfile("\n".join(blocks))

@@ -27,6 +27,7 @@ GITHUB = ROOT / "docs" / "ci" / "github-actions.yml"
 GITLAB = ROOT / "docs" / "ci" / "gitlab-ci.yml"
 ACTION = ROOT / "action.yml"
 PAGE = ROOT / "docs" / "guides" / "ci.md"
+REFERENCE = ROOT / "docs" / "reference" / "ci.md"
 
 DRILL = """
 name = "tiny"
@@ -234,12 +235,15 @@ def test_shop(sweep):
 """
 
 
+def blocks(language: str, page: Path = PAGE) -> list[str]:
+    return re.findall(rf"```{language}\n(.*?)```", page.read_text(), flags=re.DOTALL)
+
+
 def documented_steps() -> list[dict[str, str]]:
     """Return the inputs of each use of the action in docs/guides/ci.md."""
-    steps = []
-    for block in re.findall(r"```yaml\n(.*?)```", PAGE.read_text(), flags=re.DOTALL):
-        parsed = yaml.safe_load(block.replace("${{ env.DEPTH }}", "full"))
-        steps += parsed if isinstance(parsed, list) else parsed["jobs"]["sweep"]["steps"]
+    workflow, _gitlab, drill = blocks("yaml")
+    jobs = yaml.safe_load(workflow.replace("${{ env.DEPTH }}", "full"))["jobs"]
+    steps = [*jobs["sweep"]["steps"], *jobs["hunt"]["steps"], *yaml.safe_load(drill)]
     return [step["with"] for step in steps if step.get("uses") == "your-org/splitbrain@main"]
 
 
@@ -372,12 +376,17 @@ def test_signal_to_the_steps_shell_reaches_the_drill(
 
 
 def documented_commands() -> list[str]:
-    """Return the commands in docs/guides/ci.md."""
-    text = PAGE.read_text()
-    blocks = re.findall(r"^```(\w*)\n(.*?)^```", text, flags=re.DOTALL | re.MULTILINE)
-    return [
-        line for kind, block in blocks if kind == "sh" for line in block.splitlines() if line
-    ]
+    """Return the commands of the pages on CI, including those of the GitLab jobs."""
+    gitlab = yaml.safe_load(blocks("yaml")[1])
+    shell = "".join(blocks("sh") + blocks("sh", REFERENCE))
+    return [*shell.splitlines(), *gitlab["sweep"]["script"], *gitlab["hunt"]["script"]]
+
+
+@pytest.fixture
+def _documented_drill(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """Change to a directory that contains the guide's drill."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "regressions.toml").write_text(blocks("toml")[0])
 
 
 @cache
@@ -391,30 +400,31 @@ def known_flags(program: str, command: str = "") -> set[str]:
 
 
 @pytest.mark.parametrize("command", documented_commands())
-def test_documented_commands_are_accepted(
-    command: str, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+@pytest.mark.usefixtures("_documented_drill")
+def test_documented_commands_are_accepted(command: str) -> None:
     program, *words = shlex.split(command)
-    if program == "pytest" or words[0] == "sweep":
+    if program == "pytest" or words[0] == "hunt":
         assert set(re.findall(r"--[a-z-]+", command)) <= known_flags(program, *words[:1])
         return
     assert program == "splitbrain"
-    monkeypatch.chdir(tmp_path)
-    (tmp_path / "drills").symlink_to(ROOT / "drills")
     done = CliRunner().invoke(main, [*words, "--dry-run"])
     assert done.exit_code == 0, done.output
 
 
+@pytest.mark.usefixtures("_documented_drill")
 def test_documented_drills_and_flags_exist() -> None:
-    text = PAGE.read_text() + GITHUB.read_text() + GITLAB.read_text()
+    pages = PAGE.read_text() + REFERENCE.read_text()
+    text = pages + GITHUB.read_text() + GITLAB.read_text()
     for name in set(re.findall(r"drills/[\w-]+\.toml", text)):
         assert (ROOT / name).is_file(), name
-    known = known_flags("splitbrain", "drill") | known_flags("splitbrain", "hunt")
-    assert set(re.findall(r"`(--[a-z-]+)", PAGE.read_text())) <= known | known_flags("pytest")
+    known = set(known_flags("pytest"))
+    for command in ("drill", "hunt", "sweep"):
+        known |= known_flags("splitbrain", command)
+    assert set(re.findall(r"`(--[a-z-]+)", pages)) <= known
     sweep, hunt, drill = documented_steps()
     assert {*sweep, *hunt, *drill} <= read(ACTION)["inputs"].keys()
     assert set(re.findall(r"--[a-z-]+", hunt["args"])) <= known_flags("splitbrain", "hunt")
-    words = ["drill", str(ROOT / drill["drill"]), *shlex.split(drill["args"])]
+    words = ["drill", drill["drill"], *shlex.split(drill["args"])]
     assert CliRunner().invoke(main, [*words, "--dry-run"]).exit_code == 0
 
 

@@ -14,6 +14,11 @@ ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples/orders"
 PAGE = (ROOT / "docs/getting-started/sweep-your-application.md").read_text()
 
+needs_servers = pytest.mark.skipif(
+    not (find_program("redis-server") and find_program("postgres")),
+    reason="apt install redis-server postgresql",
+)
+
 
 def blocks(language, text=PAGE):
     return re.findall(rf"```{language}\n(.*?)```", text, flags=re.DOTALL)
@@ -21,19 +26,16 @@ def blocks(language, text=PAGE):
 
 def test_the_documented_code_is_that_of_the_example():
     code = (EXAMPLE / "shop.py").read_text() + (EXAMPLE / "test_shop.py").read_text()
-    others = ((ROOT / page).read_text() for page in ("README.md", "docs/guides/sweeps.md"))
-    shown = [*blocks("python"), *(blocks("python", text)[0] for text in others)]
-    assert len(shown) == 5
+    readme = (ROOT / "README.md").read_text()
+    shown = [*blocks("python"), blocks("python", readme)[0]]
+    assert len(shown) == 4
     assert [block for block in shown if block not in code] == []
 
 
 @pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.interop
-@pytest.mark.skipif(
-    not (find_program("redis-server") and find_program("postgres")),
-    reason="apt install redis-server postgresql",
-)
+@needs_servers
 def test_the_double_charge_is_found_and_fixed(tmp_path):
     installation, repetition = blocks("sh")
     packages = re.search(r"^pip install '\S+' (.*)", installation, flags=re.MULTILINE)[
@@ -68,3 +70,16 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     output = execute(command.removeprefix("$ "))
     assert summary in output
     assert "at the depth writes" in output
+
+
+@pytest.mark.deep
+@pytest.mark.processes
+@needs_servers
+def test_the_guide_finds_the_lost_order_and_its_race_passes(tmp_path):
+    guide = (ROOT / "docs/guides/sweeps.md").read_text()
+    (tmp_path / "test_orders.py").write_text("\n".join(blocks("python", guide)))
+    shutil.copytree(ROOT / "examples/shop", tmp_path / "examples/shop")
+    argv = [sys.executable, "-m", "pytest", "test_orders.py"]
+    run = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert "INVALID: stored failed after" in run.stdout, run.stdout
+    assert "1 failed, 1 passed" in run.stdout, run.stdout
