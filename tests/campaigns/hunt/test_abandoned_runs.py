@@ -176,6 +176,30 @@ def test_a_hung_run_is_stopped_before_the_time_limit(tmp_path, monkeypatch, caps
     assert "could confirm this failure: the run made no progress" in capsys.readouterr().err
 
 
+@pytest.mark.deep
+@pytest.mark.parametrize("recovery_s", [20, 70])
+def test_a_recovery_that_the_hunt_cuts_short_is_reported(recovery_s, tmp_path):
+    path = plugin(tmp_path, "addresses[0] = None", lies=False, one_node=True)
+    settings = {"system": "own-service", "load": (path,), "on": "local", "nodes": 1}
+    settings |= {"nemesis": "none", "rate": 100.0, "time_limit": 3.0}
+    target = Target(["register"], settings, Catalogs().of((path,)))
+    spec = target.configuration(Choice(1, goal=Smoke("register")))
+    warnings, now_s = [], 0.0
+    with cluster_workers.ClusterWorkers(
+        1, complain=warnings.append, clock=lambda: now_s
+    ) as workers:
+        workers.start(Run(1, spec, str(tmp_path / "runs")))
+        while workers._jobs[1].heartbeat.phase != "final":
+            assert workers.replies(0.1) == []
+        now_s += recovery_s
+        replies = workers.give_up()
+    if recovery_s < 60:
+        assert replies == []
+        assert "ended 20 s into the recovery of the run in" in warnings[0]
+    else:
+        assert "had not recovered" in replies[0].value.sentence
+
+
 def test_clients_that_never_worked_are_not_a_finding(tmp_path, capsys):
     result = hunt(tmp_path, plugin(tmp_path, lies=False, one_node=True))
     assert (result.findings, list(result.own.undecided)) == ((), ["vacuous"])

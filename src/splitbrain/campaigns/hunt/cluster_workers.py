@@ -45,6 +45,8 @@ _WINDOW_S = 1.5
 """How long the CPUs are observed. It is also the least time between two starts."""
 _SLOW_RECOVERY_S = 60.0
 """A cluster that has been recovering for this long gets the machine to itself."""
+_NOTABLE_RECOVERY_S = 10.0
+"""If the hunt ends after a run has been recovering for this long, it names that run."""
 _ABORT_S, _KILL_S = 8.0, 23.0
 """How long after its interruption a run is aborted, and killed."""
 _GIVE_UP_S = 52.0
@@ -134,7 +136,13 @@ class ClusterWorkers:
         return any(map(self._is_slow, self._jobs.values()))
 
     def _is_slow(self, job: _Job) -> bool:
-        return job.heartbeat.phase == "final" and self._clock() - job.phase_s > _SLOW_RECOVERY_S
+        return self._recovery_s(job) > _SLOW_RECOVERY_S
+
+    def _recovery_s(self, job: _Job) -> float:
+        """Return how long a run has been recovering, or 0 if it is in another phase."""
+        if job.heartbeat.phase != "final":
+            return 0.0
+        return self._clock() - job.phase_s
 
     def start(self, task: Task) -> None:
         if isinstance(task, Run) and task.alone:
@@ -248,6 +256,12 @@ class ClusterWorkers:
         for job in self._jobs.values():
             job.stopped_s = job.stopped_s or began_s
             job.is_unrecovered = self._is_slow(job)
+            recovery_s = self._recovery_s(job)
+            if recovery_s > _NOTABLE_RECOVERY_S and not job.is_unrecovered:
+                self._complain(
+                    f"the hunt ended {recovery_s:.0f} s into the recovery of {_name_of(job)}, so "
+                    "it is unknown whether that cluster recovers. Raise --minutes to find out"
+                )
         replies: list[Reply] = []
         while self._pool.running and self._clock() - began_s < _GIVE_UP_S:
             replies += self.replies(_POLL_S)
