@@ -485,6 +485,6 @@ def setting_text(experiment: Experiment) -> str:
         if name not in omitted
     ]
     faults = ", ".join(arm.faults) or "no faults"
-    simulated = spec.substrate == "sim"
+    simulated = spec.is_simulated
     substrate = "in simulation" if simulated else f"on {spec.substrate}, {os.cpu_count()} cores"
     return ", ".join([*descriptions, *options, faults, f"{spec.time_limit_s:g} s {substrate}"])

@@ -73,7 +73,7 @@ def replay(
     original = stored_run(directory)
     if pdb is not None:
         return _replay_in_debugger(original, catalog, pdb)
-    if original.spec.substrate == "sim":
+    if original.spec.is_simulated:
         return _replay_simulated(original, catalog)
     return _replay_on_nodes(original, catalog, store)
 
@@ -176,7 +176,7 @@ def _earlier_time_advice(original: StoredRun, point: Breakpoint) -> str:
 def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:
     """Parse the value of ``--pdb``, and reject it if it does not fit the run."""
     point, spec = Breakpoint(text), original.spec
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         raise RequestError(
             f"--pdb requires a simulated run, but {original.path} ran on {spec.substrate}. "
             "Reproduce the failure with --on sim first."

@@ -248,7 +248,7 @@ class Screen(LiveScreen):
         """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
         from splitbrain.campaigns.hunt.findings import group_of
 
-        is_known = finding.spec.substrate != "sim" and group_of(finding) in self._groups
+        is_known = not finding.spec.is_simulated and group_of(finding) in self._groups
         if announced := self._announced.get(finding.key):
             self._print(finding_text(finding, announced))
         elif is_known and finding.directory and not (finding.gone or finding.test):
@@ -392,9 +392,7 @@ def finding_text(finding: Finding, announced: Finding | None = None) -> str:
         lines.append(f"shrunk  to {shrunk_text(finding.small)}")
     if finding.confirmation:
         lines.append(f"note    {finding.confirmation}")
-    if finding.failed < finding.tried or (
-        finding.spec.substrate != "sim" and finding.tried > 1
-    ):
+    if finding.failed < finding.tried or (not finding.spec.is_simulated and finding.tried > 1):
         lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
     elif not finding.identical and finding.tried > 1:
         lines.append(
@@ -403,7 +401,7 @@ def finding_text(finding: Finding, announced: Finding | None = None) -> str:
         )
     lines += _evidence(finding)
     if (
-        finding.spec.substrate != "sim"
+        not finding.spec.is_simulated
         and finding.kinds
         and finding.directory
         and not finding.test

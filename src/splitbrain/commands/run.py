@@ -139,7 +139,7 @@ def command(
     if dry_run:
         _print_dry_run(test, as_json=as_json)
         return
-    with nullcontext() if test.spec.substrate == "sim" else reporting_crashes(store):
+    with nullcontext() if test.spec.is_simulated else reporting_crashes(store):
         _run_all(request, test, test_count, store, as_json=as_json)
 
 

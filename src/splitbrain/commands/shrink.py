@@ -97,7 +97,7 @@ def command(
     )
     live.clear()
     shrunk = result.shrunk
-    is_real = shrunk.spec.substrate != "sim"  # then the returned run has reproduced the anomaly
+    is_real = not shrunk.spec.is_simulated  # then the returned run has reproduced the anomaly
     if as_json:
         row = {
             **run_row(result.finished),

@@ -5,6 +5,7 @@ option            typed options
 shared_options    the options that several layers read
 test              a test whose names have been resolved to objects
 system, workload, generator, fault, testbed    the interfaces that plugins implement and use
+substrate_traits, substrate_capabilities       how substrates differ
 discovery         finds the bundled plugins
 documents         line numbers in TOML files, and descriptions in JSON schemas
 """

@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.option_values import milliseconds_by_node
+from splitbrain.contracts.substrate_traits import Traits, traits_of
 
 FORMAT = 1
 """The version of the run directory layout. Readers reject newer versions with NewerStore."""
@@ -143,9 +144,19 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.options.get("endpoints") is not None
 
     @property
+    def traits(self) -> Traits:
+        # Like the rest of the interface for substrates, this is not public.
+        return traits_of(self.substrate)
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether the test runs in the simulator, on virtual time."""
+        return self.traits.is_simulated
+
+    @property
     def uses_local_programs(self) -> bool:
         """Whether the nodes run the programs that are installed on this machine."""
-        return self.substrate in ("local", "netns")
+        return self.traits.uses_local_programs
 
     @property
     def fault_names(self) -> list[str]:

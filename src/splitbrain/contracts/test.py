@@ -168,7 +168,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def starts_programs(self) -> bool:
         """Whether the nodes are programs, real or simulated, whose startup can take any time."""
-        return self.spec.substrate != "sim" or capabilities_of(self.system).simulates_program
+        return not self.spec.is_simulated or capabilities_of(self.system).simulates_program
 
     def run_info(
         self, *, directory: str | None, label: str, journal: Journal, events: EventSink

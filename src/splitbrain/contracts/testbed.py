@@ -10,7 +10,7 @@
 
 Methods raise ``Unsupported`` if the substrate cannot perform them, and ``NodeFailed`` if a node
 fails to start. Injecting and healing are idempotent: killing a dead node or healing a healed cut
-has no effect.
+has no effect. What only some substrates can do is in ``contracts.substrate_capabilities``.
 
 The functions at the end of the module compute the sites of nodes and the permanent delays between
 them.
@@ -18,6 +18,7 @@ them.
 
 from __future__ import annotations
 
+from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Protocol, TypeVar, runtime_checkable
 
@@ -383,7 +384,7 @@ class ClockReading(msgspec.Struct, frozen=True, kw_only=True):
 class ClockReader(Protocol):
     """Observes the clock calls of a program whose clocks are changed from outside.
 
-    ``Testbed.clock.of_program(node)``, where that method exists, returns one or None.
+    See ``contracts.substrate_capabilities.ReadsProgramClocks``.
     """
 
     @property
@@ -466,6 +467,7 @@ class Inhabited(Protocol):
     """A testbed whose nodes already contain data from before the test."""
 
     @property
+    @abstractmethod
     def key_prefix(self) -> str:
         """A prefix for all keys of this run, which ensures that they are initially absent."""
 

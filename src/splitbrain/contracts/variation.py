@@ -10,6 +10,7 @@ from splitbrain.contracts.choices import Choices
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.substrate_traits import server_settings
 from splitbrain.errors import RequestError
 
 Values = Sequence[Scalar | None] | Callable[[TestSpec], Sequence[Scalar | None]]
@@ -23,7 +24,6 @@ Preset = Mapping[str, Scalar]
 
 _DEFAULT_ODDS = (1, 1, 3)
 """How much more likely the default is than all other values together. Each run draws one."""
-_EXISTING_SERVERS = ("endpoints", "compose", "containers")
 _MILLISECONDS = range(10, 50_001)
 
 
@@ -190,4 +190,4 @@ def reject_unused_settings(variations: Variations, spec: TestSpec) -> None:
 
 
 def _has_existing_servers(spec: TestSpec) -> bool:
-    return any(map(spec.options.get, _EXISTING_SERVERS))
+    return any(map(spec.options.get, server_settings()))

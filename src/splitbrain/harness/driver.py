@@ -40,6 +40,11 @@ from splitbrain.contracts.director import Director, Load
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.contracts.substrate_capabilities import (
+    ReportsPanics,
+    TracksOutsideFiles,
+    provides,
+)
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.env.tasks import end_tasks
@@ -210,7 +215,7 @@ class _Driver:
         self._spec = setup.test.spec
         self._loop = asyncio.get_running_loop()
         self._now = setup.testbed.time_ns
-        self._is_real_time = self._spec.substrate != "sim"
+        self._is_real_time = not self._spec.is_simulated
         self._meter = SaturationMeter()
         self._completions: deque[tuple[int, Op]] = deque()
         self._waker: asyncio.Future[None] | None = None
@@ -237,7 +242,7 @@ class _Driver:
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
         # A ledger on disk repeats reads in another order, and a simulation must replay.
-        ledger = Ledger if setup.test.spec.substrate == "sim" else DiskLedger
+        ledger = Ledger if setup.test.spec.is_simulated else DiskLedger
         self._ledger = None if workload.durability is None else ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
         self._witness_keys = WitnessKeys(setup, self._workers, lambda: self._is_stopped)
@@ -432,7 +437,7 @@ class _Driver:
                 unserved_mask=((1 << concurrency) - 1) << 1,
                 ends_when_served=True,
                 served_rest=rests,
-                relief_from_ns=self._now() if rests and self._spec.substrate != "sim" else 0,
+                relief_from_ns=self._now() if rests and not self._spec.is_simulated else 0,
             )
             await self._execute(recovery, interruptible=not self._is_stopped)
             ended_recovery = self._interpreter.generator
@@ -460,9 +465,7 @@ class _Driver:
         """
         limit = self._spec.concurrency * self._interpreter.count
         # Stored simulations must replay identically, and their operations were not paced.
-        pause_ns = (
-            0 if self._spec.substrate == "sim" else round(self.setup.recovery_s * 1e9 / 200)
-        )
+        pause_ns = 0 if self._spec.is_simulated else round(self.setup.recovery_s * 1e9 / 200)
         progress = FinalProgress(self.setup.test.workload.answers, limit, pause_ns)
         generator = Tracked(generator, progress)
         while True:
@@ -530,7 +533,7 @@ class _Driver:
                 self._recorder.event({"time_ns": self._now(), **event})
         value: dict[str, Any] = {"phase": "end"}
         logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
-        outside: dict[str, Any] = {"outside": getattr(setup.testbed, "outside_files", dict)()}
+        outside: dict[str, Any] = {"outside": self._outside_files()}
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
@@ -852,10 +855,16 @@ class _Driver:
                 self._is_decided = True
                 self._stop()
 
+    def _outside_files(self) -> Mapping[str, Any]:
+        testbed = self.setup.testbed
+        return testbed.outside_files() if provides(testbed, TracksOutsideFiles) else {}
+
     def _record_panics(self, *, is_last: bool = False) -> None:
         """Record the failures that programs have logged."""
         for node in self.setup.testbed.nodes.values():
-            for panic in node.panics(is_last=is_last) if hasattr(node, "panics") else ():
+            if not provides(node, ReportsPanics):
+                continue
+            for panic in node.panics(is_last=is_last):
                 value = {
                     "reason": panic.reason,
                     "log": list(panic.log),

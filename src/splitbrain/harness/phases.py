@@ -188,7 +188,7 @@ def schedule_timing(spec: TestSpec, ready_ns: int) -> tuple[int, int]:
     end_ns = ready_ns + round(spec.time_limit_s * 1e9)
     late_ns = lateness_ns(steps, ready_ns)
     origins = [fault.ready_ns for fault in spec.schedule if fault.ready_ns is not None]
-    if not steps or (spec.substrate == "sim" and not origins):
+    if not steps or (spec.is_simulated and not origins):
         return late_ns, end_ns
     first_ns = min(step.time_ns for step in steps)
     shift_ns = ready_ns - min(max(origins, default=0), first_ns)

@@ -16,6 +16,7 @@ from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.substrate_capabilities import DiagnosesLinks, Settles, provides
 from splitbrain.contracts.system import longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
 from splitbrain.contracts.testbed import RunInfo, Testbed
@@ -213,8 +214,9 @@ class Setup:
         """Return the likely reason why the nodes cannot reach each other, if the testbed has one."""
         if self._services:  # unused links and short connections are normal between services
             return ""
-        diagnose = getattr(self.testbed, "diagnose_links", None)
-        return (diagnose and await self._try_step("examining the links", diagnose)) or ""
+        if not provides(self.testbed, DiagnosesLinks):
+            return ""
+        return await self._try_step("examining the links", self.testbed.diagnose_links) or ""
 
     async def make_client_workers(
         self,
@@ -247,9 +249,8 @@ class Setup:
         for worker in self._clients[: len(nodes)]:
             if worker.client is not None:
                 await self._run_step(f"client setup on {worker.node}", worker.client.setup())
-        settle = getattr(self.testbed, "settle", None)
-        if settle is not None:
-            await settle()
+        if provides(self.testbed, Settles):
+            await self.testbed.settle()
         return workers
 
     async def make_nemesis_worker(

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Literal, NamedTuple
 
+from splitbrain.contracts.substrate_capabilities import ReadsProgramClocks, provides
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import ClockReader, ClockReading
 from splitbrain.nemesis.ledger import Harm
@@ -42,9 +43,8 @@ class Gauge(NamedTuple):
 
 def program_clocks(run: RunContext, node: str) -> ClockReader | None:
     """Return the node's clocks if they are changed from outside its program, or else None."""
-    of_program = getattr(run.testbed.clock, "of_program", None)
-    clocks: ClockReader | None = of_program(node) if of_program else None
-    return clocks
+    clock = run.testbed.clock
+    return clock.of_program(node) if provides(clock, ReadsProgramClocks) else None
 
 
 def gauges(run: RunContext, node: str, purpose: Purpose) -> Sequence[Gauge]:

@@ -81,7 +81,7 @@ class RoutineFault(FaultInjector):
                     await self.run.running.run_routine(self.run, name, probe, arguments)
                 )
         except Exception as error:  # drivers raise anything under faults
-            if self.run.spec.substrate == "sim" and isinstance(error, Unsupported):
+            if self.run.spec.is_simulated and isinstance(error, Unsupported):
                 raise
             text = "the call timed out" if limit.expired() else one_line(error)
             return Reply(error=text, rejected=isinstance(error, Definite))
@@ -117,6 +117,6 @@ class RoutineFault(FaultInjector):
 
 
 def in_existing_containers(spec: TestSpec) -> bool:
-    from splitbrain.substrates.docker.options import DockerOptions  # most tests need no Docker
-
-    return spec.substrate == "docker" and bool(DockerOptions.of(spec).attached)
+    """Whether the test attaches to running servers, whose commands it cannot change."""
+    is_selected = any(spec.builtin_options.get(name) for name in spec.traits.node_settings)
+    return spec.traits.attaches_to_servers and is_selected

@@ -182,7 +182,7 @@ def verdict_text(
         lines += _level_lines(result, anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         lines += _context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
-        if spec is not None and spec.substrate == "sim":
+        if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
         lines += _crash_lines(anomalies)

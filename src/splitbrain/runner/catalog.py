@@ -347,10 +347,11 @@ def with_faults(catalog: Catalog, entries: Mapping[str, Any]) -> Catalog:
 
 def for_dry_run(catalog: Catalog) -> Catalog:
     """Return a catalog for a dry run, whose substrates do not contact the user's hosts."""
+    from splitbrain.contracts.substrate_capabilities import QueriesHosts, provides
 
     def make_unasked(make: Factory) -> Substrate:
         substrate: Substrate = make()
-        return getattr(substrate, "unasked", lambda: substrate)()
+        return substrate.unasked() if provides(substrate, QueriesHosts) else substrate
 
     substrates = _Derived(
         catalog.substrates, lambda name: partial(make_unasked, catalog.substrates[name])

@@ -53,7 +53,7 @@ def try_faults(
         seconds: the CPU time limit. A repetition that would probably exceed it is not started.
     """
     anomalies = findings(result) if result.verdict == INVALID else ()
-    if run.spec.substrate != "sim" or not anomalies or not run.faults:
+    if not run.spec.is_simulated or not anomalies or not run.faults:
         return ()
     anomaly = anomalies[0].anomaly
     evidence = pick(run.history, anomaly.ops)

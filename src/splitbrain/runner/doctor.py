@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import importlib.metadata
 import os
 import platform
@@ -12,6 +11,11 @@ from collections.abc import Mapping, Sequence
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    ChangesProgramClocks,
+    DiagnosesMachine,
+    provides,
+)
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.install_hints import install_hint
 from splitbrain.env.platforms import current_platform, is_linux, platform_problem
@@ -21,7 +25,6 @@ from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.resolve import abilities
 from splitbrain.substrates.interpreter import interpreter_problem
-from splitbrain.substrates.real.testbed import RealSubstrate
 from splitbrain.systems.lifecycle import validate_system
 from splitbrain.systems.requirements import require_packages
 from splitbrain.version import full_version
@@ -29,12 +32,7 @@ from splitbrain.version import full_version
 Row = tuple[str, str, str]
 _WIDTH = 80
 _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
-_LOSES_POWER = "power loss and slow, failing or full disks work with any program"
 _SEE_DETAILS = "For reasons and remedies, run 'splitbrain doctor --details'."
-_CLOCK_METHODS = {
-    "vdso": "clock faults work with any program",
-    "libfaketime": "clocks can jump and strobe in dynamically linked programs",
-}
 
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
@@ -191,13 +189,12 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         return [(f"--on {name}", "no", reason)]
     rows = [(f"--on {name}", "yes", "")]
     spec = TestSpec(workload="register", substrate=substrate.name)
-    if name == "docker":
-        rows += _docker_rows()
-    elif name == "local":
-        rows += _local_rows()
+    if provides(substrate, DiagnosesMachine):
+        for feature, status, note in substrate.doctor_rows():
+            rows.append((f"{name}: {feature}", status, note))
     try:
         impossible = substrate.impossible(spec)
-        if isinstance(substrate, RealSubstrate):
+        if provides(substrate, ChangesProgramClocks):
             impossible = {**substrate.impossible_clock_faults(spec), **impossible}
     except RequestError:
         impossible = {}  # the hosts' capabilities are unknown until a test names them
@@ -206,58 +203,3 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         status = "yes" if fault in available else "no"
         rows.append((f"{name}: {fault}", status, why_not.get(fault, "")))
     return rows
-
-
-def _docker_rows() -> list[Row]:
-    """Report on FUSE, the Docker engine and the node image."""
-    from splitbrain.substrates.docker.image import connect, engine_errors, find, image_tag
-    from splitbrain.substrates.docker.substrate import DockerSubstrate
-
-    no_power = DockerSubstrate().why_no_mounts(TestSpec(workload="register"))
-    rows: list[Row] = [("docker: FUSE", "no" if no_power else "yes", no_power or _LOSES_POWER)]
-    try:
-        with contextlib.closing(connect()) as client, engine_errors("querying its version"):
-            rows.append(("docker: engine", "yes", str(client.version()["Version"])))
-            image = find(client)
-    except SplitbrainError as error:
-        return [*rows, ("docker: engine", "no", str(error))]
-    if image is not None and image.current:
-        note = f"{image.tag}, {image.size_bytes / 1e6:.0f} MB, based on {image.base}"
-        return [*rows, ("docker: image", "yes", note)]
-    state = f"{image_tag()} is {'out of date' if image is not None else 'missing'}"
-    remedy = "the next run builds it, or run splitbrain image build"
-    return [*rows, ("docker: image", "no", f"{state}; {remedy}")]
-
-
-def _local_rows() -> list[Row]:
-    """Report on the means to pause and kill nodes, simulate power loss, and change clocks."""
-    from splitbrain.substrates.clocks.client import can_patch_other_users, problems_here
-    from splitbrain.substrates.lossy_disk.client import why_impossible
-
-    problem = why_impossible()
-    rows = [_cgroup_row(), ("local: FUSE", "no" if problem else "yes", problem or _LOSES_POWER)]
-    for method, problem in problems_here().items():
-        note = problem or _CLOCK_METHODS[method]
-        if method == "vdso" and not problem and not can_patch_other_users():
-            note = (
-                "clock faults work only with programs that stay root; PostgreSQL, MariaDB and "
-                "others that change their user require CAP_SYS_PTRACE"
-            )
-        rows.append((f"local: {method}", "no" if problem else "yes", note))
-    return rows
-
-
-def _cgroup_row() -> Row:
-    from splitbrain.substrates.tools.cgroups import writable_cgroups
-
-    for parent in writable_cgroups():
-        return (
-            "local: cgroups",
-            "yes",
-            f"each node is paused and killed through its own cgroup under {parent}",
-        )
-    note = (
-        "a node's processes are paused and killed individually with signals; to use "
-        "cgroups, run splitbrain as root or under systemd-run --user --scope -p Delegate=yes"
-    )
-    return ("local: cgroups", "no", note)

@@ -69,9 +69,9 @@ def with_draws(spec: TestSpec, catalog: Catalog) -> TestSpec:
 
 def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
     """Choose the link jitter, on substrates that support permanent jitter."""
-    if spec.substrate != "sim" and not (
-        spec.substrate == "local" and LocalOptions.of(spec).proxies
-    ):
+    if not spec.traits.has_permanent_delays:
+        return {}
+    if spec.traits.has_link_proxies and not LocalOptions.of(spec).proxies:
         return {}
     choices = Choices(Random(spec.seed).child("draws"))
     return TestbedOptions.named(link_jitter_ms=choices.choice("link-jitter-ms", _JITTERS_MS))

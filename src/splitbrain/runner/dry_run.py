@@ -17,6 +17,7 @@ import msgspec
 
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import RunningComposite
+from splitbrain.contracts.substrate_capabilities import Rehearses, provides
 from splitbrain.contracts.test import RunContext, Test
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
@@ -38,8 +39,7 @@ def rehearse(test: Test) -> list[str] | None:
     Raises:
         SplitbrainError: something that the test needs, such as a container, does not exist.
     """
-    make_testbed = getattr(test.substrate, "rehearsal", None)
-    if make_testbed is None:
+    if not provides(test.substrate, Rehearses):
         return None
     lines = [
         (
@@ -48,7 +48,7 @@ def rehearse(test: Test) -> list[str] | None:
         )
     ]
     ports, needs = test.system.server.ports, test.system.server.requires
-    testbed = make_testbed(test.spec, lines.append, tuple(ports), needs)
+    testbed = test.substrate.rehearsal(test.spec, lines.append, tuple(ports), needs)
     asyncio.run(_Rehearsal(test, testbed, lines).rehearse())
     return lines
 

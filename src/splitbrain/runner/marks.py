@@ -113,7 +113,7 @@ def _check_markable(run: Path, fault: str) -> None:
             f"invalid fault name {fault!r}: use lowercase letters, digits and hyphens, as in "
             "failover-to-b"
         )
-    if read_spec(run / "spec.json").substrate == "sim":
+    if read_spec(run / "spec.json").is_simulated:
         raise RequestError(
             f"cannot record an external fault in {run}, because that run is a simulation; "
             "schedule faults with --faults instead"

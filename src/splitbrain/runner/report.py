@@ -162,7 +162,7 @@ def _next_commands(run: StoredRun, result: Result, parts: Parts) -> Mapping[str,
     directory = run.path.resolve() if run.path.is_symlink() else run.path  # "latest" moves
     arguments = shlex.join([str(directory), *loads])
     commands = {} if run.spec.operations else {"Shrink": f"splitbrain shrink {arguments}"}
-    is_python = run.spec.substrate == "sim" and capabilities_of(parts.system).simulates_program
+    is_python = run.spec.is_simulated and capabilities_of(parts.system).simulates_program
     if is_python and (point := _breakpoint(run, result)):
         commands["Debug"] = f"splitbrain replay {arguments} --pdb {shlex.quote(point)}"
     return commands
@@ -189,11 +189,7 @@ def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]
 
 def _merged_log(run: StoredRun, result: Result) -> Sequence[str]:
     """Return the part of a failed simulation's merged log that leads up to the first anomaly."""
-    if (
-        run.spec.substrate != "sim"
-        or result.verdict == VALID
-        or not any(run.log_tails.values())
-    ):
+    if not run.spec.is_simulated or result.verdict == VALID or not any(run.log_tails.values()):
         return ()
     indexes = [index for finding in findings(result)[:1] for index in finding.anomaly.ops]
     times_ns = [op.time_ns for op in pick(run.history, indexes).values()]

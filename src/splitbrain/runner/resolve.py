@@ -29,6 +29,11 @@ from splitbrain.contracts.shared_options import (
     TestbedOptions,
 )
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    ChangesProgramClocks,
+    RunsProcesses,
+    provides,
+)
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
@@ -145,7 +150,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     wanted_kinds = _wanted_kinds(spec, faults)
     fault_model = system.faults(spec).kinds
     named_kinds = wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults)))
-    has_own_clocks = spec.substrate == "sim" or spec.system == "minitikv"
+    has_own_clocks = spec.is_simulated or spec.system == "minitikv"
     if has_own_clocks and ClockOptions.of(spec).clock_method:
         raise RequestError(
             f"option clock-method does not apply to {spec.system} on {spec.substrate}, whose "
@@ -193,7 +198,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if not_installed is not None:
         raise not_installed
 
-    is_simulated_program = spec.substrate == "sim" and capabilities_of(system).simulates_program
+    is_simulated_program = spec.is_simulated and capabilities_of(system).simulates_program
     has_old_limits = (
         is_simulated_program and PythonOptions.of(spec).sim_version < STRICT_LIMITS_VERSION
     )
@@ -222,7 +227,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",
         burst_size=run_options.burst_size,
-        checks_restarts=run_options.strict_nodes and spec.substrate != "sim",
+        checks_restarts=run_options.strict_nodes and not spec.is_simulated,
         ends_at_crash=is_simulated_program and PythonOptions.of(spec).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
@@ -231,7 +236,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
 
 def _for_simulator_version(workload: Workload, spec: TestSpec) -> Workload:
     """Remove the operations that an older simulation did not have, so that it repeats exactly."""
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         return workload
     version = PythonOptions.of(spec).sim_version
     if isinstance(workload.witness_keys, WitnessPlan) and version < WITNESS_KEYS_VERSION:
@@ -292,7 +297,7 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
         catalog.options[name].check(catalog.option_name(name), value)
     clocks_ahead_ms(spec)
     sim_only = sorted(SimOptions.declarations().keys() & spec.builtin_options.keys())
-    if sim_only and spec.substrate != "sim":
+    if sim_only and not spec.is_simulated:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
             f"supported on {spec.substrate}; remove the option or use --on sim"
@@ -315,7 +320,7 @@ def _check_topology(spec: TestSpec) -> None:
         return
     if spec.topology not in TOPOLOGIES:
         raise UnknownName("topology", spec.topology, TOPOLOGIES)
-    if spec.substrate not in ("sim", "local"):
+    if not spec.traits.has_permanent_delays:
         raise Unsupported(
             f"--topology {spec.topology} is not supported on {spec.substrate}, which cannot "
             "emulate the latency between sites; use --on sim or --on local"
@@ -515,13 +520,16 @@ def abilities_of(
         clocks: whether to test if a program's clocks can be changed, which starts a process.
     """
     excluded = {**substrate.impossible(spec), **impossible_faults(system, spec)}
-    if capabilities_of(system).is_external and spec.substrate != "sim":
-        why_no_mounts = getattr(substrate, "why_no_mounts", lambda _: _NO_MOUNTS)
-        if (reason := why_no_mounts(spec)) is not None:
+    if capabilities_of(system).is_external and not spec.is_simulated:
+        reason: str | None = _NO_MOUNTS
+        if provides(substrate, RunsProcesses):
+            reason = substrate.why_no_mounts(spec)
+        if reason is not None:
             excluded = {**dict.fromkeys(DISK_FAULTS | {Fault.POWER}, reason), **excluded}
-        if clocks:
-            impossible = getattr(substrate, "impossible_clock_faults", lambda _: _NO_CLOCKS)
-            excluded = {**impossible(spec), **excluded}
+        if clocks and provides(substrate, ChangesProgramClocks):
+            excluded = {**substrate.impossible_clock_faults(spec), **excluded}
+        elif clocks:
+            excluded = {**_NO_CLOCKS, **excluded}
     return abilities(catalog, substrate, excluded, system.faults(spec).kinds)
 
 

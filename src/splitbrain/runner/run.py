@@ -159,7 +159,7 @@ def run(
         test = resolve(test, catalog)
     execution = _Execution(test, catalog, progress, stop_when)
     if store is None:
-        if test.spec.substrate != "sim":
+        if not test.spec.is_simulated:
             raise Unsupported(
                 f"a test on {test.spec.substrate} needs a results directory for its logs and "
                 "journal; only simulations can run with results_dir=None"
@@ -171,7 +171,7 @@ def run(
             )
         return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
     _require_substrate(test)
-    if test.spec.substrate == "netns" and user_namespace.is_needed():
+    if test.spec.traits.needs_user_namespace and user_namespace.is_needed():
         from splitbrain.runner.rootless import Callbacks, run_in_user_namespace
 
         if from_python:
@@ -306,7 +306,7 @@ class _Execution:
             finishes_play=end_on_anomaly,
         )
         with closing(follower):
-            if seeks_violation or self._test.spec.substrate != "sim":
+            if seeks_violation or not self._test.spec.is_simulated:
                 self._follower = follower
             with closing(RunRecorder(directory)) as recorder:
                 if stop_on_anomaly and (note := late_checkers_note(self._test.workload)):
@@ -340,7 +340,7 @@ class _Execution:
                 # unique.
                 name = f"{directory.parent.name}-{directory.name}"
                 label = f"splitbrain-{name}-{secrets.token_hex(4)}"
-                if test.spec.substrate != "sim":
+                if not test.spec.is_simulated:
                     journal = stack.enter_context(open_journal(directory, label))
                     read_marks = partial(marks_of, directory)
             info = test.run_info(
@@ -423,7 +423,7 @@ class _Execution:
                 test.system,
             )
             self._write_result(result, recording)
-        if self._directory is not None and spec.substrate == "sim" and result.verdict != VALID:
+        if self._directory is not None and spec.is_simulated and result.verdict != VALID:
             write_merged_log(recording)
         if find_triggers and result.verdict == INVALID:
             result = self._with_triggers(result, recording)

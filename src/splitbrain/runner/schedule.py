@@ -123,7 +123,7 @@ def find_schedule(name: str | Sequence[Any], system: SystemUnderTest) -> Schedul
         if path.name == "spec.json":
             spec = read_spec(path)
             stored = _numbered_schedule(str(path), spec.schedule, spec.left_out)
-            ready_ns = None if spec.substrate == "sim" or spec.operations else 0
+            ready_ns = None if spec.is_simulated or spec.operations else 0
             return msgspec.structs.replace(stored, is_stored=True, ready_ns=ready_ns)
         return _read_file(path)
     if path.name == name and (_DRILLS / name).is_file():
@@ -359,9 +359,9 @@ def _with_origin(
     if script_ready_ns is not None:
         shift_ns = 0 if ready_ns is None else script_ready_ns - ready_ns
         ready_ns = script_ready_ns
-    elif schedule.is_stored and (spec.substrate != "sim" or spec.operations):
+    elif schedule.is_stored and (not spec.is_simulated or spec.operations):
         return faults
-    elif spec.substrate == "sim" and not (spec.operations or schedule.is_stored):
+    elif spec.is_simulated and not (spec.operations or schedule.is_stored):
         ready_ns = ready_ns or 0  # a simulated program gets the same timing as a real one
     return [
         msgspec.structs.replace(fault, time_ns=fault.time_ns + shift_ns, ready_ns=ready_ns)

@@ -132,7 +132,7 @@ def program_of(
         leader_roles=(*(role for role in roles if role.endswith("-leader")), "leader"),
         sees_disk_calls=sees_disk_calls and any(it.crash_points for it in sequences.values()),
         why_impossible=why_impossible,
-        names_any_leader=spec.substrate == "sim"
+        names_any_leader=spec.is_simulated
         and PythonOptions.of(spec).sim_version < _UNNAMED_LEADER_VERSION,
     )
 

@@ -29,6 +29,7 @@ from msgspec.structs import replace
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import EventSink, Inhabited, RunInfo, Substrate, Testbed
@@ -137,7 +138,7 @@ class SharedCluster:
         testbed = self._testbed
         assert testbed is not None
         running = self._running = await test.start_system(system, spec, testbed, *rest)
-        if type(running) is Cluster and not isinstance(testbed, Inhabited):
+        if type(running) is Cluster and not provides(testbed, Inhabited):
             self._reuse = ClusterReuse(running)
         return cast("RunningSystem", _Proxy(running, stop=_do_nothing))
 

@@ -18,6 +18,8 @@ from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.substrate_capabilities import FindsNodes, FindsPorts, provides
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.platforms import is_linux
 from splitbrain.errors import RequestError
@@ -31,7 +33,7 @@ from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
-from splitbrain.substrates.ssh.hosts import SshOptions, choose_hosts, split_hosts
+from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.endpoints import addresses_in
 
 
@@ -64,7 +66,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         "level": values["level"],
     }
     options |= {name: value for name, value in flags.items() if value}
-    existing_nodes = _existing_nodes(options, values)
+    existing_nodes = _existing_nodes(options, values, catalog)
     # With --endpoints, each address counts as one node.
     node_count = len(addresses_in(RunOptions.of(options).endpoints or "")) or values["nodes"]
     if node_count < 1:
@@ -143,10 +145,11 @@ def _with_system(
         spec = msgspec.structs.replace(
             spec, nodes=(*spec.nodes, *instruments_of(system).further_nodes(spec))
         )
-    if exists and spec.substrate == "docker":
-        from splitbrain.substrates.docker.substrate import require_ports
-
-        require_ports(
+    if not exists:
+        return spec, system
+    substrate = catalog.substrates[spec.substrate]()
+    if provides(substrate, FindsPorts):
+        substrate.require_ports(
             spec, client_nodes_of(system, spec) if services_of(system, spec) else spec.nodes
         )
     return spec, system
@@ -156,7 +159,7 @@ def with_simulator_version(spec: TestSpec, catalog: Catalog) -> TestSpec:
     """Make a new simulation use the latest rules, unless it names a version."""
     latest = PythonOptions.named(sim_version=LATEST_VERSION)
     # minitikv's seeds keep their histories. Its invariants detect a loss without witness keys.
-    is_simulated = spec.substrate == "sim" and spec.system != "minitikv"
+    is_simulated = spec.is_simulated and spec.system != "minitikv"
     if not is_simulated or not catalog.overridden_options.isdisjoint(latest):
         return spec
     return msgspec.structs.replace(spec, options={**latest, **spec.options})
@@ -243,7 +246,7 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
     if values["containers"]:
         options["containers"] = ",".join(values["containers"])
     hosts, file, is_owner = values["hosts"], values["hosts_file"], values["own"]
-    if (hosts or file or is_owner) and values["on"] != "ssh":
+    if (hosts or file or is_owner) and "hosts" not in traits_of(values["on"]).node_settings:
         raise RequestError("--node, --hosts and --yes-i-own-these-hosts require --on ssh")
     if hosts or file:
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
@@ -267,28 +270,32 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
     return {**options, "endpoints": str(values["endpoints"]), "proxies": False}
 
 
-def _existing_nodes(options: Mapping[str, Any], values: Mapping[str, Any]) -> tuple[str, ...]:
+def _existing_nodes(
+    options: Mapping[str, Any], values: Mapping[str, Any], catalog: Catalog
+) -> tuple[str, ...]:
     """Return the names of existing containers or hosts, or () if the test creates its own nodes.
 
     Raises:
         RequestError: they do not match ``--on``, or their number differs from ``--nodes``.
         HostError: the Docker engine is unreachable, or the containers cannot be used as nodes.
     """
-    docker, hosts = DockerOptions.given(options), SshOptions.given(options).hosts
-    if docker.compose is not None or docker.containers is not None:
-        if values["on"] != "docker":
-            raise RequestError(
-                f"--compose and --container require --on docker, not --on {values['on']}"
-            )
-        from splitbrain.substrates.docker.substrate import node_names
-
-        names = node_names(TestSpec(workload="", options=options))
-    elif values["on"] == "ssh" and hosts is not None:
-        names = tuple(entry.name for entry in split_hosts(hosts))
-    else:
+    node_settings = traits_of(values["on"]).node_settings
+    docker = DockerOptions.given(options)
+    has_containers = docker.compose is not None or docker.containers is not None
+    if has_containers and "containers" not in node_settings:
+        raise RequestError(
+            f"--compose and --container require --on docker, not --on {values['on']}"
+        )
+    if not node_settings:
+        return ()
+    substrate = catalog.substrates[values["on"]]()
+    if not provides(substrate, FindsNodes):
+        return ()
+    names = substrate.existing_nodes(options)
+    if names is None:
         return ()
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):
-        noun = "containers" if values["on"] == "docker" else "hosts"
+        noun = substrate.nodes_noun
         raise RequestError(
             f"--nodes {values['nodes']} does not match the number of {noun} ({len(names)}). "
             f"Remove --nodes, because the number of {noun} determines the number of nodes"

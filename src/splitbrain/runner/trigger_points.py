@@ -11,6 +11,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import service_of, services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import RunsProcesses, provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.errors import RequestError, UnknownName, Unsupported
@@ -53,12 +54,12 @@ class TriggerSupport:
         self._system = system
         self._reasons = reasons
         self.own_points = trigger_point_names(instruments_of(system).places)
-        is_simulated_program = spec.substrate == "sim" and capabilities_of(system).has_program
+        is_simulated_program = spec.is_simulated and capabilities_of(system).has_program
         self.has_own_points = not is_simulated_program and supports_trigger_points(
             system, substrate
         )
         has_real_nodes = (
-            hasattr(substrate, "why_no_mounts") and not RunOptions.of(spec).endpoints
+            provides(substrate, RunsProcesses) and not RunOptions.of(spec).endpoints
         )
         self.repeats_misses = is_simulated_program or self.has_own_points
         self.has_events = is_simulated_program or has_real_nodes
@@ -106,7 +107,7 @@ class TriggerSupport:
 
     def _why_no_calls(self) -> str | None:
         spec = self._spec
-        if spec.substrate != "local" or RunOptions.of(spec).endpoints:
+        if not spec.traits.has_link_proxies or RunOptions.of(spec).endpoints:
             return (
                 "calls can be observed only by the proxies between the nodes of the local "
                 "substrate. Use --on local, without --endpoints"
@@ -185,7 +186,7 @@ class TriggerSupport:
 def reject_idle_triggers(spec: TestSpec) -> None:
     """Raise RequestError if a new test without a schedule names events, but has no faults."""
     points = TriggerOptions.of(spec).points
-    if not spec.nemesis and (any(map(is_event, points)) if spec.substrate == "sim" else points):
+    if not spec.nemesis and (any(map(is_event, points)) if spec.is_simulated else points):
         raise RequestError(
             "option at sets the events that random faults wait for, but the test has no "
             "faults. Add some, as in --nemesis kill"

@@ -27,6 +27,7 @@ import hashlib
 import socket
 import subprocess
 from collections.abc import Mapping, Sequence
+from typing import final
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
@@ -193,6 +194,7 @@ def _missing_programs() -> str:
     )
 
 
+@final
 class NetnsSubstrate(RealSubstrate):
     """Runs nodes as local processes with separate IP addresses. It needs neither root nor Docker."""
 

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import os
-from typing import Final
 
 from splitbrain.contracts.binaries import Binaries, BinariesOptions
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import substrates_with
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import NotInstalled, RequestError, Unsupported
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.installation import find_in
-
-_ON_THIS_MACHINE: Final = ("local", "netns")
 
 
 def binaries_of(spec: TestSpec, system: SystemUnderTest) -> Binaries | None:
@@ -37,7 +35,7 @@ def binaries_of(spec: TestSpec, system: SystemUnderTest) -> Binaries | None:
     )
     installed = next(filter(None, map(find_program, binaries.programs)), "")
     upgraded = find_in(binaries.upgrade_directory, binaries.programs)
-    is_local = spec.substrate in _ON_THIS_MACHINE and not binaries.directory
+    is_local = spec.uses_local_programs and not binaries.directory
     if is_local and installed and upgraded and os.path.samefile(installed, upgraded):
         raise RequestError(
             f"option upgrade-binaries: the nodes already run {installed}. Select an older "
@@ -62,8 +60,9 @@ def why_no_binaries(spec: TestSpec, system: SystemUnderTest) -> str:
         )
     if not capabilities_of(system).has_program or system.name == "maelstrom":
         return f"is not supported for {system.name}, which has no server binaries to select"
-    if spec.substrate not in (*_ON_THIS_MACHINE, "docker", "ssh"):
-        return f"is not supported on {spec.substrate}. Use --on local, netns, docker or ssh"
+    if not spec.traits.selects_binaries:
+        supported = substrates_with(lambda traits: traits.selects_binaries)
+        return f"is not supported on {spec.substrate}. Use --on {supported}"
     if DockerOptions.of(spec).attached:
         return (
             "cannot be used with existing containers, which keep their own command. Remove "
@@ -73,7 +72,7 @@ def why_no_binaries(spec: TestSpec, system: SystemUnderTest) -> str:
 
 
 def _absolute(spec: TestSpec, name: str, directory: str) -> str:
-    if directory and spec.substrate in _ON_THIS_MACHINE:
+    if directory and spec.uses_local_programs:
         directory = os.path.abspath(os.path.expanduser(directory))
     if ":" in directory:
         raise RequestError(
@@ -93,7 +92,7 @@ def missing_binaries(spec: TestSpec, binaries: Binaries | None) -> NotInstalled 
 
     Other directories are checked on each node when it starts.
     """
-    if binaries is None or spec.substrate not in _ON_THIS_MACHINE:
+    if binaries is None or not spec.uses_local_programs:
         return None
     programs = binaries.programs
     for name, directory, names in (

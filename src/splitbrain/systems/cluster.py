@@ -27,6 +27,7 @@ from splitbrain.contracts.deployment import (
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Program, Testbed
 from splitbrain.errors import (
@@ -116,10 +117,7 @@ class Cluster(RunningSystem):
 
     def simulate_clients(self, *classes: type) -> None:
         """If the programs are simulated, start a process that has loaded the plugin's classes."""
-        if (
-            self._spec.substrate == "sim"
-            and capabilities_of(self._description).simulates_program
-        ):
+        if self._spec.is_simulated and capabilities_of(self._description).simulates_program:
             from splitbrain.systems.simulated.client_process import (
                 ClientProcess,
             )  # slow to import
@@ -136,7 +134,7 @@ class Cluster(RunningSystem):
 
     async def _await_nodes(self) -> None:
         deployment, testbed = self.deployment, self._testbed
-        is_new = not isinstance(testbed, Inhabited)
+        is_new = not provides(testbed, Inhabited)
         if is_new:
             await self._initialize()
         if isinstance(deployment, Startup):
@@ -320,10 +318,10 @@ class Cluster(RunningSystem):
 
 def _namespace(kind: type[Deployment], spec: TestSpec, testbed: Testbed) -> str:
     if issubclass(kind, Namespace):  # a simulation must not depend on random names
-        return f"splitbrain_{'0' * 12 if spec.substrate == 'sim' else secrets.token_hex(6)}"
+        return f"splitbrain_{'0' * 12 if spec.is_simulated else secrets.token_hex(6)}"
     if spec.has_endpoints:
         return f"splitbrain:{secrets.token_hex(6)}:"
-    return testbed.key_prefix if isinstance(testbed, Inhabited) else ""
+    return testbed.key_prefix if provides(testbed, Inhabited) else ""
 
 
 def prefixes_transactions(kind: type[Deployment]) -> bool:

@@ -8,6 +8,7 @@ import re
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import Final, NamedTuple
 
+from splitbrain.contracts.substrate_capabilities import HasRunInfo, provides
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.errors import Definite, HostError, Undetermined
 
@@ -101,7 +102,6 @@ async def verify_settings(
     for problem, nodes in problems.items():
         text = f"the server on {', '.join(nodes)} {problem}"
         _logger.warning("splitbrain: warning: %s", text)
-        if run := getattr(testbed, "run", None):
-            run.events(
-                {"time_ns": testbed.time_ns(), "node": None, "kind": "harness", "text": text}
-            )
+        event = {"time_ns": testbed.time_ns(), "node": None, "kind": "harness", "text": text}
+        if provides(testbed, HasRunInfo):
+            testbed.run.events(event)

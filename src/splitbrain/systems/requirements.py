@@ -22,6 +22,7 @@ from splitbrain.contracts.deployment import (
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.services import Composite
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import substrates_with
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.variation import reject_unused_settings
 from splitbrain.contracts.workload import METHODS, Workload
@@ -128,7 +129,7 @@ def impossible_faults(system: SystemUnderTest, spec: TestSpec) -> Mapping[Fault,
 
 def impossible_for_server(name: str, server: Server, spec: TestSpec) -> Mapping[Fault, str]:
     reasons = dict(impossible_as_nobody(spec)) if server.drops_root else {}
-    if spec.substrate == "local" and has_same_addresses(server, spec):
+    if spec.traits.has_link_proxies and has_same_addresses(server, spec):
         reasons |= dict.fromkeys(
             BETWEEN_NODES,
             f"members of {name} connect to each other directly, which bypasses the "
@@ -139,7 +140,7 @@ def impossible_for_server(name: str, server: Server, spec: TestSpec) -> Mapping[
 
 def require_simulator(system: SystemUnderTest, spec: TestSpec, *, is_allowed: bool) -> None:
     """Raise Unsupported if the test uses the simulator, but the program cannot run in it."""
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         return
     if not is_allowed:
         raise Unsupported(
@@ -253,17 +254,17 @@ def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
 
 
 def reject_faults(spec: TestSpec) -> None:
-    """Reject faults that require control of the nodes, and substrates other than ``local``.
+    """Reject faults that require control of the nodes, and substrates that take no endpoints.
 
     Raises:
-        RequestError: the substrate is not ``local``.
+        RequestError: the substrate cannot be used with ``--endpoints``.
         Unsupported: the test requests a fault of the servers.
     """
-    if spec.substrate != "local":
+    if not spec.traits.takes_endpoints:
         raise RequestError(
             f"--endpoints cannot be combined with --on {spec.substrate}, because splitbrain "
             "starts no nodes for an existing cluster and only runs clients on this machine. "
-            "Use --on local."
+            f"Use --on {substrates_with(lambda traits: traits.takes_endpoints)}."
         )
     if faults := [name for name in spec.fault_names if name not in spec.client_faults]:
         raise Unsupported(

@@ -94,7 +94,7 @@ def register(spec: TestSpec) -> Workload:
     if default == "eventual" and RegisterOptions.given(spec).converge_seconds is None:
         settle_s = DurabilityOptions.of(spec).catch_up_seconds  # the system promises no bound
     early_s, final_wait_s = settle_s, 0.0
-    if spec.substrate != "sim" or PythonOptions.of(spec).sim_version >= _LONGER_WAIT_VERSION:
+    if not spec.is_simulated or PythonOptions.of(spec).sim_version >= _LONGER_WAIT_VERSION:
         if RegisterOptions.given(spec).converge_seconds is None:
             catch_up_s = DurabilityOptions.given(spec).catch_up_seconds
             settle_s = max(settle_s, bound_s or 0.0, catch_up_s or 0.0)

@@ -28,7 +28,7 @@ _RETRIES: Final = 10_000
 
 def has_rounds(spec: TestSpec) -> bool:
     """Whether a run is long. Simulations must replay, and timestamps are checked across all keys."""
-    if spec.substrate == "sim" or spec.timestamps or spec.sequences or spec.operations:
+    if spec.is_simulated or spec.timestamps or spec.sequences or spec.operations:
         return False
     is_few = 0 < spec.rate_hz * spec.time_limit_s <= _SHORT_TRANSACTIONS
     return spec.time_limit_s > _SHORT_S and not is_few

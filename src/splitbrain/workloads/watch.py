@@ -175,7 +175,7 @@ def watch(spec: TestSpec) -> Workload:
     checker = WatchChecker((spec.vocabulary == "watch" and spec.level) or "ordered")
     writes = Writes(tuple(map(_Key, range(options.keys))), options.keys)
     is_older_simulation = (
-        spec.substrate == "sim" and PythonOptions.of(spec).sim_version < _NEW_SESSIONS_VERSION
+        spec.is_simulated and PythonOptions.of(spec).sim_version < _NEW_SESSIONS_VERSION
     )
     workload = Workload(
         name="watch",

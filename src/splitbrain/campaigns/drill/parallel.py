@@ -38,9 +38,7 @@ _TURNS_AHEAD = 8
 def parallel_ranges(plan: Plan) -> Iterator[range]:
     """Yield the ranges of consecutive simulated turns that are worth running in parallel."""
     specs = enumerate(map(plan.spec, plan.turns))
-    for is_simulated, group in groupby(
-        specs, key=lambda indexed: indexed[1].substrate == "sim"
-    ):
+    for is_simulated, group in groupby(specs, key=lambda indexed: indexed[1].is_simulated):
         turns = list(group)
         seconds = sum(estimate_s(spec) for _, spec in turns)
         if is_simulated and len(turns) > 1 and seconds > WORTH_S:

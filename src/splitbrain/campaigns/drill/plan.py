@@ -80,7 +80,7 @@ class Plan(msgspec.Struct, frozen=True, kw_only=True):
     def wall_s(self, jobs: int) -> float:
         """Return the expected wall-clock time with ``jobs`` simulated runs in parallel."""
         return sum(
-            estimate_s(spec) / (jobs if spec.substrate == "sim" else 1)
+            estimate_s(spec) / (jobs if spec.is_simulated else 1)
             for spec in map(self.spec, self.turns)
         )
 
@@ -136,7 +136,7 @@ def estimate_s(spec: TestSpec) -> float:
     >>> estimate_s(TestSpec(workload="register", substrate="sim", time_limit_s=60))
     5.0
     """
-    if spec.substrate == "sim":
+    if spec.is_simulated:
         rate_hz = spec.rate_hz or _CLIENT_HZ * spec.concurrency
         return _SIM_EXTRA_S + spec.time_limit_s / _SIM_SPEED * max(1.0, rate_hz / 100)
     return _REAL_EXTRA_S + spec.time_limit_s

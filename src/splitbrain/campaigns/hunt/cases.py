@@ -68,7 +68,7 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
 
     def _take_small_run(self, small: SmallRun, failure: Failure | None) -> None:
         finding = self.finding
-        if finding.spec.substrate != "sim":
+        if not finding.spec.is_simulated:
             rate = small if small.tried else finding  # there may have been no time to measure
             finding = replace(finding, small=small.shrunk, failed=rate.failed, tried=rate.tried)
         text = small.finished if failure is None else failure.finding

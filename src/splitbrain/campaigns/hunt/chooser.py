@@ -117,7 +117,7 @@ class ProgramChooser:
         seed, trigger = stream.randrange(SEEDS), ""
         tallies = knowledge.sequences.get(self._example.system, {})
         goal, later = self._plan.next_goals(seed, stream, tallies, self.skipped)
-        if goal is None and self._example.substrate == "sim" and stream.random() < _CRASH_LOOPS:
+        if goal is None and self._example.is_simulated and stream.random() < _CRASH_LOOPS:
             code = knowledge.code.get(self._example.system, CodeCoverage())
             calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
             triggers = [

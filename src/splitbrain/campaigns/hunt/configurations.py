@@ -29,6 +29,7 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import node_settings, traits_of
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 from splitbrain.runner.catalog import Catalog, make_system
@@ -40,13 +41,6 @@ _SAMPLES = 20
 """How many configurations are examined for the faults that they support."""
 _SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
 """The settings that a system written for the simulator accepts. All others are drawn for each run."""
-_IMPLIED_SUBSTRATES = {
-    "endpoints": "local",
-    "compose": "docker",
-    "containers": "docker",
-    "hosts": "ssh",
-    "hosts_file": "ssh",
-}
 
 
 class Target:
@@ -82,7 +76,8 @@ class Target:
         for name in workloads:
             if name not in catalog.workloads:
                 raise UnknownName("workload", name, catalog.workloads)
-        if (substrates := self._substrates()) != ("sim",):
+        substrates = self._substrates()
+        if not all(traits_of(name).is_simulated for name in substrates):
             self._scope = self.real = self._best_scope(substrates)
             return
         if capabilities_of(self._simulated_system()[0]).has_program or settings.get(
@@ -171,7 +166,9 @@ class Target:
         settings = self._settings
         if "on" in settings:
             return (settings["on"],)
-        for setting, substrate in _IMPLIED_SUBSTRATES.items():
+        if settings.get("endpoints"):
+            return ("local",)
+        for setting, substrate in node_settings().items():
             if settings.get(setting):
                 return (substrate,)
         system, spec = self._simulated_system()

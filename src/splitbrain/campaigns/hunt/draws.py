@@ -113,7 +113,7 @@ class Draws:
 
     def __init__(self, scope: Scope) -> None:
         self._scope, self._catalog = scope, scope.catalog
-        self._values = SIMULATED if scope.substrate == "sim" else REAL
+        self._values = SIMULATED if scope.is_simulated else REAL
 
     def draw(self, seed: int, hints: Hints) -> TestSpec:
         """Return the configuration for a seed."""
@@ -240,7 +240,7 @@ class Draws:
         self, spec: TestSpec, system: SystemUnderTest, choices: Choices
     ) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
-        options = _knobs(spec, system, choices) if spec.substrate == "sim" else {}
+        options = _knobs(spec, system, choices) if spec.is_simulated else {}
         if sizes := [it for it in self._values.burst_sizes if spec.nemesis or it > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
@@ -363,7 +363,7 @@ class Draws:
 
 def _crashes_only_node(spec: TestSpec) -> bool:
     """Whether a simulation has a single node, so that every crash stops all clients."""
-    is_single = spec.substrate == "sim" and len(spec.nodes) == 1
+    is_single = spec.is_simulated and len(spec.nodes) == 1
     return is_single and not RESTARTING.isdisjoint(spec.nemesis)
 
 

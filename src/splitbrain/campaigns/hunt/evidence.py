@@ -29,6 +29,6 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, Evidence]:
     evidence = {}
     for position, kind in enumerate(kinds_of(run.result)):
         text = run.text_of(kind) if position else run
-        repeats = () if run.spec.substrate == "sim" else repeats_of(run, kind.example, catalog)
+        repeats = () if run.spec.is_simulated else repeats_of(run, kind.example, catalog)
         evidence[kind.id] = Evidence(text.sentence, text.details, repeats)
     return evidence

@@ -172,7 +172,7 @@ class Hunt:
         self._state = HuntState(request, reporter.complain, clock)
         self._example = configuration(Choice(0))
         self._policy: Policy
-        if self._example.substrate != "sim":
+        if not self._example.is_simulated:
             self._policy = RealPolicy(self._state, fixed)
         elif simulates_program:
             self._policy = SimulatedProgramPolicy(self._state, catalogs)

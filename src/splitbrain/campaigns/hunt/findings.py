@@ -122,7 +122,7 @@ def failures_of(
         return tuple(failures)
     if cause := _cause_without_anomaly(run.result, spec.workload):
         return (Failure(finding(cause, verdict)),)
-    if run.exceptions and spec.substrate == "sim":
+    if run.exceptions and spec.is_simulated:
         sentence = run.exceptions[0]
         name = sentence.split()[0].removesuffix(":")
         cause = Cause(name, HARNESS, spec.workload, without_numbers(sentence))
@@ -166,7 +166,7 @@ def group_of(finding: Finding) -> Hashable:
     """Return a value that is equal for findings that probably have the same cause."""
     cause, spec = finding.cause, finding.spec
     anomaly = (spec.system, spec.bugs, finding.identity, cause.detail)
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         is_plugin_workload = bool(spec.load) and not _is_bundled(cause.workload)
         is_separate = is_plugin_workload and is_violation(cause) and cause.kind != NODE_CRASH
         return (*anomaly, cause.workload) if is_separate else anomaly

@@ -98,7 +98,7 @@ class FollowUps:
         for number, started in self._started.items():
             kinds = " and ".join(case.finding.kind for case in started.cases)
             descriptions[number] = f"{started.follow_up.purpose} {kinds}"
-            if started.follow_up.task.spec.substrate != "sim" and isinstance(
+            if not started.follow_up.task.spec.is_simulated and isinstance(
                 started.follow_up.task, Run
             ):
                 descriptions[number] += f", run {len(started.cases[0].reruns) + 1}"

@@ -104,7 +104,7 @@ class Survey:
         full_loads = 0
         if lead.vocabulary == "txn" and not needs_faults:
             full_loads = 1 if len(lead.nodes) > 1 else _SERVER_FULL_LOADS
-        starts_clusters = scope.substrate != "sim" and not scope.has_running_servers
+        starts_clusters = not scope.is_simulated and not scope.has_running_servers
         return Inventory(
             workloads=(*self._plugin_workloads, *self._bundled_workloads),
             leads=self._leads,

@@ -314,7 +314,7 @@ class PlanDraws(Draws):
         rate_hz = float(round(min(fastest_hz, max(slowest_hz, _OPERATIONS_PER_T / election_s))))
         play_s = _PLAY_LIMIT_T * election_s + _PLAY_LIMIT_STARTUPS * max(1.0, hints.startup_s)
         length_s = goal.rounds * len(spec.sequences) * play_s
-        if spec.substrate != "sim":
+        if not spec.is_simulated:
             shortest_s = _SHORTEST_LIMIT_T * election_s
             length_s = min(length_s, max(shortest_s, goal.limit_s - hints.startup_s))
         spec = self._with_defaults(spec, {**FAULT_OPTIONS, **options})

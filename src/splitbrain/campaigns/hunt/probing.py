@@ -69,7 +69,7 @@ def with_probes(
     timeout_s = timeout_t * system.timeouts(spec).election_s
     if spec.vocabulary == "txn":  # a transaction takes several round trips
         timeout_s *= 2
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         timeout_s = max(timeout_s, _REAL_TIMEOUT_MIN_S)
     options: dict[str, Scalar] = RunOptions.named(op_timeout=round(timeout_s, 3))
     declared = WORKLOADS.get(spec.workload, (1, Options))[1].declarations()

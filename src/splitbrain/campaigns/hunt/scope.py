@@ -17,6 +17,7 @@ from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.substrate_traits import node_settings, server_settings, traits_of
 from splitbrain.contracts.variation import node_counts
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import Catalog, builtin, make_system
@@ -54,8 +55,6 @@ A workload whose checker detects more kinds of anomalies has a higher weight. ``
 because leases expire by design when their holder is delayed.
 """
 _PLUGIN_WEIGHT = 10
-_RUNNING = ("endpoints", "compose", "containers")
-_EXISTING = (*_RUNNING, "hosts", "hosts_file")
 
 
 class Scope:
@@ -84,10 +83,12 @@ class Scope:
     ) -> None:
         self.settings, self.catalog = settings, catalog
         self.substrate: str = settings["on"]
+        self.is_simulated = traits_of(self.substrate).is_simulated
         self.given = catalog.stored_options(options_of(settings.get("options", {})))
-        existing = {name for name in _EXISTING if settings.get(name) or name in self.given}
+        selectors = ("endpoints", *node_settings())
+        existing = {name for name in selectors if settings.get(name) or name in self.given}
         self.has_existing_nodes, self._has_endpoints = bool(existing), "endpoints" in existing
-        self.has_running_servers = not existing.isdisjoint(_RUNNING)
+        self.has_running_servers = not existing.isdisjoint(server_settings())
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
         self.named_faults = tuple(name for name in named_faults if name != "all")

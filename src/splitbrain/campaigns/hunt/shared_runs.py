@@ -31,7 +31,7 @@ def perform_shared(
 
     ``observer`` receives the directories and the progress of all runs.
     """
-    if task.spec.substrate != "netns" or not user_namespace.is_needed():
+    if not task.spec.traits.needs_user_namespace or not user_namespace.is_needed():
         return _perform_all(
             task,
             catalogs,

@@ -59,7 +59,7 @@ class HuntState:
         ends_early: bool = False,
     ) -> Run:
         """Create a ``Run`` task. Runs on real nodes always get a run directory."""
-        store = str(self.records.runs) if report or spec.substrate != "sim" else ""
+        store = str(self.records.runs) if report or not spec.is_simulated else ""
         return Run(
             self.next_number(), spec, store, alone, ends_early or self.request.stop_on_anomaly
         )

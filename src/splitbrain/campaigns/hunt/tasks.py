@@ -198,7 +198,7 @@ def perform(
         elif isinstance(task, RunTwice):
             with _limit_processor_time(2 * _RUN_CPU_S), stopping_overloads():
                 value = nondeterminism_of(task.spec, catalog)
-        elif task.spec.substrate != "sim":
+        elif not task.spec.is_simulated:
             value, observation = run_on_nodes(
                 prepare(resolve(task.spec, catalog)),
                 catalog,
@@ -219,7 +219,7 @@ def perform(
             value = msgspec.structs.replace(value, finished=value.finished.portable())
     except (Exception, SystemExit, HangingRun) as error:  # noqa: BLE001  # any error is a finding
         value = msgspec.structs.replace(broken_run(error), directory=observer.directory)
-        if isinstance(error, Unsupported) and task.spec.substrate == "sim":
+        if isinstance(error, Unsupported) and task.spec.is_simulated:
             value = msgspec.structs.replace(value, sentence=str(error))
     return Reply(task.number, value, _processor_s() - began_s, observation, evidence)
 

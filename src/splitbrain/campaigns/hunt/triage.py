@@ -73,7 +73,7 @@ class Triage:
                 failure
                 for failure in failures
                 if failure.finding.key not in self._state.own.findings
-                and (task.spec.substrate != "sim" or is_violation(failure.finding.cause))
+                and (not task.spec.is_simulated or is_violation(failure.finding.cause))
             ]
             self.record_failures(task, reply, unknown)
 

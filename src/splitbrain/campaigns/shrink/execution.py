@@ -77,7 +77,7 @@ def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) ->
 
 def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:
     """Restore the final phase of a simulation, without which a fixed system cannot be valid."""
-    if spec.substrate != "sim" or RunOptions.of(spec).recovery_seconds:
+    if not spec.is_simulated or RunOptions.of(spec).recovery_seconds:
         return spec
     restored = with_options(spec, spec.options.keys() - RunOptions.named(recovery_seconds=0))
     return restored if run(restored, catalog, store=None).invalid else spec

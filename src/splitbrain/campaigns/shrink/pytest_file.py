@@ -63,7 +63,7 @@ def python_test(
             an unknown verdict.
     """
     name = file_name(kind).removesuffix(".py")
-    is_simulated = spec.substrate == "sim"
+    is_simulated = spec.is_simulated
     settings = settings_of(spec, system, catalog)
     arguments = list(
         _arguments(spec, settings, seeded=seeded, width=_WIDTH - (4 if is_simulated else 12))

@@ -69,7 +69,7 @@ def shrink_run(
             f"{', '.join(names_in(result))}"
         )
     kind = kind or names_in(result)[0]
-    if spec.substrate == "sim":
+    if spec.is_simulated:
         shrunk = shrink_spec(spec, kind, catalog, seconds=seconds, progress=progress)
         return write_small_run(shrunk, kind, catalog, store)
     search = SearchOnNodes(kind, catalog, store, seconds, progress, attempts=attempts)

@@ -82,7 +82,7 @@ class _ClientFault(FaultInjector):
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        if spec.substrate == "sim":
+        if spec.is_simulated:
             return "needs real TCP connections. Use --on local"
         if not system.driver.proxied:
             return (

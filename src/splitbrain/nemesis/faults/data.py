@@ -28,6 +28,7 @@ from splitbrain.checkers.bands import IDLENESS
 from splitbrain.checkers.node_crash import lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import ListsData, provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.errors import HostError, NodeFailed, Unsupported
@@ -194,8 +195,8 @@ class _DataFault(FaultInjector):
         node = self.run.testbed.node(name)
         if not node.data_dir:
             return ()
-        if list_files := getattr(node, "data_files", None):  # a simulated node has no commands
-            return tuple(list_files())
+        if provides(node, ListsData):
+            return tuple(node.data_files())
         find = ("find", node.data_dir, "-type", "f", "-size", "+0")
         try:
             result = await node.exec(find)

@@ -18,6 +18,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof, Shape
+from splitbrain.contracts.substrate_capabilities import CountsPackets, provides
 from splitbrain.contracts.testbed import LinkCount, distance_ms
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
@@ -365,7 +366,8 @@ class _LinkFault(FaultInjector):
         # in-flight messages look lost
         may_be_in_flight = first is last and self.effect is Fault.LOSS
         needed = _PROOF_FRACTION * max(expected, _EXPECTED_MIN if may_be_in_flight else 0)
-        if getattr(self.run.testbed, "counts_packets", False) and not may_be_in_flight:
+        testbed = self.run.testbed
+        if provides(testbed, CountsPackets) and testbed.counts_packets and not may_be_in_flight:
             # TCP sends little while it waits to retransmit, and the counts are exact.
             needed = 0
         if lower_bound > 0 and lower_bound >= needed:

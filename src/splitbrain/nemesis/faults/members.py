@@ -6,13 +6,14 @@ import asyncio
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 import msgspec
 
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import ErasesData, ExpectsExits, provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program
 from splitbrain.env.random import Stream
@@ -231,8 +232,8 @@ class ChangeMembers(RoutineFault):
             return False
         if node.state().status != "killed":  # a rolling restart was already in progress
             await node.kill()
-        if erase := getattr(node, "erase_data", None):  # a simulated node has no commands
-            erase()
+        if provides(node, ErasesData):
+            node.erase_data()
             change.is_erased = True
             return True
         command = ("sh", "-c", _ERASE, "sh", node.data_dir)
@@ -352,7 +353,7 @@ class ChangeMembers(RoutineFault):
         return self.run.running.program_for_joining(change.node.name)
 
     def _idle_program(self, change: _Replacement) -> Program:
-        if self.run.spec.substrate == "sim":
+        if self.run.spec.is_simulated:
             return Program(
                 name="idle", argv=("python3", "-c", "import time; time.sleep(86400)")
             )
@@ -360,8 +361,9 @@ class ChangeMembers(RoutineFault):
         return Program(name="idle", argv=IDLE_ARGV, image=image)
 
 
-def _set_may_exit(node: Any, may_exit: Callable[[], bool]) -> None:
-    node.may_exit = may_exit  # see ``substrates.real.node.RealNode``
+def _set_may_exit(node: Node, may_exit: Callable[[], bool]) -> None:
+    if provides(node, ExpectsExits):
+        node.may_exit = may_exit
 
 
 def _describe(lists: Mapping[str, Collection[str]]) -> str:

@@ -18,6 +18,7 @@ from typing import Any
 
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof
 from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.substrate_capabilities import FindsUnusedLinks, provides
 from splitbrain.contracts.testbed import LinkCount, Net
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
@@ -193,8 +194,7 @@ UNDIALLED = "neither node ever connected to the other through its `links` addres
 
 async def undialled(net: Net, links: Cut) -> Collection[tuple[str, str]]:
     """Return the links that no program uses, as far as the substrate can observe that."""
-    find_undialled = getattr(net, "undialled", None)
-    return () if find_undialled is None else await find_undialled(links)
+    return await net.undialled(links) if provides(net, FindsUnusedLinks) else ()
 
 
 def _undialled_proof(link: tuple[str, str], arrived_after: bool | None) -> Proof:

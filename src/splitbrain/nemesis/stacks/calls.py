@@ -234,7 +234,7 @@ class _CallFault(MessageFault, _BetweenServices):
 
 
 def _has_link_proxies(spec: TestSpec) -> bool:
-    return spec.substrate == "local" and LocalOptions.of(spec).proxies
+    return spec.traits.has_link_proxies and LocalOptions.of(spec).proxies
 
 
 class StackLostReply(_CallFault, LostReply):

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.bands import NO_TRIGGER
@@ -30,6 +30,13 @@ from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    AwaitsTriggerPoints,
+    HasRunFiles,
+    HasTriggerPoints,
+    ObservesPrograms,
+    provides,
+)
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import Substrate
@@ -95,13 +102,6 @@ TRIGGER_PARAMETERS = frozenset(
 ) | {"polls_leader", "except"}
 """The parameters of triggered faults. ``proof`` disables probes, which would take too long."""
 
-WaitForTrigger = Callable[[Collection[str], Collection[str]], Awaitable[tuple[str, str]]]
-"""A method of simulated testbeds that waits until a node reaches a trigger point.
-
-It takes the trigger points and the nodes to watch (empty for all), and returns the trigger point
-and the node. Requests to nodes at that instant take no time.
-"""
-
 
 def names_of(at: Any) -> tuple[str, ...]:
     """Return the trigger points in the ``at`` parameter, which is one name or a list.
@@ -119,9 +119,9 @@ def trigger_point_names(places: Mapping[str, CoveragePoint]) -> tuple[str, ...]:
 
 def supports_trigger_points(system: SystemUnderTest, substrate: Substrate) -> bool:
     """Whether this system's faults can wait for trigger points on this substrate."""
-    return bool(trigger_point_names(instruments_of(system).places)) and getattr(
-        substrate, "has_moments", False
-    )
+    if not trigger_point_names(instruments_of(system).places):
+        return False
+    return provides(substrate, HasTriggerPoints) and substrate.has_moments
 
 
 def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
@@ -135,7 +135,7 @@ def required_triggers(spec: TestSpec) -> tuple[tuple[str, ...], ...]:
         names_of(fault.parameters["at"])
         for fault in spec.schedule
         if fault.f.startswith("start-") and "at" in fault.parameters
-        if spec.substrate != "sim" or "struck_ns" not in fault.parameters
+        if not spec.is_simulated or "struck_ns" not in fault.parameters
     )
     groups = dict.fromkeys([*((point,) for point in points), *scheduled])
     return tuple(group for group in groups if all(map(is_event, group)))
@@ -152,19 +152,21 @@ class WaitingFaults:
         self._watches: dict[tuple[str, str], EventWatch] = {}
         self._gates: CallGates | None = None
         self._call_waits: dict[tuple[str, str], CallWait] = {}
-        self._moment: WaitForTrigger | None = getattr(run.testbed, "moment", None)
+        self._own_points: AwaitsTriggerPoints | None = None
         self._simulated_events: SimulatedEvents | None = None
-        if hasattr(run.testbed, "observers"):
+        if provides(run.testbed, ObservesPrograms):
             from splitbrain.nemesis.triggers import (
                 simulated_events,  # minitikv does not need it
             )
 
-            self._moment, self._simulated_events = None, simulated_events.SimulatedEvents(run)
+            self._simulated_events = simulated_events.SimulatedEvents(run)
+        elif provides(run.testbed, AwaitsTriggerPoints):
+            self._own_points = run.testbed
 
     @property
     def waits_for_events(self) -> bool:
         """Whether the trigger points are events, as opposed to points in the system's code."""
-        return self._moment is None
+        return self._own_points is None
 
     async def count_disk_calls(self) -> None:
         """Count the nodes' disk calls from now on, to find out which calls are rare."""
@@ -199,12 +201,12 @@ class WaitingFaults:
         points, node = names_of(parameters["at"]), parameters.get("node")
         within_s = float(parameters.get("within_s", WITHIN_T * run.election_s))
         within_s = max(0.0, min(within_s, (self._end_ns - run.testbed.time_ns()) / 1e9))
-        if self._moment is not None:
+        if self._own_points is not None:
             async with self._time_limit(injection, within_s):
-                name, reached = await self._moment(points, (node,) if node else ())
+                name, reached = await self._own_points.moment(points, (node,) if node else ())
                 parameters.update(at=name, node=reached, struck_ns=run.testbed.time_ns())
                 return reached
-        elif self._simulated_events is None and not hasattr(run.testbed, "files"):
+        elif self._simulated_events is None and not provides(run.testbed, HasRunFiles):
             # A dry run, which shows the fault's commands
             parameters.update(struck_ns=run.testbed.time_ns())
             return str(node or run.spec.nodes[0])

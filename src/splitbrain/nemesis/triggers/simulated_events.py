@@ -13,9 +13,10 @@ from __future__ import annotations
 import asyncio
 import re
 from collections import Counter
-from collections.abc import Callable, Sequence
-from typing import Protocol, cast
+from collections.abc import Sequence
+from typing import cast
 
+from splitbrain.contracts.substrate_capabilities import ObservesPrograms
 from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.triggers.event_watch import (
     EventWatch,
@@ -27,18 +28,6 @@ from splitbrain.nemesis.triggers.event_watch import (
 )
 from splitbrain.nemesis.triggers.events import LOG
 from splitbrain.substrates.lossy_disk.calls import Call, Side, Traps
-
-
-class _Observers(Protocol):
-    """See ``substrates.sim.python.observers``."""
-
-    def update(
-        self, observer: Callable[..., tuple[bool, bool]], *, is_active: bool
-    ) -> None: ...
-
-
-class _Observable(Protocol):
-    observers: _Observers
 
 
 class SimulatedEvents:
@@ -71,7 +60,7 @@ class SimulatedEvents:
 
     def _subscribe(self) -> None:
         """Observe the nodes only while that is necessary, and revoke all exemptions."""
-        observers = cast("_Observable", self.run.testbed).observers
+        observers = cast("ObservesPrograms", self.run.testbed).observers
         observers.update(self._observe, is_active=self._is_counting or bool(self._watches))
 
     def _observe(

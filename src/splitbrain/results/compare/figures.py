@@ -26,6 +26,7 @@ from typing import Final, Literal
 
 import numpy as np
 
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.results.compare.fault_effects import FIGURES, QUIET, SEVERAL
 from splitbrain.results.compare.record import ComparedRun, FaultKind, FigureDifference
 from splitbrain.results.experiment.record import ALIKE, spread
@@ -52,7 +53,7 @@ _VALUES_MAX: Final = 30
 
 def confounder_of(first: ComparedRun, second: ComparedRun) -> Confounder:
     """Return what could explain differences between two runs, besides their settings."""
-    if not first.substrate == second.substrate == "sim":
+    if not all(traits_of(run.substrate).is_simulated for run in (first, second)):
         return "two machines"
     return "one" if first.seed == second.seed else "two seeds"
 

@@ -132,7 +132,7 @@ def expectation(parts: Parts) -> Expectation:
         nodes=spec.nodes,
         services={each.name: each.nodes for each in services_of(system, spec)},
         protected=tuple(each.name for each in services_of(system, spec) if each.is_spared),
-        may_cut_idle_links=bool(services_of(system, spec)) and spec.substrate != "local",
+        may_cut_idle_links=bool(services_of(system, spec)) and not spec.traits.has_link_proxies,
         bound=bool(system.driver.sticky),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),
@@ -226,7 +226,7 @@ def _has_left_out_witness_keys(parts: Parts) -> bool:
     spec, workload = parts.spec, parts.workload
     if workload.witness_keys is not None or "skipped" in workload.checkers:
         return False
-    if spec.substrate == "sim" and spec.system == "minitikv":  # its invariants detect a loss
+    if spec.is_simulated and spec.system == "minitikv":  # its invariants detect a loss
         return False
     if spec.workload in parts.catalog.plugin_workloads or workload.vocabulary == "lock":
         return True

@@ -154,7 +154,7 @@ class Follower:
 
     def poll(self, state: Progress) -> Progress:
         """Continue the check, and add its state to a progress report."""
-        if self._parts.spec.substrate == "sim":
+        if self._parts.spec.is_simulated:
             if self._seeks_violation and self.violation is None:
                 self.violation = self._simulated_violation()
             return state

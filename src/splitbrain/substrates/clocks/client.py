@@ -102,7 +102,7 @@ def can_patch_other_users() -> bool:
 
 def impossible_as_nobody(spec: TestSpec) -> Mapping[Fault, str]:
     """Return the clock faults that are impossible here for a server that gives up root."""
-    if spec.substrate not in ("local", "netns") or can_patch_other_users():
+    if not spec.uses_local_programs or can_patch_other_users():
         return {}
     if choose_method(spec, problems_here()) != "vdso":
         return {}

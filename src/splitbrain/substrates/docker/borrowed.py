@@ -38,7 +38,7 @@ import docker.errors
 import msgspec
 
 from docker import DockerClient
-from splitbrain.contracts.testbed import Program
+from splitbrain.contracts.testbed import Inhabited, Program
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
 from splitbrain.substrates.clocks.client import PATCH
 from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
@@ -572,7 +572,7 @@ class _BorrowedInstance(ContainerInstance):
         await self._host.complete_kill_record()
 
 
-class BorrowedTestbed(DockerTestbed[BorrowedContainer]):
+class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
     """A testbed of existing containers, which are restored to their original state at the end."""
 
     @property

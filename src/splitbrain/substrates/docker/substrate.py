@@ -10,17 +10,25 @@ import os
 import shutil
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, final
 
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    DiagnosesMachine,
+    DoctorRow,
+    FindsNodes,
+    FindsPorts,
+    Rehearses,
+)
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.errors import HostError, RequestError, SplitbrainError
 from splitbrain.substrates.clocks.client import ClockOptions, problems_here
+from splitbrain.substrates.docker.doctor import engine_rows
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.packets.testbed import LINK_FAULTS, missing_link_faults
-from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
+from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed, fuse_row
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.borrowed import Target
@@ -80,10 +88,12 @@ def _missing() -> Mapping[Fault, str]:
     return dict.fromkeys(LINK_FAULTS, reason)
 
 
-class DockerSubstrate(RealSubstrate):
+@final
+class DockerSubstrate(RealSubstrate, FindsNodes, FindsPorts, Rehearses, DiagnosesMachine):
     """Runs nodes in local containers, and injects network faults at the packet level."""
 
     name = "docker"
+    nodes_noun = "containers"
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:
@@ -118,6 +128,26 @@ class DockerSubstrate(RealSubstrate):
         else:
             return {}
         return dict.fromkeys(CLOCK_FAULTS, reason)
+
+    def existing_nodes(self, options: Mapping[str, Any]) -> tuple[str, ...] | None:
+        given = DockerOptions.given(options)
+        if given.compose is None and given.containers is None:
+            return None
+        return node_names(TestSpec(workload="", options=options))
+
+    def require_ports(self, spec: TestSpec, nodes: Collection[str]) -> None:
+        for target in _targets(spec):
+            if target.node in nodes and not target.port:
+                exposed = ", ".join(map(str, target.exposed)) or "none"
+                raise RequestError(
+                    f"cannot determine the port of {target.node}: its container does not expose "
+                    f"exactly one TCP port (exposed: {exposed}). "
+                    "Specify the port, for example with --option port=8000. If clients do not "
+                    "connect to this service, name another entry; see docs/guides/stacks.md"
+                )
+
+    def doctor_rows(self) -> list[DoctorRow]:
+        return [fuse_row(self.why_no_mounts(TestSpec(workload="register"))), *engine_rows()]
 
     def rehearsal(
         self,
@@ -161,18 +191,6 @@ def node_names(spec: TestSpec) -> tuple[str, ...]:
         HostError: Docker is unreachable, or the containers cannot be used as nodes.
     """
     return tuple(target.node for target in _targets(spec))
-
-
-def require_ports(spec: TestSpec, nodes: Collection[str]) -> None:
-    """Raise RequestError if it is unclear at which port clients reach one of these containers."""
-    for target in _targets(spec):
-        if target.node in nodes and not target.port:
-            raise RequestError(
-                f"cannot determine the port of {target.node}: its container does not expose "
-                f"exactly one TCP port (exposed: {', '.join(map(str, target.exposed)) or 'none'}). "
-                "Specify the port, for example with --option port=8000. If clients do not "
-                "connect to this service, name another entry; see docs/guides/stacks.md"
-            )
 
 
 def live_node_names(spec: TestSpec) -> tuple[str, ...]:

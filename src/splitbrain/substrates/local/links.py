@@ -30,6 +30,7 @@ import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import FindsUnusedLinks
 from splitbrain.contracts.testbed import LinkCount, RunInfo, distance_ms, jitter_ms, site_of
 from splitbrain.env.random import Random
 from splitbrain.errors import UnknownName, Unsupported
@@ -125,7 +126,7 @@ def _shaped(flow: Flow) -> bool:
     return bool(flow.delay_ms or flow.jitter_ms or flow.rate_kbps)
 
 
-class LocalNet(RealNet):
+class LocalNet(RealNet, FindsUnusedLinks):
     """The network of the ``local`` substrate. See ``contracts.testbed.Net``.
 
     Args:

@@ -5,11 +5,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Mapping
-from typing import Literal
+from typing import Literal, final
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    DiagnosesLinks,
+    DiagnosesMachine,
+    DoctorRow,
+)
 from splitbrain.contracts.testbed import Links, Program, RunInfo, site_of
 from splitbrain.env.platforms import is_linux, require_platform
 from splitbrain.errors import HostError, RequestError
@@ -105,7 +110,7 @@ class LocalHost(ProcessHost):
         return await super().launch(program, environment)
 
 
-class LocalTestbed(RealTestbed[LocalHost]):
+class LocalTestbed(RealTestbed[LocalHost], DiagnosesLinks):
     """The testbed of the ``local`` substrate. See ``contracts.testbed.Testbed``."""
 
     net: LocalNet
@@ -230,7 +235,8 @@ class LocalTestbed(RealTestbed[LocalHost]):
                 port.close()
 
 
-class LocalSubstrate(RealSubstrate):
+@final
+class LocalSubstrate(RealSubstrate, DiagnosesMachine):
     """Runs nodes as processes on this machine. It requires neither root nor Docker.
 
     Example::
@@ -273,6 +279,11 @@ class LocalSubstrate(RealSubstrate):
             _PROXY_FAULTS,
             "network faults require proxies, which are disabled. Remove --option proxies=false",
         )
+
+    def doctor_rows(self) -> list[DoctorRow]:
+        from splitbrain.substrates.local.doctor import local_rows  # runs do not need it
+
+        return local_rows()
 
     async def _testbed(self, run: RunInfo) -> LocalTestbed:
         if not run.spec.has_endpoints:

@@ -38,6 +38,7 @@ from typing import Any, Protocol
 import msgspec
 
 from splitbrain.contracts.fault import Cut, Shape, combined
+from splitbrain.contracts.substrate_capabilities import FindsUnusedLinks
 from splitbrain.contracts.testbed import LinkCount, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import HostError, UnknownName, Unsupported
@@ -185,7 +186,7 @@ class PacketNode(Protocol):
         """Whether the node's program is observed to be running and not paused."""
 
 
-class PacketNet(RealNet):
+class PacketNet(RealNet, FindsUnusedLinks):
     """A ``contracts.testbed.Net`` that injects faults through agents.
 
     The testbed must call ``set_up_agent(node)`` when a node's first agent starts. It must call it

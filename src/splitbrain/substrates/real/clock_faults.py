@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Generic, TypeVar
 
+from splitbrain.contracts.substrate_capabilities import ReadsProgramClocks
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import Unsupported
 from splitbrain.substrates.clocks.client import ProgramClocks
@@ -15,7 +16,7 @@ _CONTROL_S = 2.0
 H = TypeVar("H", bound=Host)
 
 
-class RealClocks(Generic[H]):
+class RealClocks(ReadsProgramClocks, Generic[H]):
     """Injects clock faults through a node's control socket, or else through its clock agent.
 
     A fault that is sent to a control socket lives in the node's process, so a restarted node has

@@ -22,6 +22,7 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from splitbrain.contracts.substrate_capabilities import ExpectsExits, ReportsPanics
 from splitbrain.contracts.testbed import (
     ExecResult,
     LostData,
@@ -261,7 +262,7 @@ def _not_written(node: str, path: object, error: OSError) -> HostError:
     )
 
 
-class RealNode(Generic[H]):
+class RealNode(ReportsPanics, ExpectsExits, Generic[H]):
     """A node that runs as real processes. See ``contracts.testbed.Node``.
 
     If a node exits during a restart, ``NodeFailed`` is raised and the exit is also reported as a

@@ -29,6 +29,14 @@ import msgspec
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    ChangesProgramClocks,
+    DoctorRow,
+    HasRunFiles,
+    HasRunInfo,
+    RunsProcesses,
+    Settles,
+)
 from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
@@ -271,7 +279,7 @@ class _EventReader:
         self._fds.clear()
 
 
-class RealTestbed(abc.ABC, Generic[H]):
+class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
     """The part of ``contracts.testbed.Testbed`` that is common to all substrates with real nodes.
 
     Args:
@@ -282,7 +290,7 @@ class RealTestbed(abc.ABC, Generic[H]):
 
     def __init__(self, run: RunInfo, *, keep_data: bool) -> None:
         self.run = run
-        self.files = RunFiles(run)
+        self.files: RunFiles = RunFiles(run)
         self.random = run.random.child("substrate")
         self.nodes: dict[str, RealNode[H]] = {}
         self.clock = RealClocks(self.nodes, run)
@@ -454,12 +462,19 @@ def _why_no_mounts() -> str | None:
     return why_impossible()
 
 
+def fuse_row(problem: str | None) -> DoctorRow:
+    """Report on lossy disks for ``splitbrain doctor``, given the result of ``why_no_mounts``."""
+    if problem:
+        return ("FUSE", "no", problem)
+    return ("FUSE", "yes", "power loss and slow, failing or full disks work with any program")
+
+
 _STALE_UNSUPPORTED = (
     "only the simulator can hold back individual messages for seconds. Use --on sim"
 )
 
 
-class RealSubstrate(abc.ABC):
+class RealSubstrate(RunsProcesses, ChangesProgramClocks, abc.ABC):
     """The part of ``contracts.testbed.Substrate`` that is common to substrates with real nodes."""
 
     name: str

@@ -11,10 +11,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypeVar
+from typing import TypeVar, final
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import HasTriggerPoints
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HarnessError
 from splitbrain.substrates.sim.knobs import Knobs
@@ -27,7 +28,8 @@ T = TypeVar("T")
 _HOUR_NS = 3_600_000_000_000
 
 
-class SimSubstrate:
+@final
+class SimSubstrate(HasTriggerPoints):
     """Runs nodes in one process on a virtual clock. The seed determines the whole run."""
 
     name = "sim"

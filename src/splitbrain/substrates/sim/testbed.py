@@ -12,6 +12,7 @@ import msgspec
 
 from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.shared_options import OutsideOptions, TestbedOptions
+from splitbrain.contracts.substrate_capabilities import AwaitsTriggerPoints
 from splitbrain.contracts.testbed import (
     UNCAUGHT,
     Links,
@@ -99,7 +100,7 @@ class NodeWithClock(SimNode):
         return super()._start_incarnation(msgspec.structs.replace(program, build=build_ahead))
 
 
-class SimTestbed:
+class SimTestbed(AwaitsTriggerPoints):
     """A simulated :class:`splitbrain.contracts.testbed.Testbed`.
 
     Attributes:

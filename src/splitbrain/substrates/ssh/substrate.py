@@ -6,17 +6,18 @@ import asyncio
 import functools
 import importlib.util
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, final
 
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import FindsNodes, QueriesHosts
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.install_hints import missing_package
 from splitbrain.errors import HostError
 from splitbrain.substrates.clocks.client import Problems, impossible_faults
 from splitbrain.substrates.real.node import LIMITS_UNSUPPORTED
 from splitbrain.substrates.real.testbed import RealSubstrate, RealTestbed
-from splitbrain.substrates.ssh.hosts import Entry, SshOptions
+from splitbrain.substrates.ssh.hosts import Entry, SshOptions, split_hosts
 
 if TYPE_CHECKING:
     from splitbrain.substrates.ssh.access import Limitations
@@ -34,13 +35,15 @@ def _has_paramiko() -> bool:
     return True
 
 
-class SshSubstrate(RealSubstrate):
+@final
+class SshSubstrate(RealSubstrate, FindsNodes, QueriesHosts):
     """Runs nodes on your own hosts over SSH, and injects network faults at the packet level.
 
     The available faults depend on a test's hosts, which ``impossible`` queries.
     """
 
     name = "ssh"
+    nodes_noun = "hosts"
 
     def __init__(self, *, asks: bool = True) -> None:
         self._queries_hosts = asks
@@ -48,6 +51,12 @@ class SshSubstrate(RealSubstrate):
     def unasked(self) -> SshSubstrate:
         """Return a substrate for dry runs, which never connects and assumes that all faults work."""
         return SshSubstrate(asks=False)
+
+    def existing_nodes(self, options: Mapping[str, Any]) -> tuple[str, ...] | None:
+        hosts = SshOptions.given(options).hosts
+        if hosts is None:
+            return None
+        return tuple(entry.name for entry in split_hosts(hosts))
 
     @property
     def missing_here(self) -> Mapping[Fault, str]:

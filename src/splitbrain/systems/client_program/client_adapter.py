@@ -16,6 +16,7 @@ from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.running import Opener
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.errors import Definite, HostError, RequestError, Undetermined, Unsupported
@@ -112,7 +113,7 @@ def program_openers(
 ) -> Mapping[str, Opener]:
     """Return the openers of a client program's sessions with the test's own nodes."""
     clients = Clients(argv_of(spec), op_timeout_of(system, spec), system.driver.login)
-    prefix = testbed.key_prefix if isinstance(testbed, Inhabited) else ""
+    prefix = testbed.key_prefix if provides(testbed, Inhabited) else ""
 
     async def open_session(kind: type[KvSession | TxnSession], node: str) -> Any:
         addresses = {name: testbed.client_address(name) for name in testbed.nodes}
@@ -129,7 +130,7 @@ def validate_program(spec: TestSpec) -> None:
         Unsupported: the workload has transactions whose writes depend on their reads.
     """
     argv_of(spec)
-    if spec.substrate == "sim":
+    if spec.is_simulated:
         raise Unsupported(
             "--client-program cannot be used with simulated nodes. Use --on local."
         )

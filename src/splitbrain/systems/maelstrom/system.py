@@ -116,7 +116,7 @@ class MaelstromSystem(SelfManaged):
                 "Use the workload lin-kv instead."
             )
         argv = program_of(spec)
-        is_here = spec.uses_local_programs or (spec.substrate == "sim" and "/" in argv[0])
+        is_here = spec.uses_local_programs or (spec.is_simulated and "/" in argv[0])
         if is_here and shutil.which(argv[0]) is None:
             if "/" not in argv[0]:
                 raise NotInstalled(
@@ -139,7 +139,7 @@ class MaelstromSystem(SelfManaged):
             topology = neighbours(spec.nodes, options.neighbours)
             greetings.append({"type": "topology", "topology": topology})
         # Nodes on other machines cannot read the user's directory, so the files are copied.
-        is_remote = not spec.uses_local_programs and spec.substrate != "sim"
+        is_remote = not spec.uses_local_programs and not spec.is_simulated
         argv, copied_files = _relocate_command(
             program_of(spec), node.config_dir if is_remote else ""
         )
@@ -156,7 +156,7 @@ class MaelstromSystem(SelfManaged):
             "seed": Random(spec.seed).draw("maelstrom", node.name),
         }
         directory = node.config_dir
-        if spec.substrate == "sim":
+        if spec.is_simulated:
             return _simulated_program(argv, settings, directory)
         return Program(
             name="relay",

@@ -284,7 +284,7 @@ def _simulation_options(
     spec: TestSpec, choices: Choices, *, with_pd: bool
 ) -> dict[str, Scalar]:
     """Draw extreme values and thorough checks, which would make real nodes too slow."""
-    if spec.substrate != "sim":
+    if not spec.is_simulated:
         return {}
     table = {**_EXTREMES, **(_EXTREMES_PD if with_pd else {})}
     table |= _EXTREMES_TXN if spec.vocabulary == "txn" else {}
@@ -297,7 +297,7 @@ def _simulation_options(
 
 
 def _may_throttle(name: str, spec: TestSpec, choices: Choices) -> bool:
-    return spec.substrate == "sim" or choices.stream(f"throttle {name}").random() < 1 / 3
+    return spec.is_simulated or choices.stream(f"throttle {name}").random() < 1 / 3
 
 
 def _draw_from(

@@ -158,7 +158,7 @@ class RunningMinitikv(RunningSystem):
 
     async def _wait_for_leader(self) -> None:
         config = self._config
-        is_simulated = self._spec.substrate == "sim"
+        is_simulated = self._spec.is_simulated
         least_s = _SIMULATED_READY_MIN_S if is_simulated else _REAL_READY_MIN_S
         limit_s = max(least_s, _READY_TIMEOUTS * config.election_timeout_s)
         deadline_ns = self._pacer.monotonic_ns() + int(limit_s * 1e9)

@@ -232,7 +232,7 @@ class MinitikvSystem(SelfManaged, Instrumented):
         return drawn_options(spec, stores_of(spec), self.timeouts(spec).election_s)
 
     def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
-        is_probed = spec.substrate == "sim" and "composed-faults" in spec.sequences
+        is_probed = spec.is_simulated and "composed-faults" in spec.sequences
         if is_probed and spec.vocabulary == "kv":
             return probe_options(spec, stores_of(spec), choices)
         return hunt_options(spec, stores_of(spec), choices, SCALE)
@@ -298,7 +298,7 @@ def _store_config(spec: TestSpec, node: str) -> StoreConfig:
         labels={store: labels_of(spec, store) for store in stores} if spec.topology else {},
         bugs=spec.bugs,
     )
-    knobs = drawn_knobs(spec) if spec.substrate == "sim" else {}
+    knobs = drawn_knobs(spec) if spec.is_simulated else {}
     return base.with_options({**knobs, **spec.builtin_options})
 
 

@@ -15,13 +15,14 @@ import stat
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
-from typing import Any, Final, Literal
+from typing import Final, Literal, cast
 from weakref import WeakKeyDictionary
 
 from splitbrain.contracts.deployment import SavedData, accepts_connections, raise_crash
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.shared_options import RunOptions
-from splitbrain.contracts.testbed import Testbed
+from splitbrain.contracts.substrate_capabilities import HasRunFiles, HasRunInfo, provides
+from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
@@ -53,15 +54,15 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
         HostError: a server or the file system reported an error.
     """
     deployment = running.deployment if isinstance(running, Cluster) else None
-    run = getattr(testbed, "run", None)
+    run = testbed.run if provides(testbed, HasRunInfo) else None
     specs = [each.spec for each in (deployment, run) if each is not None]
-    # isinstance(testbed, Inhabited) would not see through the testbed of a service.
-    if hasattr(testbed, "key_prefix") or any(spec.has_endpoints for spec in specs):
+    if provides(testbed, Inhabited) or any(spec.has_endpoints for spec in specs):
         raise Unsupported(
             "cannot reset the data of existing servers, because splitbrain never erases a server "
             "that it did not start. Let splitbrain start them"
         )
-    if run is None or not hasattr(testbed, "files"):
+    has_real_nodes = provides(testbed, HasRunFiles)
+    if run is None or not has_real_nodes:
         raise Unsupported("cannot save the data of simulated nodes. Use --on local")
     service = _Service(running, testbed, RunOptions.of(run.spec).ready_seconds)
     with service.explaining("save"):
@@ -171,15 +172,16 @@ class _Service:
             await call_plugin(restore)
 
     async def save_files(self) -> Sequence[Callable[[], None]]:
-        testbed: Any = self._testbed
-        if not testbed.run.spec.uses_local_programs:
+        spec = cast("HasRunInfo", self._testbed).run.spec
+        files = cast("HasRunFiles", self._testbed).files
+        if not spec.uses_local_programs:
             raise Unsupported(
                 f"the data directories are not on this machine with --on "
-                f"{testbed.run.spec.substrate}. Use --on local"
+                f"{spec.substrate}. Use --on local"
             )
         await gather_all(node.stop() for node in self._nodes)
         try:
-            return await asyncio.to_thread(self._copy_out, f"{testbed.files.directory}/data")
+            return await asyncio.to_thread(self._copy_out, f"{files.directory}/data")
         finally:
             await self._start()
 

@@ -22,6 +22,7 @@ from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import Composite, ServiceView, service_of
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import Scalar, TestSpec
+from splitbrain.contracts.substrate_traits import substrates_with
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.variation import Variations
@@ -38,7 +39,6 @@ from splitbrain.systems.stack.commands import CommandSystem, check_placeholders
 from splitbrain.systems.stack.definition import Stack, calls_of, entry_of, nodes_of
 from splitbrain.systems.stack.running import RunningStack
 
-_SUBSTRATES: Final = ("local", "netns", "docker")
 _UNSUPPORTED_OPTIONS: Final = (
     "endpoints",
     "compose",
@@ -248,9 +248,10 @@ class StackSystem(ServiceSystem):
         )
 
     def validate(self, spec: TestSpec) -> None:
-        if spec.substrate not in _SUBSTRATES:
+        if not spec.traits.runs_stacks:
+            supported = substrates_with(lambda traits: traits.runs_stacks)
             raise RequestError(  # pytest would skip an unsupported test
-                f"a stack cannot run on {spec.substrate}. Use --on local, netns or docker"
+                f"a stack cannot run on {spec.substrate}. Use --on {supported}"
             )
         if spec.nodes != self._nodes or spec.topology:
             raise RequestError(

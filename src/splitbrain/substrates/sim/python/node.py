@@ -10,11 +10,17 @@ import sys
 from collections.abc import Callable, Mapping
 from functools import lru_cache, partial
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, final
 
 import msgspec
 
 from splitbrain.checkers.log_failures import DistinctFailures, LogFailures, without_colors
+from splitbrain.contracts.substrate_capabilities import (
+    ErasesData,
+    ExpectsExits,
+    ListsData,
+    ReportsPanics,
+)
 from splitbrain.contracts.testbed import NodeCrash, Observation, Program
 from splitbrain.env import Env
 from splitbrain.errors import Unsupported
@@ -60,7 +66,8 @@ class Setting(NamedTuple):
     imports: Imports
 
 
-class PythonNode(NodeWithClock):
+@final
+class PythonNode(NodeWithClock, ReportsPanics, ExpectsExits, ListsData, ErasesData):
     """A node whose incarnations are simulated processes. ``attach`` completes it.
 
     Attributes:

@@ -12,6 +12,12 @@ from typing import Any, Final
 
 from splitbrain.contracts.option_values import milliseconds_by_node
 from splitbrain.contracts.shared_options import TestbedOptions
+from splitbrain.contracts.substrate_capabilities import (
+    CountsPackets,
+    ObservesPrograms,
+    Settles,
+    TracksOutsideFiles,
+)
 from splitbrain.contracts.testbed import Links, RunInfo
 from splitbrain.env import Timer
 from splitbrain.errors import SplitbrainError, Unsupported
@@ -56,7 +62,7 @@ class _TrueClock:
         return self._loop.schedule_ns(when_ns - _CLIENT_UPTIME_NS, callback)
 
 
-class PythonTestbed(SimTestbed):
+class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, TracksOutsideFiles):
     """A simulated testbed whose nodes and clients are Python processes.
 
     Attributes:
@@ -75,7 +81,7 @@ class PythonTestbed(SimTestbed):
         options = PythonOptions.of(run.spec)
         stalls = stall_selection(options)
         super().__init__(loop, run, knobs)
-        self.observers = Observers()
+        self.observers: Observers = Observers()
         self._random = run.random.child("substrate")
         self._is_aborted = False
         self._client_machines: list[Machine] = []

@@ -1,0 +1,114 @@
+"""What is known about a substrate from its name alone. Bundled substrates are registered here.
+
+Much code has only a spec or a stored run, and must not import the substrate: that is slow, and the
+substrate may come from a plugin that is no longer loaded. Such code asks for the trait that it
+depends on. It never compares names, because a new substrate would have to find every comparison.
+
+>>> traits_of("netns").uses_local_programs, traits_of("my-cloud") == Traits()
+(True, True)
+
+Code that has the substrate or its testbed uses ``contracts.substrate_capabilities``.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from typing import Final
+
+import msgspec
+
+
+class Traits(msgspec.Struct, frozen=True, kw_only=True):
+    """The fixed properties of a substrate. The defaults describe real nodes on other machines.
+
+    Attributes:
+        is_simulated: whether the nodes run in the simulator. Time is then virtual, the spec
+            determines the whole run, and the nodes have no operating system.
+        uses_local_programs: whether the nodes run the programs that are installed on this machine.
+        builds_images: whether the nodes run an image that is built from Debian's packages, unless
+            the test selects one.
+        shares_ip_address: whether all nodes listen on this machine's loopback address.
+        has_link_proxies: whether network faults are injected by a TCP proxy on each link. Proxies
+            see calls and unused links, but a program that ignores its ``links`` bypasses them.
+        has_permanent_delays: whether links can have latency and jitter that are not faults.
+        needs_user_namespace: whether a test without root must run in a user namespace.
+        selects_binaries: whether the options ``binaries`` and ``upgrade-binaries`` work.
+        runs_stacks: whether the services of a ``Stack`` can be started.
+        takes_endpoints: whether clients can use the existing servers in ``--endpoints``.
+        node_settings: the settings or options that select existing nodes. A substrate that has any
+            implements ``FindsNodes``.
+        attaches_to_servers: whether those existing nodes already run their servers.
+    """
+
+    is_simulated: bool = False
+    uses_local_programs: bool = False
+    builds_images: bool = False
+    shares_ip_address: bool = False
+    has_link_proxies: bool = False
+    has_permanent_delays: bool = False
+    needs_user_namespace: bool = False
+    selects_binaries: bool = False
+    runs_stacks: bool = False
+    takes_endpoints: bool = False
+    node_settings: tuple[str, ...] = ()
+    attaches_to_servers: bool = False
+
+
+TRAITS: Final[Mapping[str, Traits]] = {
+    "sim": Traits(is_simulated=True, has_permanent_delays=True),
+    "local": Traits(
+        uses_local_programs=True,
+        shares_ip_address=True,
+        has_link_proxies=True,
+        has_permanent_delays=True,
+        selects_binaries=True,
+        runs_stacks=True,
+        takes_endpoints=True,
+    ),
+    "netns": Traits(
+        uses_local_programs=True,
+        needs_user_namespace=True,
+        selects_binaries=True,
+        runs_stacks=True,
+    ),
+    "docker": Traits(
+        builds_images=True,
+        selects_binaries=True,
+        runs_stacks=True,
+        node_settings=("compose", "containers"),
+        attaches_to_servers=True,
+    ),
+    "ssh": Traits(selects_binaries=True, node_settings=("hosts", "hosts_file")),
+}
+_DEFAULTS: Final = Traits()
+
+
+def traits_of(substrate: str) -> Traits:
+    """Return the traits of a bundled substrate, or the defaults for any other name."""
+    return TRAITS.get(substrate, _DEFAULTS)
+
+
+def substrates_with(has_trait: Callable[[Traits], bool]) -> str:
+    """List the substrates that have a trait, for the remedy in an error message.
+
+    >>> substrates_with(lambda traits: traits.uses_local_programs)
+    'local or netns'
+    """
+    *others, last = (name for name, traits in TRAITS.items() if has_trait(traits))
+    return f"{', '.join(others)} or {last}" if others else last
+
+
+def node_settings() -> dict[str, str]:
+    """Map each setting that selects existing nodes to its substrate."""
+    return {
+        setting: name for name, traits in TRAITS.items() for setting in traits.node_settings
+    }
+
+
+def server_settings() -> list[str]:
+    """Return the settings that select servers that are already running."""
+    settings = ["endpoints"]
+    for traits in TRAITS.values():
+        if traits.attaches_to_servers:
+            settings += traits.node_settings
+    return settings
