@@ -31,7 +31,8 @@ def test_documented_messages_and_error_codes_match_the_protocol():
     shown = [
         decode(line.encode()) for line in re.findall(r"^\{.*\}$", PROTOCOL, flags=re.MULTILINE)
     ]
-    assert [message.type for message in shown] == ["init", "init_ok", "write", "write_ok"]
+    types = [message.type for message in shown]
+    assert types == ["init", "init_ok", "write", "write_ok", "echo", "echo_ok"]
     (definite,) = re.findall(
         r"^\| ([\d, ]+) \| The operation had no effect", PROTOCOL, flags=re.MULTILINE
     )
