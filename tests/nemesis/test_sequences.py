@@ -147,7 +147,7 @@ def test_mistakes_are_rejected(script):
 
 
 def test_documented_sequence_runs(tmp_path):
-    guide = (ROOT / "docs/guides/fault-sequences.md").read_text()
+    guide = (ROOT / "docs/guides/faults.md").read_text()
     (tmp_path / "own.py").write_text(re.findall(r"```python\n(.*?)```", guide, re.DOTALL)[0])
     assert play("restarted-old-leader", load=tmp_path / "own.py").valid
 

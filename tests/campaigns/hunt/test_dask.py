@@ -226,7 +226,7 @@ def test_plugins_and_their_modules_are_compared(tmp_path: Path) -> None:
 def test_the_documented_commands_listen_only_on_loopback(tmp_path: Path) -> None:
     import psutil
 
-    page = (Path(__file__).parents[3] / "docs" / "guides" / "dask.md").read_text()
+    page = (Path(__file__).parents[3] / "docs" / "reference" / "hunts.md").read_text()
     commands = [shlex.split(line)[1:] for line in page.splitlines() if line.startswith("dask ")]
     assert len(commands) == 4
     for command in commands:
