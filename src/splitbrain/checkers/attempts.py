@@ -3,6 +3,10 @@
 Each ``act`` and each ``check`` is an operation. A check ends with ``fail`` if its assertion failed,
 and with ``info`` if it raised any other exception. The nemesis records the faults, the schedule that
 was planned, and the programs that exited.
+
+Only a failed assertion makes an attempt invalid, and only if the test's preparation succeeded. Without
+one, an error in the test or a fault without an effect makes the verdict unknown, because the attempt
+has not shown that the application tolerates the fault.
 """
 
 from __future__ import annotations
@@ -51,7 +55,9 @@ class AttemptChecker:
         for op in history:
             if op.f == MISSED:
                 return _unknown(NO_EFFECT, op.value["text"])
-            proofs = op.value.get("proof", ()) if op.process == NEMESIS else ()
+            if op.process != NEMESIS:
+                continue
+            proofs = op.value.get("proof", ())
             if not all(proof.get("effective") for proof in proofs):
                 return _unknown(NO_EFFECT, f"the fault {op.value['fault']} had no effect")
         return Result(verdict=VALID, summary="the test passed")
@@ -72,7 +78,8 @@ def _errors(history: History, raised: Sequence[Op]) -> Iterator[str]:
     for op in raised:
         yield f"{name_of(op)} raised {op.error}"
     outcomes = {op.type for op in history if op.f == ACT} - {"invoke"}
-    if points and all(it.endswith(DURING_STARTUP) for it in points) and outcomes == {"info"}:
+    only_during_startup = all(point.endswith(DURING_STARTUP) for point in points)
+    if points and only_during_startup and outcomes == {"info"}:
         yield "no action succeeded, although the fault had ended before the test began"
 
 

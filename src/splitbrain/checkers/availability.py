@@ -61,7 +61,10 @@ class AvailabilityChecker:
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         axis = _Axis(history)
         attempts, succeeded, times = _operations_by_node(history)
-        calls = {node: axis.positions(np.asarray(it, np.int64)) for node, it in times.items()}
+        calls = {
+            node: axis.positions(np.asarray(node_times, np.int64))
+            for node, node_times in times.items()
+        }
         successes = _Successes(np.concatenate([_NO_CALLS, *calls.values()]))
         faults, recoveries, unrecovered = _faults(fault_bands(history), successes, axis)
         stats = {
@@ -99,14 +102,16 @@ def _operations_by_node(
     if overview := overview_of(history):
         for category, count in overview.counts.items():
             attempts[category.node or ""] += count
-            succeeded[category.node or ""] += count * (category.outcome == "ok")
-        return attempts, succeeded, {node or "": it for node, it in overview.successes.items()}
+            succeeded[category.node or ""] += count if category.outcome == "ok" else 0
+        sampled = {node or "": node_times for node, node_times in overview.successes.items()}
+        return attempts, succeeded, sampled
     times: dict[str, list[int]] = {}
     for invoke, end in history.invocations():
         attempts[invoke.node or ""] += 1
         if end is not None and end.type == "ok":
             times.setdefault(invoke.node or "", []).extend((invoke.time_ns, end.time_ns))
-    return attempts, Counter({node: len(it) // 2 for node, it in times.items()}), times
+    succeeded = Counter({node: len(node_times) // 2 for node, node_times in times.items()})
+    return attempts, succeeded, times
 
 
 class _Axis:

@@ -127,17 +127,19 @@ def faults_by_service(
 ) -> dict[str, list[str]]:
     """Return the faults that were proven to affect each service, or one of its links."""
     faults: dict[str, set[str]] = {name: set() for name in services}
-    for band in bands if services else ():
-        proven = (str(it.get("target")) for it in observations(band) if it.get("effective"))
-        ends = (
-            set(re.split("->|[/,]", ",".join(proven)))
-            if effect_of(band) == "effective"
-            else set()
+    if not services:
+        return {}
+    for band in bands:
+        if effect_of(band) != "effective":
+            continue
+        proven = (
+            str(proof.get("target")) for proof in observations(band) if proof.get("effective")
         )
+        ends = set(re.split("->|[/,]", ",".join(proven)))
         for name, nodes in services.items():
             if ends & {name, *nodes}:
                 faults[name].add(band.fault)
-    return {name: sorted(each) for name, each in faults.items()}
+    return {name: sorted(fault_names) for name, fault_names in faults.items()}
 
 
 def reaches_no_majority(node: str, cut: Iterable[Sequence[str]], nodes: Sequence[str]) -> bool:

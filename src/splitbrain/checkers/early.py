@@ -59,7 +59,8 @@ class EarlyCheck:
         self._registers: list[tuple[Checker, OngoingCheck]] = []
         self._others: dict[str, Checker] = {}
         for name, checker in prefix_checkers(checkers).items():
-            if (model := scope_of(checker).registers) is not None:
+            model = scope_of(checker).registers
+            if model is not None:
                 self._registers.append((checker, OngoingCheck(model)))
             else:
                 self._others[name] = checker
@@ -88,7 +89,8 @@ class EarlyCheck:
         for _, ongoing in self._registers:
             if (key := ongoing.broken_key()) is not None:
                 return f"{key} is not linearizable"
-        if len(self._ops) <= (1 if is_due else _PREFIX_GROWTH) * self._checked_count:
+        growth = 1 if is_due else _PREFIX_GROWTH
+        if len(self._ops) <= growth * self._checked_count:
             return None
         self._checked_count = len(self._ops)
         history = History(self._ops) if self._keeps_all else Excerpt(self._ops)
@@ -97,4 +99,6 @@ class EarlyCheck:
 
     def forget_history(self) -> None:
         """Continue only with the incremental checks, whose memory is bounded."""
-        self._ops, self._others, self._keeps_all = [], {}, False
+        self._ops = []
+        self._others = {}
+        self._keeps_all = False

@@ -208,10 +208,11 @@ class Earned:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
                 summary += f" (scheduled faults skipped: {sum(expect.left_out.values())})"
-            assumed = (_ESTIMATED,) * bool(overview_of(history))
-            assumed += (_IN_USE,) * (
-                expect.may_cut_idle_links and "partition" in stats["faults"]
-            )
+            assumed: tuple[str, ...] = ()
+            if overview_of(history):
+                assumed += (_ESTIMATED,)
+            if expect.may_cut_idle_links and "partition" in stats["faults"]:
+                assumed += (_IN_USE,)
             return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
         reason, summary = problems[0]
         stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
@@ -240,7 +241,9 @@ class Earned:
         responsive: set[tuple[int, str | None]] = set()
         overview = overview_of(history)
         for op, completion in history.invocations():
-            weight = overview.weight * (op.index in overview.sampled) if overview else 1
+            weight = 1
+            if overview:
+                weight = overview.weight if op.index in overview.sampled else 0
             until_ns = end_ns if completion is None else completion.time_ns
             if not inside(spans, op.time_ns, until_ns):
                 outcome = "info" if completion is None else completion.type
@@ -259,7 +262,8 @@ class Earned:
                     attempted -= weight
                 elif completion is not None:
                     unanswered.append(completion)
-                ok_outside += weight * (outcome == "ok" and op.time_ns <= main_end_ns)
+                if outcome == "ok" and op.time_ns <= main_end_ns:
+                    ok_outside += weight
         banded_ns = sum(
             max(0, min(end, main_end_ns) - max(begin, main_begin_ns)) for begin, end in spans
         )
@@ -396,7 +400,9 @@ class Earned:
             effects = set(map(effect_of, applications))
             is_optional = self._expectation.sequences and not applications
             if name not in self._required and "effective" not in effects and not is_optional:
-                masks = {it.get("masked") for band in applications for it in observations(band)}
+                masks = {
+                    proof.get("masked") for band in applications for proof in observations(band)
+                }
                 is_masked = effects == {"masked"} and masks != {IDLENESS}
                 why = (
                     "masked by other faults"
@@ -481,7 +487,9 @@ def _trigger_problems(
 ) -> Problems:
     """Report each group of trigger points that triggered no fault."""
     fired: list[set[str]] = []
-    for band in bands if groups else ():
+    if not groups:
+        return
+    for band in bands:
         if (band.value.get("parameters") or {}).get("struck_ns") is not None:
             at = (value_of(history.at(band.start)).get("parameters") or {}).get("at", ())
             fired.append({at} if isinstance(at, str) else set(at))

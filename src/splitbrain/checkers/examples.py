@@ -1,7 +1,7 @@
 """Choose the anomalies that a result lists, without losing a kind or its count.
 
->>> found = [Anomaly(kind=kind, explanation="") for kind in ["stale-read"] * 9 + ["lost-write"]]
->>> [(example.kind, example.omitted) for example in keep_examples(found, 2)]
+>>> anomalies = [Anomaly(kind=kind, explanation="") for kind in ["stale-read"] * 9 + ["lost-write"]]
+>>> [(example.kind, example.omitted) for example in keep_examples(anomalies, 2)]
 [('stale-read', 7), ('stale-read', 0), ('lost-write', 0)]
 """
 
@@ -33,7 +33,7 @@ def keep_examples(anomalies: Sequence[Anomaly], limit: int) -> tuple[Anomaly, ..
     for anomaly in anomalies:
         group = group_of(anomaly)
         counts[group] += 1 + anomaly.omitted
-        if anomaly.detected_at < earliest.setdefault(group, anomaly).detected_at:
+        if group not in earliest or anomaly.detected_at < earliest[group].detected_at:
             earliest[group] = anomaly
     kept = [
         anomaly

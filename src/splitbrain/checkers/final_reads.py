@@ -47,7 +47,8 @@ class LastAccesses:
         self.written: dict[Any, int] = {}
         self.read: dict[Any, dict[str | None, int]] = {}
         self.reads = 0
-        for invoke, end in history if isinstance(history, list) else history.invocations():
+        operations = history if isinstance(history, list) else history.invocations()
+        for invoke, end in operations:
             if end is None or end.type != "ok" or invoke.f in _NO_WRITES:
                 continue
             if transactions or invoke.f == "txn":
@@ -62,16 +63,20 @@ class LastAccesses:
             if kind in ("select", "insert", "update", "delete") and isinstance(key, list):
                 if kind == "select" and key[1:] != ["all"]:
                     self.reads += 1
-                    continue
+                    continue  # its condition may exclude a lost row
                 key = key[0]  # rows are read by group
-            key = key if invoke.key is None else [invoke.key, key]
+            if invoke.key is not None:
+                key = [invoke.key, key]
             self._add(key, kind in ("r", "select"), invoke, end)
 
     def _add(self, key: Any, is_read: bool, invoke: Op, end: Op) -> None:
-        key = key if type(key) is int else freeze(key)
+        if type(key) is not int:
+            key = freeze(key)
         if is_read:
             self.reads += 1
-            reads = self.read.get(key) or self.read.setdefault(key, {})
+            reads = self.read.get(key)
+            if reads is None:
+                reads = self.read[key] = {}
             if reads.get(invoke.node, -1) < invoke.index:
                 reads[invoke.node] = invoke.index
         elif self.written.get(key, -1) < end.index:
@@ -90,8 +95,9 @@ class LastAccesses:
 
 
 def _steps(value: Any) -> Iterable[Any]:
-    steps = value if isinstance(value, list | tuple) else ()
-    return (step for step in steps if isinstance(step, list | tuple) and len(step) == 3)
+    if not isinstance(value, list | tuple):
+        return ()
+    return (step for step in value if isinstance(step, list | tuple) and len(step) == 3)
 
 
 def keys_read(is_read: Mapping[Any, object], reason: str | None = None) -> Observation:
@@ -117,7 +123,9 @@ def keys_read_by(parts: Mapping[Any, History], reads: Collection[str]) -> Observ
     """Return ``keys_read`` for a history that is split by key. Only each part's end is visited."""
     is_read = {}
     for key, part in parts.items():
-        readers, has_read = set(), False
+        readers = set()
+        has_read = False
+        # Going backward, a read counts if its invocation is reached before a write's completion.
         for op in reversed(part):
             if op.type == "invoke":
                 has_read |= op.process in readers
@@ -144,7 +152,8 @@ class FinalReadsChecker:
     """
 
     def __init__(self, scope: FinalReadScope, nodes: Collection[str]) -> None:
-        self._scope, self._nodes = scope, nodes
+        self._scope = scope
+        self._nodes = nodes
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         phases = {
@@ -153,14 +162,17 @@ class FinalReadsChecker:
         if not self._scope:
             counts = value_of(phases["end"]).get(FINAL_READS) if "end" in phases else None
             result = Result(verdict=VALID, summary="the final operations ran")
-            return require_observed(result, *(_operations(**counts) if counts else ()))
+            if not counts:
+                return result
+            return require_observed(result, *_operations(**counts))
         after = phases["final"].index if "final" in phases else -1
         readers = LastAccesses(history).final_readers(after)
         observations = [keys_read(readers, "unread")]
         summary = f"the final reads covered {counted(len(readers), 'written key')}"
         if self._scope == "every-node":
             used = {invoke.node for invoke, _ in history.invocations()}
-            used.update(options[OTHER_PARTS].nodes if OTHER_PARTS in options else ())
+            if OTHER_PARTS in options:
+                used.update(options[OTHER_PARTS].nodes)
             unread = used - used.intersection(*readers.values())
             names = ", ".join(sorted(map(str, unread)))
             problem = f"did not serve a final read of every key ({names})"
@@ -196,7 +208,8 @@ class Skipped:
     """
 
     def __init__(self, problem: str, reason: str | None = None) -> None:
-        self._problem, self._reason = problem, reason
+        self._problem = problem
+        self._reason = reason
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         skipped = Observation(

@@ -1,4 +1,8 @@
-"""Decides whether a crash could have lost an acknowledged write."""
+"""Decides whether a crash could have lost an acknowledged write.
+
+A crash tests durability only if a write was acknowledged before it. Otherwise even a system that
+stores nothing on disk would pass.
+"""
 
 from __future__ import annotations
 
@@ -46,7 +50,9 @@ def is_known_write(op: Op) -> bool:
 def may_overwrite(op: Op) -> bool:
     """Whether an operation can store data that hides the loss of earlier data."""
     if op.f == "txn" and isinstance(op.value, list | tuple):
-        return any(isinstance(step, list | tuple) and "w" in step[:1] for step in op.value)
+        return any(
+            isinstance(step, list | tuple) and step and step[0] == "w" for step in op.value
+        )
     return is_write(op) and op.f not in _ONLY_ADD
 
 
@@ -66,7 +72,8 @@ def has_written(history: History, before_ns: int) -> bool:
     is_main_phase = True
     for op in history:
         if op.process == NEMESIS:
-            is_main_phase &= op.value != {"phase": "heal"}
+            if op.value == {"phase": "heal"}:
+                is_main_phase = False
         elif not is_write(op):
             continue
         elif op.type != "ok":

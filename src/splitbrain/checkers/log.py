@@ -191,7 +191,9 @@ def _deliveries(key: Any, log: Log) -> Iterator[_Delivery]:
         for send in log.sends
         if not send.failed and (send.invoke.f == "txn" or not send.end or send.end.type != "ok")
     }
-    for poll in log.polls if sends else ():
+    if not sends:
+        return
+    for poll in log.polls:
         for _, message in poll.messages:
             if message in sends:
                 yield _Delivery(key, sends[message], poll)

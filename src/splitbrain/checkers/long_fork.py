@@ -126,7 +126,9 @@ def _unwritten_values(history: History) -> Iterator[Anomaly]:
             if name not in writes or writes[name][1]:  # keep the first write that did not fail
                 writes[name] = invoke, end is not None and end.type == "fail"
     reported = set()
-    for invoke, end in acknowledged(history, "read") if writes else ():
+    if not writes:
+        return
+    for invoke, end in acknowledged(history, "read"):
         for key, value in end.value:
             name = (invoke.key, key, freeze(value))
             write, failed = writes.get(name, (None, False))

@@ -64,7 +64,9 @@ def require_observed(result: R, *observations: Observation) -> R:
     if observations:
         combined = (*result.observations, *observations)
         result = msgspec.structs.replace(result, observations=combined)
-    for entry in shortfalls(result) if result.verdict == VALID else ():
+    if result.verdict != VALID:
+        return result
+    for entry in shortfalls(result):
         if entry.reason is not None:
             return msgspec.structs.replace(
                 result, verdict=UNKNOWN, reason=entry.reason, summary=_text(entry)

@@ -49,4 +49,7 @@ def written_text(names: list[str]) -> str:
 
 
 def _listed(names: list[str]) -> str:
-    return ", ".join(names[:_NAMES_MAX]) + " and other files" * (len(names) > _NAMES_MAX)
+    text = ", ".join(names[:_NAMES_MAX])
+    if len(names) > _NAMES_MAX:
+        text += " and other files"
+    return text

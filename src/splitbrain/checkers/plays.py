@@ -70,7 +70,9 @@ def plays(history: History, bands: Sequence[Band] | None = None) -> tuple[PlayRe
                 groups[-1].append(op)
     if not groups:
         return ()
-    by_id = {band.id: band for band in (fault_bands(history) if bands is None else bands)}
+    if bands is None:
+        bands = fault_bands(history)
+    by_id = {band.id: band for band in bands}
     return tuple(_record(events, by_id) for events in groups)
 
 
@@ -105,10 +107,13 @@ def _unconfirmed(need: str, faults: Sequence[Band]) -> str:
     denied = [band for band in faults if effect_of(band) == "denied" and not band.once]
     if not denied and any(map(_has_struck, faults)):
         return ""
-    band = (denied or faults)[0]
-    seen = (it.get("observed") for it in observations(band) if not it.get("effective"))
-    why = band.error or next(filter(None, seen), "")
-    return f"its {band.fault} fault had no confirmed effect{why and f' ({why})'}"
+    band = denied[0] if denied else faults[0]
+    details = (
+        proof.get("observed") for proof in observations(band) if not proof.get("effective")
+    )
+    why = band.error or next(filter(None, details), "")
+    problem = f"its {band.fault} fault had no confirmed effect"
+    return f"{problem} ({why})" if why else problem
 
 
 def _has_struck(band: Band) -> bool:
@@ -119,8 +124,11 @@ def _has_struck(band: Band) -> bool:
 
 def incomplete_sequences(names: Iterable[str], records: Sequence[PlayRecord]) -> dict[str, str]:
     """Return the sequences of which no play counts, each with the reason."""
-    problems = {
-        name: [play.problem for play in records if play.sequence == name] or [NOT_STARTED]
-        for name in names
-    }
-    return {name: texts[0] for name, texts in problems.items() if all(texts)}
+    reasons = {}
+    for name in names:
+        problems = [play.problem for play in records if play.sequence == name]
+        if not problems:
+            reasons[name] = NOT_STARTED
+        elif all(problems):
+            reasons[name] = problems[0]
+    return reasons

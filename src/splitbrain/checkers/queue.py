@@ -168,7 +168,8 @@ class _Queue:
             elif end is not None and outcome == "ok":
                 elements = end.value if invoke.f == "drain" else [end.value]
                 self.takes += [_Take(element, invoke, end) for element in elements]
-                drains += [(invoke.index, end.index)] * (invoke.f == "drain")
+                if invoke.f == "drain":
+                    drains.append((invoke.index, end.index))
             else:
                 if end is not None and end.f == "drain" and isinstance(end.value, list):
                     self.takes += [_Take(element, invoke, end) for element in end.value]

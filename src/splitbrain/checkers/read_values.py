@@ -43,7 +43,9 @@ class Values:
         self._optional.add(value)
 
     def settle(self, value: Any, begin: int, end: int) -> None:
-        self.settled = (*(entry for entry in self.settled if entry[1] > begin), (value, end))
+        """Add an acknowledged write, which replaces the writes that ended before it began."""
+        overlapping = [(other, ended) for other, ended in self.settled if ended > begin]
+        self.settled = (*overlapping, (value, end))
         self._written.add(value)
 
     def violation(
@@ -62,7 +64,8 @@ class SumValues(Values):
 
     def __init__(self, initial: int) -> None:
         self.settled = initial
-        self._lowest, self._bits = 0, 1
+        self._lowest = 0
+        self._bits = 1
         """Bit i is set if optional writes can add up to ``_lowest + i``."""
 
     def allow(self, value: Any) -> None:
@@ -112,14 +115,17 @@ class ReadValuesChecker:
         *,
         current: bool,
     ) -> None:
-        self._values, self._accesses, self._name_key = values, accesses, name_key
+        self._values = values
+        self._accesses = accesses
+        self._name_key = name_key
         self._current = current
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         keys: dict[Any, _Key] = {}
         pending: dict[int, list[tuple[Access, Op, Any]]] = {}
         anomalies: dict[Any, Anomaly] = {}
-        reads, calls = 0, history.invocations()
+        reads = 0
+        calls = history.invocations()
         for op in history:
             if op.type == "invoke" and op.process != NEMESIS:
                 pending[op.process] = self._begin(*next(calls), keys)
@@ -132,11 +138,14 @@ class ReadValuesChecker:
                     continue
                 reads += 1
                 settled, in_flight, begun, write = before
-                found = key.values.violation(
+                violation = key.values.violation(
                     freeze(value), settled, in_flight + key.begun[begun:]
                 )
-                if found and (name, found[0]) not in anomalies:
-                    anomaly = self._anomaly(*found, name, value, invoke, op, write)
+                if violation is None:
+                    continue
+                anomaly_kind, why = violation
+                if (name, anomaly_kind) not in anomalies:
+                    anomaly = self._anomaly(anomaly_kind, why, name, value, invoke, op, write)
                     anomalies[name, anomaly.kind] = anomaly
         summary = (
             "every read was up to date" if self._current else "the writes explain every read"
@@ -159,7 +168,9 @@ class ReadValuesChecker:
         pending: list[tuple[Access, Op, Any]] = []
         for access in self._accesses(ok or invoke):
             kind, name, value = access
-            key = keys.get(name) or keys.setdefault(name, _Key(self._values()))
+            key = keys.get(name)
+            if key is None:
+                key = keys[name] = _Key(self._values())
             if kind != "r" and not (ok and self._current):
                 key.values.allow(value)
             elif kind != "r":
@@ -175,7 +186,8 @@ class ReadValuesChecker:
     def _anomaly(
         self, kind: str, why: str, name: Any, value: Any, invoke: Op, end: Op, write: Op | None
     ) -> Anomaly:
-        key, writes = self._name_key(name), [write] if write else []
+        key = self._name_key(name)
+        writes = [write] if write else []
         steps = [
             *(
                 step(op, f"process {op.process} changed {key}, and the write was acknowledged")

@@ -102,12 +102,12 @@ def scope_of(checker: object) -> Scope:
     if "check" in getattr(checker, "__dict__", ()):
         return Scope()
     added_names: set[str] = set()
-    for each in type(checker).__mro__:
-        if each in _declarations:
-            if any(hasattr(each, name) for name in added_names):
+    for base in type(checker).__mro__:
+        if base in _declarations:
+            if any(hasattr(base, name) for name in added_names):
                 return Scope()
-            return _declarations[each](checker)
-        added_names.update(name for name in vars(each) if not name.startswith("__"))
+            return _declarations[base](checker)
+        added_names.update(name for name in vars(base) if not name.startswith("__"))
     return Scope()
 
 

@@ -51,7 +51,10 @@ class StatsChecker:
 def _counts(history: History) -> Iterable[tuple[tuple[str, str, str | None], int]]:
     """Count the operations by function, outcome and error."""
     if overview := overview_of(history):
-        return (((it.f, it.outcome, it.error), n) for it, n in overview.counts.items())
+        return (
+            ((category.f, category.outcome, category.error), n)
+            for category, n in overview.counts.items()
+        )
     return Counter(
         (invoke.f, "info", None) if end is None else (invoke.f, end.type, end.error)
         for invoke, end in history.invocations()

@@ -73,7 +73,9 @@ class UnhandledChecker:
         if overview := overview_of(history):
             for row in rows:
                 counts = overview.counts.items()
-                total = sum(n for it, n in counts if error_class(it.error) == row["class"])
+                total = sum(
+                    n for category, n in counts if error_class(category.error) == row["class"]
+                )
                 row["count"] = max(row["count"], total)
         rows.sort(key=lambda group: (-group["count"], group["class"]))
         mistakes = sum(group["count"] for group in rows if group["harness"])

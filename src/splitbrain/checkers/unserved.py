@@ -50,9 +50,12 @@ def unserved_workers(
         answers: the error codes that count as regular responses.
     """
     failures: dict[int, list[Op]] = defaultdict(list)
-    recovered, answered, failed_early = set[int](), set[int](), set[int]()
+    recovered = set[int]()
+    answered = set[int]()
+    failed_early = set[int]()
     answering_nodes: set[str | None] = set()
-    final_ns, has_fault = None, False
+    final_ns = None
+    has_fault = False
     for op in ops:
         worker = op.process % concurrency
         if op.process == NEMESIS:
@@ -71,15 +74,17 @@ def unserved_workers(
                 recovered.add(worker)
     if final_ns is None:
         return Unserved()
-    stuck, never = {}, {}
-    for worker in sorted(set(range(concurrency) if workers is None else workers) - recovered):
-        own = failures[worker]
-        is_node_silent = own and own[0].node not in answering_nodes
+    stuck = {}
+    never = {}
+    candidates = range(concurrency) if workers is None else workers
+    for worker in sorted(set(candidates) - recovered):
+        own_failures = failures[worker]
+        is_node_silent = own_failures and own_failures[0].node not in answering_nodes
         if worker not in answered and (worker in failed_early or is_node_silent):
-            never[worker] = own
+            never[worker] = own_failures
         else:
-            stuck[worker] = [op for op in own if op.time_ns >= final_ns]
-    nodes = {own[0].node for own in never.values()} - answering_nodes
+            stuck[worker] = [op for op in own_failures if op.time_ns >= final_ns]
+    nodes = {own_failures[0].node for own_failures in never.values()} - answering_nodes
     return Unserved(stuck, never, sorted(filter(None, nodes)))
 
 

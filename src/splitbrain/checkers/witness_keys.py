@@ -159,7 +159,7 @@ class WitnessKeysChecker:
         assert end is not None
         record = msgspec.convert(value_of(end)[WITNESS_KEYS], WitnessRecord)
         written = len(record.written)
-        found = sum(witness.is_found for witness in record.written)
+        surviving = sum(witness.is_found for witness in record.written)
         lost = [witness for witness in record.written if record.is_lost(witness)]
         error = next((witness.error for witness in record.written if witness.error), "")
         unwritten = all_of(
@@ -171,12 +171,13 @@ class WitnessKeysChecker:
         if record.is_temporary and _has_crash_fault(history):
             problem = f"{NOT_WRITTEN}; the writes failed ({record.problem}), {_UNNOTICED}"
             unwritten = msgspec.structs.replace(unwritten, problem=problem, reason="unread")
+        detail = f" ({error})" if error else ""
         unread = all_of(
             "witness keys",
             written,
-            written - found - len(lost),
-            f"could not be read{error and f' ({error})'}, {_UNNOTICED}",
-            None if found else "unread",  # one surviving key rules out a total loss
+            written - surviving - len(lost),
+            f"could not be read{detail}, {_UNNOTICED}",
+            None if surviving else "unread",  # one surviving key rules out a total loss
         )
         if record.expiry_s is not None:
             problem = (
@@ -193,7 +194,12 @@ class WitnessKeysChecker:
         return result(
             WITNESS_KEYS,
             anomalies,
-            {"planned": record.planned, "written": written, "found": found, "lost": len(lost)},
+            {
+                "planned": record.planned,
+                "written": written,
+                "found": surviving,
+                "lost": len(lost),
+            },
             "",  # this is routine, so a valid verdict does not mention it
             observations=[unwritten, unread],
         )

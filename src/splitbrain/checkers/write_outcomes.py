@@ -61,8 +61,10 @@ def _with_outcome(anomaly: Anomaly, history: History) -> Anomaly:
     if anomaly.kind == "stale-read" and _has_other_read(anomaly, history):
         return anomaly  # the write in question may be an unlisted one that another read saw
     # The operation that revealed the anomaly may also write, as a transaction or a cas does.
-    others = [end for end, indexes in writes.values() if anomaly.detected_at not in indexes]
-    outcomes = {outcome_of([end]) for end in others or [end for end, _ in writes.values()]}
+    ends = [end for end, indexes in writes.values() if anomaly.detected_at not in indexes]
+    if not ends:
+        ends = [end for end, _ in writes.values()]
+    outcomes = {outcome_of([end]) for end in ends}
     return replace(anomaly, write_outcome=outcomes.pop()) if len(outcomes) == 1 else anomaly
 
 
@@ -89,5 +91,6 @@ def _writes_among(
         begin = index if op.type == "invoke" else history.invocation(index)
         if op.process != NEMESIS and begin is not None and is_known_write(history.at(begin)):
             end = history.completion(begin)
-            writes[begin] = None if end is None else history.at(end), (begin, end)
+            completion = None if end is None else history.at(end)
+            writes[begin] = completion, (begin, end)
     return writes

@@ -186,7 +186,8 @@ class _Reader:
             if (read := last_reads.get(key)) is not None:
                 began = appends.transactions[appends.read_by[read]].invoke
                 missing += sum(
-                    0 <= ends[writers[it]] < began for it in writers.keys() - self._reads[read]
+                    0 <= ends[writers[element]] < began
+                    for element in writers.keys() - self._reads[read]
                 )
         return Coverage(appends.operations, len(self._reads), is_read, missing)
 

@@ -80,7 +80,9 @@ class IsolationChecker:
         if not self._reports_lost:
             merged.lost = []
         if self._counts_missing:
-            merged.missing_count = sum(it.coverage.missing for it in deciders.values())
+            merged.missing_count = sum(
+                decider.coverage.missing for decider in deciders.values()
+            )
         advice = self.advice if all(are_decided) else None
         result = result_of(
             merged, level, self._assumed, advice=advice, is_out_of_memory=has_time_left
@@ -93,7 +95,7 @@ class IsolationChecker:
         return msgspec.structs.replace(
             result,
             observations=(
-                successful_reads(sum(it.coverage.reads for it in deciders.values())),
+                successful_reads(sum(decider.coverage.reads for decider in deciders.values())),
                 keys_read(is_read),
             ),
         )

@@ -135,7 +135,7 @@ def _depths(size: int, sources: Ints, targets: Ints) -> Ints:
 def layers(size: int, sources: Ints, targets: Ints) -> Iterator[Ints]:
     """Remove and yield the vertices without predecessors, until only cycles have successors left.
 
-    >>> [it.tolist() for it in layers(5, np.array([0, 1, 2, 3, 4]), np.array([2, 2, 3, 4, 3]))]
+    >>> [part.tolist() for part in layers(5, np.array([0, 1, 2, 3, 4]), np.array([2, 2, 3, 4, 3]))]
     [[0, 1], [2]]
     """
     begins, targets = offsets(size, sources), targets[sorting(sources)]

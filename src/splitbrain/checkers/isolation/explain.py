@@ -741,7 +741,7 @@ def rotate(edges: Sequence[Edge]) -> Sequence[Edge]:
 
 
 def _common_name(edges: Sequence[Edge]) -> str:
-    """Return the common name for a cycle of this shape, as a prefix for its explanation."""
+    """Return the common name for a cycle with these edges, as a prefix for its explanation."""
     kinds = [edge.kind for edge in edges]
     same_key = len({edge.key for edge in edges}) == 1
     if kinds == [RW, RW]:

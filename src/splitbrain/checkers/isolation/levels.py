@@ -209,13 +209,13 @@ def allows(level: str | None, kind: str) -> bool:
 
 
 def predicate_kind(kind: str) -> str:
-    """Return the kind of a cycle of the same shape that has a predicate anti-dependency.
+    """Return the kind of a cycle with the same pattern of edges that has a predicate anti-dependency.
 
     >>> predicate_kind("G2-item"), predicate_kind("G-single-realtime")
     ('G2', 'G-single-predicate-realtime')
     """
-    for shape in ("G-single", "G-nonadjacent"):
-        kind = kind.replace(shape, f"{shape}-predicate")
+    for pattern in ("G-single", "G-nonadjacent"):
+        kind = kind.replace(pattern, f"{pattern}-predicate")
     return kind.replace("G2-item", "G2")
 
 

@@ -151,8 +151,11 @@ def _value_text(value: Any, focus: Collection[Any]) -> str:
         )
         first, last = max(0, index - _CONTEXT), min(len(value), index + _CONTEXT + 1)
     texts = [word(element) for element in value[first:last]]
-    before, after = [_ELLIPSIS] * (first > 0), [_ELLIPSIS] * (last < len(value))
-    return f"[{', '.join([*before, *texts, *after])}]"
+    if first > 0:
+        texts.insert(0, _ELLIPSIS)
+    if last < len(value):
+        texts.append(_ELLIPSIS)
+    return f"[{', '.join(texts)}]"
 
 
 # --- versions -------------------------------------------------------------------------------------

@@ -175,7 +175,9 @@ def last_reads(
     first = np.full(len(last), _NEVER)
     np.minimum.at(first, rows.key[rows.is_write], np.flatnonzero(rows.is_write))
     keys = rows.key[np.sort(first[written >= 0])]
-    is_read = {rows.keys[number]: it for number, it in tuples(keys, (read > written)[keys])}
+    is_read = {
+        rows.keys[number]: was_read for number, was_read in tuples(keys, (read > written)[keys])
+    }
     is_due = ended < np.append(began, -1)[last][key]
     return is_read, writes[is_due], last[key[is_due]]
 
@@ -273,7 +275,7 @@ class _Reader:
         is_shared = np.zeros(len(codes), bool)
         is_shared[order[same]] = is_shared[order[same + 1]] = True
         shared = np.flatnonzero(is_shared)
-        columns = (it[shared] for it in (rows.txn, rows.key, rows.value, rows.is_write))
+        columns = (field[shared] for field in (rows.txn, rows.key, rows.value, rows.is_write))
         first_updaters: dict[tuple[int, int], int] = {}
         for txn, accesses in groupby(tuples(shared, *columns), itemgetter(1)):
             written: dict[int, set[int]] = {}

@@ -65,8 +65,10 @@ class PathFinder:
             low, high = self._begins[vertex], self._begins[vertex + 1]
             self.visits += high - low
             for index in range(low, high):
-                target, target_cost = self._targets[index], vertex_cost + self._price[index]
+                target = self._targets[index]
+                target_cost = vertex_cost + self._price[index]
                 if self._round[index] < round_number and target_cost < cost.get(target, limit):
-                    cost[target], edge_to[target] = target_cost, (self._edge[index], vertex)
+                    cost[target] = target_cost
+                    edge_to[target] = (self._edge[index], vertex)
                     heapq.heappush(queue, (target_cost, target))
         return None

@@ -90,13 +90,15 @@ class Shortcuts:
                 if is_decided and reason is None:
                     return None
         starts = self._session_starts[snapshot]
-        reason = reason or self.refute_window(snapshot, time, budget, is_thorough=True)
+        if not reason:
+            reason = self.refute_window(snapshot, time, budget, is_thorough=True)
         if reason is None:
             reason = contradiction(self._registers, snapshot, time, budget, starts=starts)
             if reason is not None and count >= _LONG:
                 self._suspects = _suspects(self._registers, reason)
-        steps = (step for cycle in reason or () for step in cycle)
-        starts.update(step.target for step in steps if step.kind == PROCESS)
+        if reason is not None:
+            for cycle in reason:
+                starts.update(step.target for step in cycle if step.kind == PROCESS)
         return reason
 
     def refute_window(
@@ -107,12 +109,14 @@ class Shortcuts:
         Args:
             is_thorough: whether to also try wider windows if the suspects are far apart.
         """
-        windows, suspects = self._windows, self._suspects
+        windows = self._windows
+        suspects = self._suspects
         if not len(suspects):
             return None
         is_distant = windows.has_gap(suspects)
         pairs = _DISTANT_PAIRS if is_distant else NEAR_PAIRS
-        for multiple in (1, _WIDE_MARGINS) if is_distant and is_thorough else (1,):
+        multiples = (1, _WIDE_MARGINS) if is_distant and is_thorough else (1,)
+        for multiple in multiples:
             examined = self._examined.get((snapshot, time, multiple))
             if examined is not None and examined[suspects].all():
                 continue
@@ -131,8 +135,9 @@ class Shortcuts:
         is_swept = False
         for _ in range(_RELAXATIONS_MAX):
             parts: Iterable[Mask] = [windows.around(self._suspects, windows.margin)]
-            if intervals.is_widened.any() and not is_swept:  # the first place was no exception
-                parts, is_swept = windows.consecutive(), True
+            if intervals.is_widened.any() and not is_swept:  # a second failure suggests more
+                parts = windows.consecutive()
+                is_swept = True
             intervals.widen(self._suspects)
             if reason := self._adjust(intervals, parts, snapshot, time, budget):
                 return True, reason
@@ -155,7 +160,8 @@ class Shortcuts:
     ) -> Reason | None:
         """Widen intervals until each part has an order. Return a violation if one is found."""
         for is_kept in parts:
-            part, numbers = subset(self._registers, is_kept), np.flatnonzero(is_kept)
+            part = subset(self._registers, is_kept)
+            numbers = np.flatnonzero(is_kept)
             for _ in range(_ADJUSTMENTS_MAX):
                 relaxed = intervals.applied(part, numbers)
                 reason = contradiction(relaxed, snapshot, _REAL_TIME, budget)
@@ -164,7 +170,7 @@ class Shortcuts:
                 if not _uses_real_time(reason):
                     return renamed(reason, numbers)
                 self._suspects = numbers[_suspects(part, reason)]
-                if intervals.is_widened[self._suspects].any():  # the place has failed before
+                if intervals.is_widened[self._suspects].any():  # these have failed before
                     reason = self.refute_window(snapshot, time, budget, is_thorough=True)
                     if reason is not None:
                         return reason

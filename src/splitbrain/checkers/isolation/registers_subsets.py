@@ -51,10 +51,8 @@ class Windows:
         self.rank: Ints = np.empty(count, np.int64)
         self.rank[sorting(times[:count])] = np.arange(count)
         has_writer = registers.read_from != INITIAL
-        self._writer, self._reader = (
-            registers.read_from[has_writer],
-            registers.read_by[has_writer],
-        )
+        self._writer = registers.read_from[has_writer]
+        self._reader = registers.read_by[has_writer]
 
     @cached_property
     def _distances(self) -> Ints:
@@ -100,7 +98,8 @@ class Windows:
         gaps = np.diff(ranks)
         if gaps.max(initial=1) == 1:
             return is_kept
-        low, high = ranks[gaps.argmax() :][:2]
+        longest = gaps.argmax()
+        low, high = ranks[longest], ranks[longest + 1]
         earlier = np.flatnonzero(is_kept & (self.rank <= low)).tolist()
         later = np.flatnonzero(is_kept & (self.rank >= high)).tolist()
         readers, writers = self._neighbors
@@ -108,7 +107,8 @@ class Windows:
         if not between:
             return is_kept
         candidates = np.array(sorted(between))
-        pivot = int(candidates[np.abs(self.rank[candidates] - (low + high) // 2).argmin()])
+        middle = (low + high) // 2
+        pivot = int(candidates[np.abs(self.rank[candidates] - middle).argmin()])
         is_kept = is_kept.copy()
         is_kept[writers.paths(pivot, earlier)] = True
         is_kept[readers.paths(pivot, later)] = True
@@ -117,7 +117,9 @@ class Windows:
     @cached_property
     def _neighbors(self) -> tuple[_Neighbors, _Neighbors]:
         """The readers of each transaction's writes, and the writers of its reads."""
-        count, writer, reader = len(self.rank), self._writer, self._reader
+        count = len(self.rank)
+        writer = self._writer
+        reader = self._reader
         return _Neighbors(count, writer, reader), _Neighbors(count, reader, writer)
 
     @cached_property

@@ -320,7 +320,9 @@ def _disagreements(data: Rows, selects: Sequence[Select]) -> Iterator[Violation]
                     f"v = {first_value}"
                 )
                 yield Violation("internal", row, (select.txn,), text)
-    for select in reversed(selects) if len(selects) > 1 else ():
+    if len(selects) < 2:
+        return
+    for select in reversed(selects):
         condition, returned = select.condition, {row for row, _ in select.result}
         for row, (value, other) in seen.items():
             if row in returned or row in select.own or row in reported:
@@ -333,7 +335,8 @@ def _disagreements(data: Rows, selects: Sequence[Select]) -> Iterator[Violation]
                     "not return that row, although the row matches"
                 )
                 finding = Violation("PMP", row, (select.txn,), text)
-                data.vanished += [finding] * (when == "later")
+                if when == "later":
+                    data.vanished.append(finding)
                 yield finding
 
 

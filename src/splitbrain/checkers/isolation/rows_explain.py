@@ -357,4 +357,5 @@ def _result(
     text = ", ".join(map(str, sorted(numbers[:_RESULT_ROWS_MAX])))
     if len(numbers) > _RESULT_ROWS_MAX:
         text += ", \u2026" if short else f" and {len(numbers) - _RESULT_ROWS_MAX} more"
-    return f"row{'s' * (len(numbers) > 1)} {text}"
+    noun = "rows" if len(numbers) > 1 else "row"
+    return f"{noun} {text}"

@@ -150,13 +150,19 @@ def item_versions(data: Rows, chains: Chains) -> Versions:
     )
 
 
+def _versions_by_group(data: Rows, chains: Chains) -> dict[int, dict[int, list[Write]]]:
+    groups: dict[int, dict[int, list[Write]]] = defaultdict(dict)
+    for number, versions in chains.versions.items():
+        groups[data.rows[number].group][number] = versions
+    return groups
+
+
 def _absences(
     data: Rows, chains: Chains, uncertain: Collection[int], real_time: bool
 ) -> tuple[list[Absence], bool]:
     """Return the spans that each select did not read, and whether any was left out."""
-    groups: dict[int, dict[int, list[Write]]] = defaultdict(dict)
-    for number, versions in () if real_time else chains.versions.items():
-        groups[data.rows[number].group][number] = versions
+    groups: dict[int, dict[int, list[Write]]]
+    groups = defaultdict(dict) if real_time else _versions_by_group(data, chains)
     absences: list[Absence] = []
     excused, txns = False, data.transactions
     for select in _sweep(data, chains, groups) if real_time else data.selects:

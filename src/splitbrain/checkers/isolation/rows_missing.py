@@ -1,4 +1,8 @@
-"""Counts the acknowledged writes of rows that the last selects do not reflect."""
+"""Counts the acknowledged writes of rows that the last selects do not reflect.
+
+An absent row does not reveal which version a select read. The count assumes the version that reflects
+the most writes, so that a row which merely stopped matching the condition is not reported as missing.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,8 @@ def count_missing_rows(data: Rows) -> int:
 
 
 def _count(data: Rows, number: int, selects: list[Select]) -> int:
-    row, txns = data.rows[number], data.transactions
+    row = data.rows[number]
+    txns = data.transactions
     writes = [write for write in row.writes if write.txn >= 0 and write.is_final]
     for select in reversed(selects):
         due = [write for write in writes if 0 <= txns[write.txn].end < txns[select.txn].invoke]
@@ -28,13 +33,15 @@ def _count(data: Rows, number: int, selects: list[Select]) -> int:
         if number in select.own:
             continue
         values = [value for other, value in select.result if other == number]
-        matches, last = select.condition.matches, due[-1]
+        matches = select.condition.matches
+        last = due[-1]
         if values:
             versions = [row.by_value.get(values[0])]
         elif matches(last.new) or (last.new is None and matches(last.old)):
+            # The row is absent, so the select read no version, or one that does not match.
             versions = [None, *(write for write in writes if not matches(write.new))]
         else:
-            continue
+            continue  # this select would not show the last write anyway
         writers = {write.txn for write in due}
         return min(len(writers - _writers_up_to(row, version)) for version in versions)
     return 0

@@ -53,14 +53,15 @@ class _Traces:
             since = data.transactions[txn].invoke
             first_writes = _first_writes(writes)
             new_values = {write.row: write.new for write in writes}
-            if (
-                all(write.old == values.get(write.row) for write in first_writes)
-                and any(self._is_missing(write.row, write.old, since) for write in first_writes)
-                and not any(
-                    self._is_missing(row, value, since) and not self._may_leave(row, value)
-                    for row, value in new_values.items()
-                )
-            ):
+            if not _start_from(first_writes, values):
+                continue
+            if not any(self._is_missing(write.row, write.old, since) for write in first_writes):
+                continue
+            is_contradicted = any(
+                self._is_missing(row, value, since) and not self._may_leave(row, value)
+                for row, value in new_values.items()
+            )
+            if not is_contradicted:
                 committed.append(txn)
                 values |= new_values
         return frozenset(committed)
@@ -76,9 +77,9 @@ class _Traces:
         for txn in sorted(self._data.uncertain, key=self._objections):
             writes = self._data.uncertain[txn]
             first_writes = _first_writes(writes)
-            if all(write.old == values.get(write.row) for write in first_writes) and any(
-                self._has_vanished(write) for write in first_writes
-            ):
+            if not _start_from(first_writes, values):
+                continue
+            if any(self._has_vanished(write) for write in first_writes):
                 committed.append(txn)
                 values |= {write.row: write.new for write in writes}
         return frozenset(committed)
@@ -126,5 +127,11 @@ class _Traces:
         )
 
 
+def _start_from(writes: list[Write], values: dict[int, int | None]) -> bool:
+    """Return whether each write replaces the value that its row has in ``values``."""
+    return all(write.old == values.get(write.row) for write in writes)
+
+
 def _first_writes(writes: list[Write]) -> list[Write]:
+    """Return the first write of each row."""
     return list({write.row: write for write in reversed(writes)}.values())

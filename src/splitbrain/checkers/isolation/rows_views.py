@@ -74,7 +74,9 @@ class Visibility:
     def __init__(
         self, data: Rows, chains: Chains, graph: RowGraph, rule: Rule, *, assumes: bool
     ) -> None:
-        self._data, self._versions, self._rule = data, chains.versions, rule
+        self._data = data
+        self._versions = chains.versions
+        self._rule = rule
         self._assumes = assumes
         self._cited: list[Absence] = []
         self.graph = msgspec.structs.replace(graph, absences=self._cited)
@@ -85,7 +87,7 @@ class Visibility:
         """The absences without an inferred edge, by the ``id`` of their select."""
         for absence in graph.absences:
             self._unexplained[id(absence.select)].append(absence)
-        self._seen: list[dict[int, tuple[int, Step]]] = [{} for _ in data.transactions]
+        self._sources: list[dict[int, tuple[int, Step]]] = [{} for _ in data.transactions]
         """For each transaction, those that it sees directly, with the first select that did."""
         self._ancestors = [0] * len(data.transactions)
         """For a transitive rule, the bit set of all transactions that each one sees."""
@@ -128,19 +130,22 @@ class Visibility:
                 yield self._data.rows[row].by_value[value]
 
     def _see(self, step: Step, micro: int) -> None:
-        seen = self._seen[step.target]
-        if step.source not in seen or (self._rule.later_only and micro < seen[step.source][0]):
-            seen[step.source] = micro, step
+        sources = self._sources[step.target]
+        if step.source not in sources or (
+            self._rule.later_only and micro < sources[step.source][0]
+        ):
+            sources[step.source] = micro, step
 
     def _close(self, budget: Budget) -> None:
-        ancestors, has_grown = self._ancestors, True
+        ancestors = self._ancestors
+        has_grown = True
         while has_grown:
             has_grown = False
-            for txn, seen in enumerate(self._seen):
+            for txn, sources in enumerate(self._sources):
                 if budget.exceeded():
                     raise OutOfBudget
                 bits = 0
-                for other in seen:
+                for other in sources:
                     bits |= ancestors[other] | 1 << other
                 has_grown |= bits != ancestors[txn]
                 ancestors[txn] = bits
@@ -148,8 +153,9 @@ class Visibility:
     def _must_see(self, select: Select, writer: int) -> bool:
         if self._rule.transitive:
             return bool(self._ancestors[select.txn] >> writer & 1)
-        if first := self._seen[select.txn].get(writer):
-            return not self._rule.later_only or first[0] < select.micro
+        if sighting := self._sources[select.txn].get(writer):
+            first_micro, _ = sighting
+            return not self._rule.later_only or first_micro < select.micro
         return self._precedes_in_session(writer, select.txn)
 
     def _precedes_in_session(self, first: int, second: int) -> bool:
@@ -181,7 +187,8 @@ class Visibility:
         """Infer the edges that explain absent rows, and return the rw edge of one that has none."""
         remaining = []
         for absence in self._unexplained[id(select)]:
-            newest, leave = self._newest_visible(select, absence.enter), absence.leave
+            newest = self._newest_visible(select, absence.enter)
+            leave = absence.leave
             if newest is None:
                 remaining.append(absence)
                 continue
@@ -205,7 +212,9 @@ class Visibility:
     def _is_only_reason(self, select: Select, versions: list[Write]) -> bool:
         """Return whether no version but the first can have hidden its row from a select."""
         data = self._data
-        uncertain = (w for w in data.rows[versions[0].row].writes if w.txn in data.uncertain)
+        uncertain = (
+            write for write in data.rows[versions[0].row].writes if write.txn in data.uncertain
+        )
         for write in (*versions[1:], *uncertain):
             if write.txn == select.txn:
                 break
@@ -219,11 +228,15 @@ class Visibility:
         if self._precedes_in_session(writer, reader):
             return miss, Step(writer, reader, PROCESS, -1)
         if not self._rule.transitive:
-            return miss, self._seen[reader][writer][1]
-        queue, onward = [reader], {reader: miss}
+            _, step = self._sources[reader][writer]
+            return miss, step
+        queue = [reader]
+        onward = {reader: miss}
         for txn in queue:  # the list grows during the loop
-            for other, (_, step) in self._seen[txn].items():
-                if other not in onward and not len(self._key_of) <= miss.key <= step.key:
+            for other, (_, step) in self._sources[txn].items():
+                # The keys of absences follow those of the rows, in the order of their inference.
+                is_inferred_later = len(self._key_of) <= miss.key <= step.key
+                if other not in onward and not is_inferred_later:
                     onward[other] = step
                     queue.append(other)
         steps = [miss]
@@ -232,7 +245,8 @@ class Visibility:
         return tuple(steps)
 
     def _with_premises(self, main: tuple[Step, ...]) -> Proof:
-        cycles, keys = [main], set()
+        cycles = [main]
+        keys = set()
         for cycle in cycles:  # the list grows during the loop
             for step in cycle:
                 absence = self.graph.absence(step.key)

@@ -227,7 +227,9 @@ class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
             seen_writers = {} if later else {writer: key for _, writer, key, _ in txn_reads}
             for _, writer, key, first_missed in txn_reads:
                 seen_writers[writer] = key
-                for other, read_key in seen_writers.items() if first_missed >= 0 else ():
+                if first_missed < 0:
+                    continue
+                for other, read_key in seen_writers.items():
                     if versions.get((other, key), -1) >= first_missed:
                         ends = int(self.graph_txn[reader]), int(self.graph_txn[other])
                         return Cycle((Step(*ends, RW, key), Step(*ends[::-1], WR, read_key)))

@@ -63,7 +63,8 @@ def _has_few_values(calls: Calls) -> bool:
 
 class _Chains:
     def __init__(self, calls: Calls, model: Model) -> None:
-        self.calls, self.model = calls, model
+        self.calls = calls
+        self.model = model
         self.updates = [call for call in calls if call.action[0] not in OBSERVING]
         self.lineage = Lineage(self.updates, model.init())
         self.reads: dict[Version, list[Call]] = {}
@@ -161,7 +162,9 @@ class _Chains:
         order: Iterable[Call] | None
         if mismatches := [call for call in self.calls if call.action[0] == "not"]:
             traced = self.lineage.versions
-            spares = [c for c in self.updates if c.crashed and c.number not in traced]
+            spares = [
+                call for call in self.updates if call.crashed and call.number not in traced
+            ]
             pairs = [(cluster, chain_of(cluster)) for cluster in clusters]
             order = order_with_mismatches(pairs, mismatches, spares, self.model)
             if order is None:
@@ -181,7 +184,9 @@ class _Chains:
     def _blame(self, calls: Sequence[Call]) -> Outcome:
         """Return the violation of calls whose order contradicts their times."""
         traced = self.lineage.versions
-        return self._invalid([traced[c.number] for c in calls if c.number in traced], calls)
+        return self._invalid(
+            [traced[call.number] for call in calls if call.number in traced], calls
+        )
 
     def _invalid(self, versions: Sequence[Version], calls: Sequence[Call] = ()) -> Outcome:
         """Blame the versions and calls, with everything that produced and revealed their values."""
@@ -218,9 +223,11 @@ def _cluster(
     is_ordered = True
     for call in chain:
         if call.end < cluster.finish:
-            cluster.finish, cluster.first_ended = call.end, call
+            cluster.finish = call.end
+            cluster.first_ended = call
         if call.begin > cluster.start:
-            cluster.start, cluster.last_begun = call.begin, call
+            cluster.start = call.begin
+            cluster.last_begun = call
         elif call.end < cluster.start and is_ordered:
             assert cluster.last_begun is not None
             misordered.append((cluster.last_begun, call))

@@ -275,7 +275,9 @@ def _why_unknown(keys: Keys, requested_order: str | None) -> tuple[str, str] | N
     undecided, total, model = keys.undecided(), len(keys.parts), keys.model
     if undecided or keys.was_stopped:
         count = len(undecided)
-        listed = ", ".join(name for name, _ in undecided[:5]) + " ..." * (count > 5)
+        listed = ", ".join(name for name, _ in undecided[:5])
+        if count > 5:
+            listed += " ..."
         scope = f" with {count} of {_key_count(total)} undecided ({listed})"
         if not undecided or list(keys.parts) == [None]:
             scope = ""

@@ -36,7 +36,9 @@ def classify_appends(shrunk: Calls, calls: Calls, model: Model) -> Diagnosis | N
     if model.family != "register" or not any(call.action[0] == "append" for call in calls):
         return None
     updates = [call for call in calls if call.action[0] not in OBSERVING]
-    reads = sorted((call for call in shrunk if call.action[0] == "read"), key=lambda c: -c.end)
+    reads = sorted(
+        (call for call in shrunk if call.action[0] == "read"), key=lambda call: -call.end
+    )
     with suppress(Ambiguous):
         lineage = Lineage(updates, model.init())
         for read in reads[:_READS_MAX]:

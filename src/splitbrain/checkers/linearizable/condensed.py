@@ -64,6 +64,7 @@ def shared_parts(calls: Calls, shared: set[Any]) -> list[Condensed]:
 def search_parts(calls: Calls, unsorted: Iterable[Condensed], search: Search) -> Outcome:
     """Search the new calls, and return the outcome in terms of the original ones."""
     parts = sorted(unsorted, key=lambda part: part.begin)
+    # Begins are even and ends are odd, so that calls which share an event overlap.
     condensed = [
         Call(
             number=number,

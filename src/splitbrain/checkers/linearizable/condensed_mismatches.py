@@ -96,7 +96,9 @@ class _Segments:
     """Builds the history of step 2."""
 
     def __init__(self, calls: Calls, lineage: Lineage, model: Model) -> None:
-        self.calls, self.lineage, self.model = calls, lineage, model
+        self.calls = calls
+        self.lineage = lineage
+        self.model = model
         self.named = {call.action[1] for call in calls if call.action[0] == "not"}
         self.guesses = self._guesses()
         self.guessed_appends = set(self.guesses.values())
@@ -109,7 +111,9 @@ class _Segments:
         for text in self.named.difference(self.lineage.of_value):
             if isinstance(text, str):
                 endings = (text[-length:] for length in lengths)
-                append = next((appends[each] for each in endings if each in appends), None)
+                append = next(
+                    (appends[ending] for ending in endings if ending in appends), None
+                )
                 if append is not None and append.number not in self.lineage.versions:
                     guesses[text] = append.number
         return guesses
@@ -139,8 +143,10 @@ class _Segments:
 
     def _of_chain(self, first: Call | None, chain: Calls) -> Iterator[Condensed]:
         state = self.model.init()
-        if first is not None and (origin := self.lineage.versions[first.number].predecessor):
-            state = self.lineage.shared[origin]
+        if first is not None:
+            origin = self.lineage.versions[first.number].predecessor
+            if origin is not None:
+                state = self.lineage.shared[origin]
         previous = state
         segments: list[tuple[Any, list[Call]]] = []
         is_named = True

@@ -70,22 +70,31 @@ def _find_order(
         for call in completed
     ]
     order: list[int] = []
+    # Each choice has the length of ``order``, ``begun``, ``waiting`` and the untried updates.
     choices: list[tuple[int, int, list[_Open], list[_Open]]] = []
     failed: set[tuple[Any, ...]] = set()
-    state, begun, reached, steps, steps_max = model.init(), 0, 0, 0, _STEPS_FIRST
+    state = model.init()
+    begun = 0  # the number of calls that are placed or waiting
+    reached = 0  # the largest value of ``begun`` so far
+    steps = 0
+    steps_max = _STEPS_FIRST
     waiting: list[_Open] = []
     while steps < steps_max:
         steps += 1
         if steps % 1024 == 0 and (why := limits.budget.why()):
             yield Outcome(verdict=UNKNOWN, engine="jit", why=why)
         candidates, waiting = waiting, []
+        # A call can come next if it began before the first waiting call ends.
         while candidates or begins[begun] < (waiting[0][0] if waiting else OPEN):
             if candidates:
                 row = candidates.pop()
             else:
-                row, begun = rows[begun], begun + 1
-            if row[2] == ("read" if row[3] == state else "not"):
-                order.append(row[1])  # an observation that fits now never has to wait
+                row = rows[begun]
+                begun += 1
+            _, number, kind, operand, _ = row
+            fitting_kind = "read" if operand == state else "not"
+            if kind == fitting_kind:
+                order.append(number)  # an observation that fits now never has to wait
             else:
                 insort(waiting, row)
         if not waiting:
@@ -94,15 +103,20 @@ def _find_order(
             reached = begun
             steps_max = min(_STEPS_FIRST + _STEPS_PER_CALL * reached, steps + _STUCK_MAX)
         situation = (begun, state, *waiting)
-        if situation not in failed and (updates := _updates(waiting, state)):
+        updates = [] if situation in failed else _updates(waiting, state)
+        if updates:
             failed.add(situation)  # it recurs only after all of its updates have been tried
             choices.append((len(order), begun, waiting, updates))
         if not choices:
             break
-        length, begun, waiting, updates = choices[-1] if choices[-1][3][1:] else choices.pop()
-        update, waiting = updates.pop(), waiting[:]
+        length, begun, waiting, updates = choices[-1]
+        update = updates.pop()
+        if not updates:
+            choices.pop()
+        waiting = waiting.copy()
         waiting.remove(update)
-        order[length:], state = [update[1]], update[4]
+        _, number, _, _, state = update
+        order[length:] = [number]
     return None
 
 
@@ -113,13 +127,16 @@ def _updates(waiting: list[_Open], state: Any) -> list[_Open]:
     Of equal updates, the one that ends first is always the best.
     """
     urgent = waiting[0]
+    _, _, urgent_kind, urgent_operand, _ = urgent
     helpful: dict[Any, _Open] = {}
     others: dict[Any, _Open] = {}
     for row in waiting:
         _, _, kind, operand, value = row
         if kind == "write" or (kind == "cas" and operand == state):
-            helps = (
-                kind == "cas" if urgent[2] == "write" else row is urgent or value == urgent[3]
-            )
-            (helpful if helps else others).setdefault((kind, value), row)
+            if urgent_kind == "write":
+                helps = kind == "cas"
+            else:
+                helps = row is urgent or value == urgent_operand
+            group = helpful if helps else others
+            group.setdefault((kind, value), row)
     return [*helpful.values(), *others.values()][::-1]

@@ -1,4 +1,8 @@
-"""Finds states in which a linearizable register may end, without another search."""
+"""Finds states in which a linearizable register may end, without another search.
+
+``split.keys`` accepts a later read of such a state without a check. Each state must therefore end a
+real linearization, whereas omitting one only causes the key to be checked again.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +28,23 @@ def final_states(calls: Calls, model: Model, outcome: Outcome) -> tuple[Any, ...
     if order is None:
         return ()
     states = []
-    stop, first_end, last_begin, later_begin = len(order), OPEN, -1, -1
+    stop = len(order)
+    first_end = OPEN  # among order[start:stop]
+    last_begin = -1  # among order[start:]
+    later_begin = -1  # the last begin among order[stop:]
     for start in reversed(range(max(0, len(order) - _CALLS_MAX), len(order))):
         call = calls[order[start]]
-        first_end, last_begin = min(first_end, call.end), max(last_begin, call.begin)
+        first_end = min(first_end, call.end)
+        last_begin = max(last_begin, call.begin)
         if call.action[0] == "write":
             if first_end > later_begin:
                 states.append(_state_after(calls, order[start:stop], model))
-            stop, first_end, later_begin = start, OPEN, last_begin
-    return tuple(states) or (_state_after(calls, order, model),)
+            stop = start
+            first_end = OPEN
+            later_begin = last_begin
+    if not states:
+        states.append(_state_after(calls, order, model))
+    return tuple(states)
 
 
 def _state_after(calls: Calls, order: tuple[int, ...], model: Model) -> Any:

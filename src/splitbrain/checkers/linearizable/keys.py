@@ -87,7 +87,9 @@ class Keys:
     """
 
     def __init__(self, model: Model, engine: str, key_seconds: float) -> None:
-        self.model, self.engine, self.key_seconds = model, engine, key_seconds
+        self.model = model
+        self.engine = engine
+        self.key_seconds = key_seconds
         self.parts: Mapping[Any, History] = {}
         self.outcomes: dict[Any, Outcome] = {}
         self.broken: dict[Any, int] = {}
@@ -97,7 +99,9 @@ class Keys:
         self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
         self.was_stopped = self.keep_orders = self.keep_states = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
-        self._hard_s, self._search_s, self._may_fork = HARD_SECONDS, 0.0, True
+        self._hard_s = HARD_SECONDS
+        self._search_s = 0.0
+        self._may_fork = True
         self._suspended: dict[Any, Callable[[Budget, int | None], Outcome]] = {}
         self._send: Callable[[Any], None] | None = None
         """In a forked process, passes each outcome to the parent."""
@@ -140,14 +144,14 @@ class Keys:
         from splitbrain.env.forks import messages
 
         def work(share: list[Any], send: Callable[[Any], None]) -> None:
-            self._send, self._calls = (
-                send,
-                {key: self._calls[key] for key in share if key in self._calls},
-            )
+            self._send = send
+            self._calls = {key: self._calls[key] for key in share if key in self._calls}
             self._decide_all(share, budget.part(math.inf))  # the CPU clock has restarted
 
         count = min(budget.processes(), len(keys))
-        works = [partial(work, keys[first::count]) for first in range(count) if count > 1]
+        if count < 2:
+            return
+        works = [partial(work, keys[first::count]) for first in range(count)]
         with closing(messages(works, budget.remaining_s)) as outcomes:
             for key, outcome in outcomes:
                 self._record(key, self.calls(key), outcome)
@@ -158,18 +162,18 @@ class Keys:
         """Return whether the key is linearizable in the order of its versions."""
         calls = self.calls(key)
         versions = versions_of(calls, self.model, field)
-        versioned = {c.begin for c in calls if not c.crashed and has_version(c.last, field)}
+        versioned = {
+            call.begin for call in calls if not call.crashed and has_version(call.last, field)
+        }
         self.versions_used += len(versions)
         self.versions_skipped += len(versioned - {calls[number].begin for number in versions})
         if not versions:
             return False
         part = budget.part(budget.remaining_s() / 4)
         # The search is slow on long queues, and the order from the queue engine often fits.
-        outcome = (
-            try_distinct(calls, self.model, part, STEPS_FIRST)
-            if self.engine == "auto"
-            else None
-        )
+        outcome = None
+        if self.engine == "auto":
+            outcome = try_distinct(calls, self.model, part, STEPS_FIRST)
         if outcome is not None and outcome.verdict == INVALID:
             return False
         if (
@@ -178,7 +182,8 @@ class Keys:
             or not ascends(outcome.order, versions, calls, self.model)
         ):
             outcome = check_growth(calls, self.model, versions, part)
-        self.order_unchecked += outcome.verdict == UNKNOWN
+        if outcome.verdict == UNKNOWN:
+            self.order_unchecked += 1
         if outcome.verdict == INVALID:
             self.misordered[key] = version_anomaly(
                 key, calls, self.model, versions, outcome.blamed, field
@@ -211,7 +216,8 @@ class Keys:
 
     def _search(self, key: Any, calls: Calls, budget: Budget, steps_max: int | None) -> Outcome:
         start = partial(decide, calls, self.model, self.engine)
-        outcome = self._suspended.pop(key, start)(budget, steps_max)
+        resume_or_start = self._suspended.pop(key, start)
+        outcome = resume_or_start(budget, steps_max)
         if outcome.why == "memory" and self._suspended:
             self._suspended.clear()
             outcome = start(budget, steps_max)
@@ -256,10 +262,11 @@ class Keys:
 
     def endings(self) -> dict[Any, tuple[str, tuple[Any, ...]]]:
         """See ``LinearizableResult.endings``."""
+        if not self.keep_states or self.order_unchecked:
+            return {}
         return {
             key: (INVALID if key in self.misordered else outcome.verdict, outcome.states)
             for key, outcome in self.outcomes.items()
-            if self.keep_states and not self.order_unchecked
         }
 
     def calls(self, key: Any) -> Calls:
@@ -284,10 +291,10 @@ class Keys:
         keys = []
         for key in self.parts:
             outcome = self.outcomes.get(key)
-            if outcome is None or outcome.verdict == UNKNOWN:
-                keys.append(
-                    (show(key), "not attempted" if outcome is None else outcome.why or "time")
-                )
+            if outcome is None:
+                keys.append((show(key), "not attempted"))
+            elif outcome.verdict == UNKNOWN:
+                keys.append((show(key), outcome.why or "time"))
         return keys
 
     def engines(self) -> str | None:

@@ -125,7 +125,8 @@ class Lineage:
 
     def _written(self, value: Any, observer: Call) -> Version:
         """Return the version of a value that was written, and that no append can produce."""
-        version, writers = self.of_value.get(value), self._writers[value]
+        version = self.of_value.get(value)
+        writers = self._writers[value]
         if version is not None:
             return version
         if len(writers) == 1:

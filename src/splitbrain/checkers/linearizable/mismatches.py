@@ -55,9 +55,11 @@ class _Order:
     def __init__(
         self, chains: Sequence[Chain], mismatches: Calls, spares: Calls, model: Model
     ) -> None:
-        self.model, self.state = model, model.init()
+        self.model = model
+        self.state = model.init()
         self.chains = sorted(chains, key=lambda chain: -chain[0].finish)
-        self.mismatches, self.spares = deque(mismatches), list(spares)
+        self.mismatches = deque(mismatches)
+        self.spares = list(spares)
         self.calls: list[Call] = []
         self.waiting: list[Call] = []
         self.deadline = OPEN
@@ -81,7 +83,8 @@ class _Order:
         """Add the mismatches that fit now, given the first end among the other remaining calls."""
         if self.waiting and self.waiting[0].action[1] != self.state:
             self.mismatches.extendleft(reversed(self.waiting))
-            self.waiting, self.deadline = [], OPEN
+            self.waiting = []
+            self.deadline = OPEN
         while self.mismatches and self.mismatches[0].begin <= min(first_end, self.deadline):
             call = self.mismatches.popleft()
             if call.action[1] == self.state:
@@ -95,12 +98,18 @@ class _Order:
         """Remove and return the next chain, or a crashed update.  Return None if none can follow."""
         candidates = islice(reversed(self.chains), _CANDIDATES_MAX)
         for back, (cluster, calls) in enumerate(candidates, 1):
-            others = self.chains[-2:-1] if back == 1 else self.chains[-1:]
-            can_be_next = not others or cluster.start <= others[0][0].finish
+            if len(self.chains) == 1:
+                can_be_next = True
+            else:
+                # Of the other chains, this one finishes first.
+                rival, _ = self.chains[-2 if back == 1 else -1]
+                can_be_next = cluster.start <= rival.finish
             if can_be_next and calls[0].begin <= self.deadline:
                 del self.chains[-back]
                 return calls
-        for position, spare in enumerate(self.spares if self.waiting else ()):
+        if not self.waiting:
+            return None
+        for position, spare in enumerate(self.spares):
             if spare.begin > self.deadline:
                 break
             if self.model.step(self.state, spare.action) not in (None, self.state):

@@ -1,4 +1,8 @@
-"""Determine whether any call could have contradicted the model."""
+"""Determine whether any call could have contradicted the model.
+
+Calls that succeed in every state, such as plain writes, are linearizable whatever the system did with
+them. A history of only such calls is therefore no evidence for a valid verdict.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,8 @@ def _custom_model_observes(actions: list[Action], model: Model) -> bool:
         return True
     state = first = model.init()
     for action in actions[:PROBED_MAX]:
-        after, after_first = model.step(state, action), model.step(first, action)
+        after = model.step(state, action)
+        after_first = model.step(first, action)
         if after is None or after_first is None or model.step(after, action) is None:
             return True
         if (after, after_first) == (state, first) and _has_result(action, nil_counts=True):
@@ -46,7 +51,7 @@ def _custom_model_observes(actions: list[Action], model: Model) -> bool:
 
 
 def _has_result(action: Action, *, nil_counts: bool) -> bool:
-    if len(action) != 3:
+    if len(action) != 3:  # not (function, argument, result), so it may hold a result anywhere
         return True
     _, value, result = action
     if value is None and result is None:

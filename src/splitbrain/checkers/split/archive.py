@@ -51,7 +51,8 @@ class Archive:
 
     def require_plain(self, key: Any) -> None:
         """Accept only keys that are equal exactly if their names are, unlike 1 and 1.0."""
-        self._key_type = self._key_type or type(key)
+        if self._key_type is None:
+            self._key_type = type(key)
         if type(key) is not self._key_type or self._key_type not in (int, str):
             raise Unsplittable(
                 "its operations do not all have integer keys, or all string keys"
@@ -64,7 +65,9 @@ class Archive:
 
     def reopen(self, part: int) -> None:
         """Mark a part as unchecked, unless it is invalid."""
-        self._execute("UPDATE parts SET state = max(state, 1) WHERE rowid = ?", part)
+        self._execute(
+            "UPDATE parts SET state = max(state, ?) WHERE rowid = ?", int(State.UNCHECKED), part
+        )
 
     def parts_in(self, state: State) -> Iterator[int]:
         rows = self._tables.scan("SELECT rowid FROM parts WHERE state = ?", int(state))
@@ -87,7 +90,10 @@ class Archive:
 
     def retired(self, key: Any) -> Retired | None:
         rows = self._execute("SELECT part, may_hold FROM keys WHERE name = ?", _ENCODE(key))
-        return Retired(rows[0][0], msgspec.json.decode(rows[0][1])) if rows else None
+        if not rows:
+            return None
+        part, may_hold = rows[0]
+        return Retired(part, msgspec.json.decode(may_hold))
 
     def add_accesses(self, accesses: LastAccesses, final_index: int | None) -> None:
         """Record the last accesses of retired keys. Reads after ``final_index`` are final."""
@@ -108,12 +114,14 @@ class Archive:
     def keys_read(self, after: int = -1, reason: str | None = None) -> Observation:
         """Count the written keys, and those that were read after their last write and ``after``."""
         ((written,),) = self._execute("SELECT count(*) FROM keys WHERE written >= 0")
+        # With min(), SQLite takes the name from the first row that matches.
         ((unread, _, name),) = self._execute(
             "SELECT count(*), min(rowid), name FROM keys "
             "WHERE written >= 0 AND read <= max(written, ?)",
             after,
         )
-        return unread_keys(written, unread, name and msgspec.json.decode(name), reason)
+        first_unread = None if name is None else msgspec.json.decode(name)
+        return unread_keys(written, unread, first_unread, reason)
 
     def complete_readers(self, after: int) -> int:
         """Count the nodes that read every key that any node read after the event ``after``."""

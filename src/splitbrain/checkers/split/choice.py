@@ -1,4 +1,8 @@
-"""Chooses how to split a history, from the scopes that its checkers have declared."""
+"""Chooses how to split a history, from the scopes that its checkers have declared.
+
+One split must suit every checker. Otherwise a checker would miss the anomalies whose operations lie
+in different parts, so the history is checked as a whole instead.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ def kind_for(checkers: Mapping[str, Checker], options: Mapping[str, Any]) -> typ
             raise Unsplittable(f"the checker {name} needs all of it at once")
     if len(splits) == 1 and splits[0] in _FOR_ONE_CHECKER:
         return _FOR_ONE_CHECKER[splits[0]]
-    if splits[:1] == ["round"] and RoundCheck.supports(checkers, options):
+    if splits and splits[0] == "round" and RoundCheck.supports(checkers, options):
         return RoundCheck
     if splits and set(splits) <= {"key", "register"}:
         return ObjectCheck

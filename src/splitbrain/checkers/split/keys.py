@@ -1,4 +1,12 @@
-"""Checks registers key by key. A key is retired once a whole block of events has not used it."""
+"""Checks registers key by key. A key is retired once a whole block of events has not used it.
+
+A history is linearizable if and only if each key's history is. A key is checked early only if it has
+no open operation, because a read may have returned the value of a write that is still open.
+
+A retired key keeps some values in which a linearization can end. Later reads that all return one of
+them extend that linearization. Reads of two such values do not, because each needs another order of
+the writes. The key is then checked again, as it is after a later write.
+"""
 
 from __future__ import annotations
 
@@ -36,11 +44,15 @@ class ByKey(SplitCheck):
 
     def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
         keys = self._keys(operations)
-        for key in dict(zip(map(type, keys), keys, strict=True)).values():
+        key_of_each_type = dict(zip(map(type, keys), keys, strict=True))
+        for key in key_of_each_type.values():
             self._archive.require_plain(key)
         waiting = self._waiting
         for key, operation in zip(keys, operations, strict=False):
-            (waiting.get(key) or waiting.setdefault(key, [])).append(operation)
+            if key in waiting:
+                waiting[key].append(operation)
+            else:
+                waiting[key] = [operation]
         in_use = set() if is_last else set(keys)
         self._retire([key for key in waiting if key not in in_use], is_quiet=True)
         if sum(map(len, waiting.values())) > WAITING_MAX:
@@ -62,7 +74,7 @@ class ByKey(SplitCheck):
         """
         numbers: list[int] = []
         batch: list[Operation] = []
-        full_parts = full_length = 0
+        full_parts = full_length = 0  # the size of the full batch that is being held back
         for part, operations in self._unsettled(parts):
             numbers.append(part)
             batch += operations
@@ -71,7 +83,8 @@ class ByKey(SplitCheck):
             if full_parts:
                 yield numbers[:full_parts], batch[:full_length]
                 del numbers[:full_parts], batch[:full_length]
-            full_parts, full_length = len(numbers), len(batch)
+            full_parts = len(numbers)
+            full_length = len(batch)
         if batch:
             yield numbers, batch
 
@@ -87,7 +100,10 @@ class KeyCheck(ByKey):
         """Move keys to the archive. Only those without an open operation can be checked."""
         archive = self._archive
         groups = {key: self._waiting.pop(key) for key in keys}
-        earlier = {key: retired for key in keys if (retired := archive.retired(key))}
+        earlier: dict[Any, Retired] = {}
+        for key in keys:
+            if retired := archive.retired(key):
+                earlier[key] = retired
         self._extend(earlier, groups, is_quiet=is_quiet)
         new = {key: group for key, group in groups.items() if key not in earlier}
         endings: Mapping[Any, tuple[str, Sequence[Any]]] = {}
@@ -98,7 +114,9 @@ class KeyCheck(ByKey):
             part = archive.add_part(STATES[verdict])
             archive.add_operations(part, group)
             values = (None if state is NIL else state for state in states)
-            archive.retire(key, part, [v for v in values if v is None or type(v) in (int, str)])
+            # The archive stores JSON, from which other types may not return unchanged.
+            may_hold = [value for value in values if value is None or type(value) in (int, str)]
+            archive.retire(key, part, may_hold)
         self._note_accesses(list(chain(*groups.values())))
 
     def _extend(
@@ -109,20 +127,26 @@ class KeyCheck(ByKey):
         is_quiet: bool,
     ) -> None:
         """Add operations to retired keys. They stay valid if all read one value that they may hold."""
-        candidates = [
-            each for key, it in earlier.items() if it.may_hold for each in groups[key]
-        ]
+        candidates: list[Operation] = []
+        for key, retired in earlier.items():
+            if retired.may_hold:
+                candidates += groups[key]
         history = self._history(candidates)
+        # This validates the operations, which may never reach the checker.
         prepared(history, self._model, None, is_file=bool(self._options.get("file")))
         may_accept = is_quiet and declared_order(history) is None
         for key, (part, may_hold) in earlier.items():
             self._archive.add_operations(part, groups[key])
             if may_hold:
                 actions = {self._model.action(*operation) for operation in groups[key]} - {None}
-                may_hold = [
-                    v for v in may_hold if may_accept and actions <= {("read", as_state(v))}
-                ]
-                self._is_observed |= bool(may_hold and actions)
+                if may_accept:
+                    may_hold = [
+                        value for value in may_hold if actions <= {("read", as_state(value))}
+                    ]
+                else:
+                    may_hold = []
+                if may_hold and actions:
+                    self._is_observed = True
                 self._archive.retire(key, part, may_hold)
             if not may_hold:
                 self._archive.reopen(part)
@@ -131,7 +155,8 @@ class KeyCheck(ByKey):
         result = super()._check(operations, **options)
         assert isinstance(result, LinearizableResult)
         self._engines.update(result.stats["engines"])
-        self._is_observed |= bool(result.stats.get("operations"))
+        if result.stats.get("operations"):
+            self._is_observed = True
         return result
 
     def _check_again(self) -> None:

@@ -49,13 +49,15 @@ class ObjectCheck(ByKey):
         super()._advance(own, is_last=is_last)
 
     def _retire(self, keys: Sequence[Any], *, is_quiet: bool) -> None:
-        archive, new = self._archive, []
+        archive = self._archive
+        new = []
         for key in keys:
             operations = self._waiting.pop(key)
             if retired := archive.retired(key):
                 part = retired.part
             else:
-                archive.retire(key, part := archive.add_part(State.VALID), ())
+                part = archive.add_part(State.VALID)
+                archive.retire(key, part, ())
                 new += operations
             archive.add_operations(part, operations)
         if is_quiet:
@@ -64,7 +66,8 @@ class ObjectCheck(ByKey):
     def _check_early(self, operations: list[Operation]) -> None:
         if operations and self._options.get("live") and not self._has_early_anomaly:
             self.has_checked = True
-            history, budget = self._history(operations), self._budget.part(_EARLY_S)
+            history = self._history(operations)
+            budget = self._budget.part(_EARLY_S)
             self._has_early_anomaly = bool(
                 early_anomaly(self._checkers, history, budget, may_lag=self._options["may-lag"])
             )
@@ -77,7 +80,8 @@ class ObjectCheck(ByKey):
         self._decide(self._archive.parts_in(State.UNCHECKED), others, is_last=True)
 
     def _decide(self, parts: Iterator[int], others: OtherParts, *, is_last: bool) -> None:
-        checker, faults = compose(self._checkers), self.sampler.nemesis_events
+        checker = compose(self._checkers)
+        faults = self.sampler.nemesis_events
         for numbers, batch in self._batches(parts):
             others.was_needed = False
             history = self._history(batch, faults)
@@ -106,6 +110,7 @@ class ResultCheck(ObjectCheck):
     noun = "part"
 
     def _keys(self, operations: list[Operation]) -> list[Any]:
+        """Put equal results in one bucket, and spread the operations without a result evenly."""
         return [
             _hash(freeze(end.value) if end and end.type == "ok" else invoke.index) % _BUCKETS
             for invoke, end in operations
@@ -121,13 +126,14 @@ class IdCheck(ResultCheck):
 
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._seen = Scratch("CREATE TABLE ids (id TEXT PRIMARY KEY) WITHOUT ROWID;")
+        self._ids = Scratch("CREATE TABLE ids (id TEXT PRIMARY KEY) WITHOUT ROWID;")
 
     def _check_early(self, operations: list[Operation]) -> None:
         if operations and self._options.get("live") and not self._has_early_anomaly:
             ids = [(ascii(end.value),) for _, end in operations if end and end.type == "ok"]
-            new_count = self._seen.insert("INSERT OR IGNORE INTO ids VALUES (?)", sorted(ids))
-            self.has_checked, self._has_early_anomaly = True, new_count < len(ids)
+            new_count = self._ids.insert("INSERT OR IGNORE INTO ids VALUES (?)", sorted(ids))
+            self.has_checked = True
+            self._has_early_anomaly = new_count < len(ids)
 
 
 def _hash(value: Any) -> int:

@@ -46,20 +46,24 @@ class Failures:
         result = replace(result, observations=())  # the copy does not refer to the part
         if result.verdict == INVALID:
             self.invalid.append(result)
-        elif result.verdict == UNKNOWN and result.reason != "vacuous":
-            self.unknown = self.unknown or result
+        elif result.verdict == UNKNOWN and result.reason != "vacuous" and self.unknown is None:
+            self.unknown = result
 
     def merged(self, valid: Result) -> Result:
         """Return the result for the whole history, which is ``valid`` if no part failed."""
-        first = next(iter(self.invalid), self.unknown)
+        first = self.invalid[0] if self.invalid else self.unknown
         if first is None:
             return require_observed(valid)
         anomalies = tuple(
-            each for part in self.invalid for each in keep_examples(part.anomalies, LISTED_MAX)
+            anomaly
+            for part in self.invalid
+            for anomaly in keep_examples(part.anomalies, LISTED_MAX)
         )
-        found = sum(it.stats.get("anomalies", len(it.anomalies)) for it in self.invalid)
-        stats = {**valid.stats, **total_stats(found, len(anomalies))}
-        stats["lost_count"] = sum(it.stats.get("lost_count", 0) for it in self.invalid)
+        anomaly_count = sum(
+            part.stats.get("anomalies", len(part.anomalies)) for part in self.invalid
+        )
+        stats = {**valid.stats, **total_stats(anomaly_count, len(anomalies))}
+        stats["lost_count"] = sum(part.stats.get("lost_count", 0) for part in self.invalid)
         if not stats["lost_count"]:
             del stats["lost_count"]
         return replace(
@@ -93,7 +97,8 @@ class SplitCheck:
 
     noun: str
     """What a part is."""
-    transactions = has_checked = False
+    transactions = False
+    has_checked = False
 
     def __init__(
         self,
@@ -103,12 +108,15 @@ class SplitCheck:
         part_s: float,
         concurrency: int = 1,
     ) -> None:
-        self.sampler, self._archive = Sampler(concurrency), Archive()
+        self.sampler = Sampler(concurrency)
+        self._archive = Archive()
         self.first_failure: Result | None = None
         self.notes: tuple[str, ...] = ()
         self._name = next(iter(checkers))
         self._checkers: Mapping[str, Any] = checkers
-        self._options, self._budget, self._part_s = options, budget, part_s
+        self._options = options
+        self._budget = budget
+        self._part_s = part_s
         self._failures = {name: Failures() for name in checkers}
         self._failed_checks = self._skipped = self._reads = 0
         self._assumed: tuple[str, ...] = ()
@@ -125,7 +133,9 @@ class SplitCheck:
         self._advance(self.sampler.add(self._buffer) + self.sampler.end(), is_last=True)
         self._failed_checks = 0
         self._check_again()
-        if self.first_failure and not any(each.invalid for each in self._failures.values()):
+        if self.first_failure and not any(
+            failures.invalid for failures in self._failures.values()
+        ):
             # Its second check ran out of time.
             self._failures[self._name].add(self.first_failure)
         results = {
@@ -198,7 +208,8 @@ class SplitCheck:
                 transactions=self.transactions,
                 exact_results=bool(self._options.get("exact-results")),
             )
-            self.notes = self.notes or notes
+            if not self.notes:
+                self.notes = notes
         return history
 
     def _check(self, operations: list[Operation], **options: Any) -> Result:
@@ -215,7 +226,8 @@ class SplitCheck:
     ) -> Result:
         budget = self._budget.part(self._part_s * max(1, len(history) / _PART_EVENTS))
         result = checker.check(history, {**self._options, **options}, budget)
-        self._assumed, self.has_checked = result.assumed, True
+        self._assumed = result.assumed
+        self.has_checked = True
         if result.reason == "budget":  # a history with many hard parts must still get a verdict
             self._part_s = min(self._part_s, max(_PART_MIN_S, self._part_s / 2))
         if result.verdict == INVALID:

@@ -48,15 +48,22 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.op import Op
 
-ROUND_MIN, LOOKAHEAD, SEARCH_FROM, ROUND_MAX = 5_000, 1_000, 15_000, 120_000
-"""In transactions: the smallest round, how many must follow it on other keys, how many are collected
-before its end is sought, and the largest round."""
+ROUND_MIN = 5_000
+"""The fewest transactions in a round, except the last one."""
+LOOKAHEAD = 1_000
+"""The number of transactions that must follow a round on other keys before it is cut off."""
+SEARCH_FROM = 15_000
+"""The number of transactions that are collected before the end of a round is sought."""
+ROUND_MAX = 120_000
+"""If no round ends within this many transactions, the history is unsplittable."""
 _LINKED_MAX: Final = 50_000
 """The most transactions of linked rounds that are checked together."""
 
 _NEVER: Final = 1 << 62
 _CURRENT_LEVELS: Final = ("strong-serializable", "strong-snapshot-isolation")
-_SESSION_LEVELS: Final = frozenset(it for it in LEVELS if it.startswith("strong-session-"))
+_SESSION_LEVELS: Final = frozenset(
+    level for level in LEVELS if level.startswith("strong-session-")
+)
 
 
 class RoundCheck(SplitCheck):
@@ -97,8 +104,16 @@ class RoundCheck(SplitCheck):
         return self._waiting[0][0] if self._waiting else None
 
     def _advance(self, operations: list[Operation], *, is_last: bool) -> None:
-        transactions = (it for it in operations if it[0].f not in OTHER)
-        self._join([(part, it) for it in transactions if (part := self._place(it))])
+        late_reads = []
+        for operation in operations:
+            invoke, _ = operation
+            if invoke.f in OTHER:
+                continue
+            earlier_round = self._place(operation)
+            if earlier_round is not None:
+                late_reads.append((earlier_round, operation))
+        self._join(late_reads)
+        # Once the final phase has begun, all waiting transactions belong to the last round.
         while len(self._waiting) >= self._search_at and self._final_index is None:
             if length := self._round_length():
                 self._retire(length, is_checked=not self._has_enough)
@@ -106,27 +121,42 @@ class RoundCheck(SplitCheck):
             elif len(self._waiting) > ROUND_MAX:
                 raise Unsplittable("its transactions do not proceed in rounds on separate keys")
             else:
+                # Each search visits all waiting transactions, so wait for a quarter more.
                 self._search_at = len(self._waiting) * 5 // 4 + 1
         if is_last and self._waiting:
             self._retire(len(self._waiting), is_checked=False)
 
     def _place(self, operation: Operation) -> int | None:
-        """Add a transaction to the current round, or return the earlier round that it reads."""
+        """Add a transaction to the current round, or return the earlier round that it reads.
+
+        This verifies the assumption under which the earlier rounds were cut off.
+
+        Raises:
+            Unsplittable: the transaction uses a retired key, and also writes or uses a key of
+                another round. Its dependencies could then connect rounds that were checked
+                separately. Malformed transactions and unsupported keys also raise this.
+        """
         invoke, end = operation
-        micros, last_uses = _micros(operation), self._last_uses
+        micros = _micros(operation)
+        last_uses = self._last_uses
         try:
             keys = {key for _, key, _ in micros}
         except (TypeError, ValueError):
             raise Unsplittable(f"event {invoke.index} is not a transaction") from None
         if invoke.key is not None:
             raise Unsplittable("its transactions belong to several databases")
-        self._committed += bool(keys and end and end.type == "ok")
+        if keys and end is not None and end.type == "ok":
+            self._committed += 1
         if not _only_reads(micros) and end is not None and end.type != "fail":
             self._last_write = end.index
         if not last_uses.keys() >= keys:
             for key in keys:
                 self._archive.require_plain(key)
-            parts = {it.part if it else None for it in map(self._archive.retired, keys)}
+            # None stands for the current round.
+            parts = {
+                retired.part if retired else None
+                for retired in map(self._archive.retired, keys)
+            }
             if parts != {None}:
                 if len(parts) > 1 or not _only_reads(micros):
                     raise Unsplittable(f"event {invoke.index} uses a key of an earlier round")
@@ -137,14 +167,30 @@ class RoundCheck(SplitCheck):
         return None
 
     def _round_length(self) -> int:
-        """Return the number of waiting transactions in the first round, or 0 if it has not ended."""
+        """Return the number of waiting transactions in the first round, or 0 if it has not ended.
+
+        The history is cut at the first position that meets four conditions. The verdict depends on
+        the first two:
+
+        1. No waiting transaction after the cut uses a key from before it. Otherwise a dependency
+           could cross the cut. Each side would then miss the cycles through it, and a read could
+           seem to return a value that was never written.
+        2. Every transaction before the cut ended before any other began, including those that are
+           still open. The order of real time and of each client then crosses the cut only forward,
+           so a cycle cannot return across it, except through a late read.
+        3. At least ``LOOKAHEAD`` transactions follow the cut. Near the end of the list, the first
+           condition would hold merely because the next use of a key has not arrived yet. This is
+           a heuristic. If a key is used again after all, ``_place`` detects that.
+        4. The round has at least ``ROUND_MIN`` transactions. Each round costs a separate check and
+           some memory, and each cut is another chance for a later transaction to span two rounds.
+        """
         waiting = self._waiting
         first_open = min((op.index for op in self.sampler.open.values()), default=_NEVER)
         begins = (invoke.index for invoke, _ in reversed(waiting))
         # For each position, the first invocation among the transactions from there on.
         next_begins = list(accumulate(begins, min, initial=first_open))[::-1]
+        # The last position that shares a key with the first ``length`` transactions.
         last_use = 0
-        # The latest transactions cannot end a round, because their keys may still be in use.
         for length, operation in enumerate(waiting[:-LOOKAHEAD], start=1):
             for _, key, _ in _micros(operation):
                 last_use = max(last_use, self._last_uses[key])
@@ -156,18 +202,23 @@ class RoundCheck(SplitCheck):
         return 0
 
     def _retire(self, length: int, *, is_checked: bool) -> None:
-        operations, self._waiting = self._waiting[:length], self._waiting[length:]
-        uses, archive = self._last_uses.items(), self._archive
+        """Move the first ``length`` waiting transactions to the archive, as one round."""
+        archive = self._archive
+        operations = self._waiting[:length]
+        self._waiting = self._waiting[length:]
+        uses = self._last_uses.items()
+        retired_keys = [key for key, last in uses if last < length]
         self._last_uses = {key: last - length for key, last in uses if last >= length}
         result = self._check(operations) if is_checked else Result(verdict=UNKNOWN, summary="")
         values = self._final_values(operations, result)
         part = archive.add_part(STATES[result.verdict])
         archive.add_operations(part, operations)
-        for key in (key for key, last in uses if last < length):
+        for key in retired_keys:
             archive.retire(key, part, [_digest(values[key])] if key in values else [])
         self._note_accesses(operations)
         self._stats[part] = result.stats
-        self._bounds[part] = operations[0][0], max(map(_last_index, operations))
+        first_invoke, _ = operations[0]
+        self._bounds[part] = first_invoke, max(map(_last_index, operations))
         self._acknowledged += sum(
             micro[0] != "r" for _, end in _succeeded(operations) for micro in _steps(end.value)
         )
@@ -178,7 +229,7 @@ class RoundCheck(SplitCheck):
         for part, operation in late:
             by_part[part].append(operation)
         for part, operations in by_part.items():
-            self._history(operations)
+            self._history(operations)  # validates the events of a file
             self._archive.add_operations(part, operations)
             self._note_accesses(operations)
             for invoke, end in _succeeded(operations):
@@ -187,22 +238,27 @@ class RoundCheck(SplitCheck):
                     if retired is None or _digest(value) not in retired.may_hold:
                         self._archive.reopen(part)
                     elif value and invoke.index > (self._final_index or 0):
-                        self._others.note_present(
-                            invoke.node, Write(None, self._bounds[part][0], None)
-                        )
+                        # This final read shows that its node has data as recent as this round.
+                        first_invoke, _ = self._bounds[part]
+                        self._others.note_present(invoke.node, Write(None, first_invoke, None))
 
     def _final_values(self, operations: list[Operation], result: Result) -> Mapping[Any, Any]:
-        """Return values that no write of a valid round follows, so that reading them adds no cycle."""
+        """Return values that no write of a valid round follows, so that reading them adds no cycle.
+
+        A list shows by its elements that it is the last version. A register or a row does not, so
+        its last version is inferred from real time, and only if the round is current. Omitting a
+        key is safe, because a late read of it then reopens the round.
+        """
         if result.verdict != VALID:
             return {}
         if isinstance(self._checkers[self._name], ListAppendChecker):
             return _complete_lists(operations)
         if not self._is_current(result.stats):
             return {}
-        has_rows = isinstance(self._checkers[self._name], PredicateChecker)
-        return _current_values(
-            operations, (_indeterminate if has_rows else _observed_indeterminate)(operations)
-        )
+        if isinstance(self._checkers[self._name], PredicateChecker):
+            # A write can remove a row from a result, although its value is never read.
+            return _current_values(operations, _indeterminate(operations))
+        return _current_values(operations, _observed_indeterminate(operations))
 
     def _is_current(self, stats: Mapping[str, Any]) -> bool:
         """Whether the statistics of a round show that it also satisfies the level in real time."""
@@ -231,12 +287,13 @@ class RoundCheck(SplitCheck):
     def _may_be_stale(self, part: int, operations: list[Operation], result: Result) -> bool:
         """Whether a write of a round may follow one of the reads that joined it."""
         values = self._final_values(operations, result)
-        return any(
-            key not in values or values[key] != value
-            for invoke, end in _succeeded(operations)
-            if invoke.index > self._bounds[part][1]
-            for _, key, value in _steps(end.value)
-        )
+        _, round_end = self._bounds[part]
+        for invoke, end in _succeeded(operations):
+            if invoke.index > round_end:
+                for _, key, value in _steps(end.value):
+                    if key not in values or values[key] != value:
+                        return True
+        return False
 
     def _check_linked(self, stale_rounds: list[int]) -> None:
         """Look for a cycle that spans rounds, first in those that are most likely to have one."""
@@ -263,15 +320,17 @@ class RoundCheck(SplitCheck):
     def _check_durability(self, operations: list[Operation]) -> None:
         self._others.nodes = self.sampler.nodes
         markers = dict(self.sampler.phases)
-        is_own = any(_last_index(each) == self._last_write for each in operations)
-        if "final" in markers and not is_own:  # show the checker when the final reads began
+        has_last_write = self._last_write in map(_last_index, operations)
+        if "final" in markers and not has_last_write:
+            # The checker cannot see that write, so the marker shows when the final reads began.
             markers["final"] = replace(markers["final"], index=self._final_reads_index)
         result = self._checkers[DURABILITY].check(
             self._history(operations, list(markers.values())),
             {OTHER_PARTS: self._others},
             self._budget,
         )
-        self._failed_checks += result.verdict == INVALID
+        if result.verdict == INVALID:
+            self._failed_checks += 1
         self._lagging.update(result.stats.get("lagging", {}))
         self._report(DURABILITY, result, operations)
 
@@ -291,7 +350,8 @@ class RoundCheck(SplitCheck):
             if "missing_writes" in stats:
                 evidence.missing_count = (evidence.missing_count or 0) + stats["missing_writes"]
         evidence.ruled_out |= stronger(self._linked_stats.get("ruled_out", ()))
-        evidence.counts.update(self._linked_stats.get("kinds", {}) if self.has_anomaly else {})
+        if self.has_anomaly:
+            evidence.counts.update(self._linked_stats.get("kinds", {}))
         evidence.proven -= evidence.ruled_out
         evidence.proven -= _SESSION_LEVELS - {self._level}  # they may fail across rounds
         result = result_of(evidence, self._level, self._assumed)
@@ -310,15 +370,14 @@ class RoundCheck(SplitCheck):
     def _durable(self) -> Result:
         read = self._archive.keys_read(self._final_reads_index, "unread")
         nodes = len(self.sampler.nodes)
-        every_node = self._checkers[DURABILITY].durability.every_node
-        unread = (
-            nodes - self._archive.complete_readers(self._final_reads_index)
-            if every_node
-            else None
-        )
+        unread = None
+        if self._checkers[DURABILITY].durability.every_node:
+            unread = nodes - self._archive.complete_readers(self._final_reads_index)
         stats: dict[str, Any] = {"acknowledged": self._acknowledged}
-        stats |= {} if read.problem else {"lost_count": 0}
-        stats |= {"lagging": dict(sorted(self._lagging.items()))} if self._lagging else {}
+        if not read.problem:
+            stats["lost_count"] = 0
+        if self._lagging:
+            stats["lagging"] = dict(sorted(self._lagging.items()))
         return Result(
             verdict=VALID,
             summary=f"none of the {self._acknowledged:,} acknowledged writes was lost",
@@ -329,25 +388,38 @@ class RoundCheck(SplitCheck):
 
 
 def _micros(operation: Operation) -> Any:
+    """Return the steps of a transaction, with their results if it succeeded."""
     invoke, end = operation
     if end is not None and end.type == "ok":
         return _steps(end.value)
-    return _steps(invoke.value or (end and end.value) or ())
+    micros = invoke.value
+    if not micros and end is not None:
+        micros = end.value
+    return _steps(micros or ())
 
 
 def _steps(micros: Any) -> Any:
-    """Return the steps of a row transaction as reads and writes of groups, and others unchanged."""
+    """Return the steps of a row transaction as reads and writes of groups, and others unchanged.
+
+    A row transaction is recognized by its first key, which is a list that starts with the group.
+    """
     try:
         if not micros or type(micros[0][1]) is not list:
             return micros
-        return [
-            ("w", key[0], value)
-            if f != "select"
-            else ("r", key[0], sorted(value or ()) + [key] * (key[1] != "all"))
-            for f, key, value in micros
-        ]
+        steps = []
+        for f, key, value in micros:
+            group = key[0]
+            if f == "select":
+                rows = sorted(value or ())
+                condition = key[1]
+                if condition != "all":  # results are comparable only under the same condition
+                    rows.append(key)
+                steps.append(("r", group, rows))
+            else:
+                steps.append(("w", group, value))
     except (TypeError, ValueError, LookupError):
         raise Unsplittable("it has a malformed transaction") from None
+    return steps
 
 
 def _only_reads(micros: Iterable[Sequence[Any]]) -> bool:
@@ -355,7 +427,8 @@ def _only_reads(micros: Iterable[Sequence[Any]]) -> bool:
 
 
 def _last_index(operation: Operation) -> int:
-    return (operation[1] or operation[0]).index
+    invoke, end = operation
+    return (end or invoke).index
 
 
 def _succeeded(operations: Iterable[Operation]) -> Iterator[tuple[Op, Op]]:
@@ -367,26 +440,36 @@ def _digest(value: Any) -> str:
 
 
 def _indeterminate(operations: list[Operation]) -> list[Any]:
-    return [_micros(it) for it in operations if it[1] is None or it[1].type == "info"]
+    return [
+        _micros((invoke, end))
+        for invoke, end in operations
+        if end is None or end.type == "info"
+    ]
 
 
 def _observed_indeterminate(operations: list[Operation]) -> list[Any]:
     """Return the micro-operations of the indeterminate transactions whose writes were read."""
     unknown = _indeterminate(operations)
+    if not unknown:
+        return []
     read: dict[Any, set[Any]] = {key: set() for micros in unknown for _, key, _ in micros}
-    for _, end in _succeeded(operations) if unknown else ():
+    for _, end in _succeeded(operations):
         for f, key, value in _steps(end.value):
             if f == "r" and key in read:
                 read[key].update(value if isinstance(value, list) else (value,))
     return [
-        it for it in unknown if any(f != "r" and value in read[key] for f, key, value in it)
+        micros
+        for micros in unknown
+        if any(f != "r" and value in read[key] for f, key, value in micros)
     ]
 
 
 def _complete_lists(operations: list[Operation]) -> dict[Any, Any]:
     """Return the lists that a read-only transaction saw with exactly the committed elements."""
     committed = [end.value for _, end in _succeeded(operations)]
-    last_reads = {key: value for it in filter(_only_reads, committed) for _, key, value in it}
+    last_reads = {
+        key: value for micros in filter(_only_reads, committed) for _, key, value in micros
+    }
     elements = defaultdict(set)
     for f, key, value in chain(*committed, *_observed_indeterminate(operations)):
         if f != "r":

@@ -38,10 +38,13 @@ SAMPLE_MAX = 20_000
 _STEPS_MAX: Final = 20_000
 _ERRORS_MAX: Final = 500
 _GAP_NS: Final = 100_000_000
-_NEAR_EVENTS, _NEAR_ON_KEY = 200, 5_000
-"""The distance from an anomaly's events within which all operations, or its key's, are kept."""
+_NEAR_EVENTS: Final = 200
+"""The distance from an anomaly's events within which all operations are kept."""
+_NEAR_ON_KEY: Final = 5_000
+"""The distance within which the operations on an anomaly's key are kept."""
 _EVIDENCE_MAX: Final = 50_000
-_GOLDEN, _RANKS = 0x9E3779B1, 1 << 32
+_RANKS: Final = 1 << 32
+_GOLDEN: Final = 0x9E3779B1
 """Multiples of the golden ratio spread a sample evenly, even over a periodic workload."""
 
 
@@ -72,21 +75,24 @@ class Sampler:
         self._concurrency = concurrency
         self._kept: dict[int, Op] = {}
         self._nemesis_indexes: list[int] = []
-        self._phase, self._has_fault, self._has_write = "", False, False
+        self._phase = ""
+        self._has_fault = False
+        self._has_write = False
         self._counts: dict[tuple[Any, ...], int] = {}
         self._errors: set[str] = set()
         self._completions: dict[tuple[int, str], int] = defaultdict(int)
         self._step_ns = 1_000_000
         self._successes: dict[str | None, _Successes] = {}
         self._sample: list[tuple[int, Op, Op | None]] = []
-        self._rank, self._weight = 0, 1
+        self._rank = 0
+        self._weight = 1
         self._undecodable = self._evidence = 0
         self._latest: list[Operation] = []
 
     @property
     def nodes(self) -> list[str | None]:
         """The nodes that clients have used."""
-        return list(dict.fromkeys(signature[1] for signature in self._counts))
+        return list(dict.fromkeys(node for _, node, *_ in self._counts))
 
     @property
     def nemesis_events(self) -> list[Op]:
@@ -95,7 +101,8 @@ class Sampler:
     def add(self, ops: Iterable[Op]) -> list[Operation]:
         """Add the next events, and return the workload's operations that they complete."""
         operations: list[Operation] = []
-        invocations, count = self.open, self._count
+        invocations = self.open
+        count = self._count
         for op in ops:
             process = op.process
             if process < 0:
@@ -113,13 +120,15 @@ class Sampler:
                     self._keep(invoke, op)
                 else:
                     operations.append((invoke, op))
-        self._latest = operations[-1:] or self._latest
+        if operations:
+            self._latest = [operations[-1]]
         self._shrink()
         return operations
 
     def end(self) -> list[Operation]:
         """Return the operations that never completed."""
-        invocations, self.open = self.open.values(), {}
+        invocations = self.open.values()
+        self.open = {}
         for invoke in invocations:
             self._count(invoke, None)
             self._keep(invoke)
@@ -136,17 +145,22 @@ class Sampler:
             self.phases[self._phase] = op
 
     def _count(self, invoke: Op, end: Op | None) -> None:
-        node, outcome, error, is_overdue = invoke.node, "info", "", False
+        node = invoke.node
+        outcome = "info"
+        error = ""
+        is_overdue = False
         if end is not None:
             outcome = end.type
             self._completions[end.time_ns - end.time_ns % self._step_ns, outcome] += 1
             if outcome == "ok":
                 self._add_success(invoke, end)
             if end.error:
-                error, is_overdue = self._code(end.error), end.error == OVERDUE
+                error = self._code(end.error)
+                is_overdue = end.error == OVERDUE
             if end.ext and self._undecodable < LISTED_MAX and undecodable(end) is not None:
                 self._undecodable += 1
                 self._keep(invoke, end)
+        # The fields of ``Category`` come first. The others only select more operations to keep.
         signature = (
             self._phase, node, invoke.f, outcome, error,
             invoke.process % self._concurrency, self._has_fault, node in self._successes, is_overdue,
@@ -162,27 +176,28 @@ class Sampler:
 
     def _code(self, error: str) -> str:
         """Return an error's code. That of a failed connection includes the cause."""
-        code = ":".join(error.split(":", 2)[: 2 if error.startswith("no-client:") else 1])
+        field_count = 2 if error.startswith("no-client:") else 1
+        code = ":".join(error.split(":", 2)[:field_count])
         if code not in self._errors and len(self._errors) >= _ERRORS_MAX:
             return code if code.replace("-", "").isalpha() else "other errors"
         self._errors.add(code)
         return code
 
     def _add_success(self, invoke: Op, end: Op) -> None:
-        own = self._successes.get(invoke.node)
-        if own is None:
-            own = self._successes[invoke.node] = _Successes(invoke, end)
-        last_ns = own.last[1].time_ns
+        successes = self._successes.get(invoke.node)
+        if successes is None:
+            successes = self._successes[invoke.node] = _Successes(invoke, end)
+        last_ns = successes.last[1].time_ns
         if end.time_ns // _GAP_NS != last_ns // _GAP_NS:
             if end.time_ns - last_ns > _GAP_NS:
-                own.add(*own.last)
-            own.add(invoke, end)
-        own.last = invoke, end
-        if own.nemesis_events < len(self._nemesis_indexes):
+                successes.add(*successes.last)
+            successes.add(invoke, end)
+        successes.last = invoke, end
+        if successes.nemesis_events < len(self._nemesis_indexes):
             nemesis_events = bisect(self._nemesis_indexes, invoke.index)
-            if nemesis_events > own.nemesis_events:
-                own.nemesis_events = nemesis_events
-                own.add(invoke, end)
+            if nemesis_events > successes.nemesis_events:
+                successes.nemesis_events = nemesis_events
+                successes.add(invoke, end)
                 self._keep(invoke, end)
         if not self._has_write and is_write(end):
             self._has_write = True
@@ -191,10 +206,15 @@ class Sampler:
     def _shrink(self) -> None:
         while len(self._sample) > SAMPLE_MAX:
             self._weight *= 2
-            self._sample = [row for row in self._sample if row[0] * self._weight < _RANKS]
+            self._sample = [
+                (rank, invoke, end)
+                for rank, invoke, end in self._sample
+                if rank * self._weight < _RANKS
+            ]
         while len(self._completions) > _STEPS_MAX:
             self._step_ns *= 10
-            fine, self._completions = self._completions, defaultdict(int)
+            fine = self._completions
+            self._completions = defaultdict(int)
             for (time_ns, outcome), count in fine.items():
                 self._completions[time_ns - time_ns % self._step_ns, outcome] += count
 
@@ -205,34 +225,34 @@ class Sampler:
         self, operations: Iterable[Operation], anomalies: Sequence[Anomaly]
     ) -> None:
         """Keep the operations of the anomalies, and those around the first ones."""
+        if not anomalies:
+            return
         named = {index for anomaly in anomalies for index in anomaly.ops}
         first = anomalies[:LISTED_MAX]
         centers = sorted(index for anomaly in first for index in anomaly.ops)
         keys = [anomaly.key for anomaly in first if anomaly.key is not None]
-        for invoke, end in operations if anomalies else ():
+        for invoke, end in operations:
             reach = _NEAR_ON_KEY if invoke.key in keys else _NEAR_EVENTS
             last = (end or invoke).index
             is_near = bisect_left(centers, invoke.index - reach) < bisect(centers, last + reach)
-            if (
-                invoke.index in named
-                or last in named
-                or (is_near and self._evidence < _EVIDENCE_MAX)
-            ):
+            is_named = invoke.index in named or last in named
+            if is_named or (is_near and self._evidence < _EVIDENCE_MAX):
                 self._evidence += 1
                 self._keep(invoke, end)
 
     def excerpt(self) -> Excerpt:
-        self._keep(*events_of([*self._latest, *(row[1:] for row in self._sample)]))
-        for own in self._successes.values():
-            own.add(*own.last)
-            self._keep(*own.last)
+        sampled = [(invoke, end) for _, invoke, end in self._sample]
+        self._keep(*events_of(self._latest + sampled))
+        for successes in self._successes.values():
+            successes.add(*successes.last)
+            self._keep(*successes.last)
         counts: Counter[Category] = Counter()
         for signature, count in self._counts.items():
             counts[Category(*signature[: len(Category._fields)])] += count
         overview = Overview(
             counts=counts,
             completions=self._completions,
-            successes={node: own.times for node, own in self._successes.items()},
+            successes={node: successes.times for node, successes in self._successes.items()},
             sampled=frozenset(invoke.index for _, invoke, _ in self._sample),
             weight=self._weight,
         )

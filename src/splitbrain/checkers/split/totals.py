@@ -1,4 +1,8 @@
-"""Adds up the statistics and observations that one checker returns for the parts of a history."""
+"""Adds up the statistics and observations that one checker returns for the parts of a history.
+
+A part with nothing to observe does not make the history vacuous, because other parts may have enough.
+The other shortfalls are combined, so that splitting does not hide a gap such as an unread key.
+"""
 
 from __future__ import annotations
 
@@ -48,16 +52,15 @@ class Totals:
             self._example = replace(result)
         for entry in result.observations:
             if _ONE_KEY.match(entry.problem):
-                self._by_key = [*self._by_key, entry][:_NOTES_MAX]
+                if len(self._by_key) < _NOTES_MAX:
+                    self._by_key.append(entry)
             elif entry.reason != "vacuous":
                 name = entry.subject, entry.reason
                 earlier = self._observations.get(name)
                 self._observations[name] = _combined(earlier, entry) if earlier else entry
         if result.verdict == VALID:
-            headline, is_lawful = (
-                result.summary.partition(";")[0],
-                bool(result.stats.get("lawful")),
-            )
+            headline = result.summary.partition(";")[0]
+            is_lawful = bool(result.stats.get("lawful"))
             if self._headlines.setdefault(is_lawful, headline) != headline:
                 self._headlines[is_lawful] = ""
 
@@ -81,12 +84,12 @@ class Totals:
 
 def _combined(first: Observation, second: Observation) -> Observation:
     """Add counts of keys or elements. All parts count the same nodes, so their worst count stays."""
-    worse = max(first, second, key=lambda it: it.expected - it.observed)
-    if worse.subject.startswith("nodes") or (
-        worse.problem and not _COUNTS.match(worse.problem)
-    ):
+    worse = max(first, second, key=lambda entry: entry.expected - entry.observed)
+    has_other_wording = worse.problem and not _COUNTS.match(worse.problem)
+    if worse.subject.startswith("nodes") or has_other_wording:
         return worse
-    expected, observed = first.expected + second.expected, first.observed + second.observed
+    expected = first.expected + second.expected
+    observed = first.observed + second.observed
     problem = _COUNTS.sub(f"{expected - observed:,} of {expected:,} ", worse.problem)
     return replace(worse, expected=expected, observed=observed, problem=problem)
 

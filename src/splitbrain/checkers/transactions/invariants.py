@@ -246,7 +246,9 @@ class Inspection:
 
     def _events(self, name: str, indexes: Iterable[int]) -> Iterator[Step]:
         """Yield a line of evidence for each event that matters to an invariant."""
-        for index in sorted(set(indexes)) if self._history else ():
+        if not self._history:
+            return
+        for index in sorted(set(indexes)):
             op, txn = self._history.at(index), self._by_event.get(index)
             process = f"process {op.process}"
             if op.f == "dump":
@@ -502,7 +504,9 @@ class Inspection:
         for txn in self.transactions:
             at = txn.foot.read_ts
             plain_reads = [step for _, step in txn.outside_reads() if step.kind == "get"]
-            for step in plain_reads if txn.foot.isolation != "read-committed" else ():
+            if txn.foot.isolation == "read-committed":
+                continue
+            for step in plain_reads:
                 if not step.commit_ts or step.commit_ts < safe_points.get(step.key, 0):
                     continue
                 self.checked["I6"] += 1

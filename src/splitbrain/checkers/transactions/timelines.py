@@ -210,7 +210,9 @@ class Timelines:
         commits = {record.start_ts: record.commit_ts for record in records}
         for start_ts, locks in self.locks.items():
             commit_ts = commits.get(start_ts) or _async_commit_ts(locks)
-            for lock in locks.values() if commit_ts else ():
+            if not commit_ts:
+                continue
+            for lock in locks.values():
                 if lock.kind in ("put", "delete", "lock"):
                     yield WriteRecord(lock.key, commit_ts, start_ts, lock.kind, lock.value)
 

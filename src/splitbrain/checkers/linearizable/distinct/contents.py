@@ -222,7 +222,9 @@ def explain_unknown_takes(contradiction: Contradictory, contents: Contents) -> C
     begun_count = len(contents.unknown_takes[:earlier_puts])
     if not begun_count:
         return contradiction
-    takes_text = f"{begun_count} {contents.unknown_takes[0].invoke.f}" + "s" * (begun_count > 1)
+    takes_text = f"{begun_count} {contents.unknown_takes[0].invoke.f}"
+    if begun_count > 1:
+        takes_text += "s"
     text = (
         f"{contradiction.reason}; {takes_text} with an unknown outcome had begun, but that "
         "only accounts for other missing elements"

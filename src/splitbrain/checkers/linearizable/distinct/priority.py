@@ -71,7 +71,8 @@ class _Blocked:
         first, last = bisect_left(self._stops, start), bisect_right(self._starts, stop)
         if first < last:
             start, stop = min(start, self._starts[first]), max(stop, self._stops[last - 1])
-        self._starts[first:last], self._stops[first:last] = [start], [stop]
+        self._starts[first:last] = [start]
+        self._stops[first:last] = [stop]
 
 
 def priority_order(calls: Calls) -> list[Call] | None:
@@ -138,11 +139,11 @@ def _blocked_removals(
     for put in sorted(puts, key=_priority, reverse=True):
         while ascending and ascending[-1].priority > _priority(put):
             removal = ascending.pop()
-            later = bisect_left(urgent, removal.point, key=lambda each: each.point)
+            later = bisect_left(urgent, removal.point, key=lambda other: other.point)
             if later == len(urgent) or urgent[later].deadline > removal.deadline:
-                first = bisect_left(urgent, removal.deadline, key=lambda each: each.deadline)
+                first = bisect_left(urgent, removal.deadline, key=lambda other: other.deadline)
                 urgent[first:later] = [removal]
-        position = bisect_left(urgent, put.end, key=lambda each: each.point)
+        position = bisect_left(urgent, put.end, key=lambda other: other.point)
         if position < len(urgent):
             blocked[put.number] = put, urgent[position]
     return blocked
@@ -161,9 +162,12 @@ def _assign(blocked: dict[int, tuple[Call, _Removal]], takes: Calls) -> list[_Re
 
 def _calls_in_order(removals: Sequence[_Removal], staying: Calls) -> list[Call]:
     """Order the calls.  At one point, dequeues come by priority, and then the other enqueues."""
+    # The sort key is the point, whether the call is one of those other enqueues, the priority, a
+    # call's number, and 0 for an enqueue or 1 for the dequeue that directly follows it.
     places = [((put.end - 1, True, 0.0, put.number, 0), put) for put in staying]
     for removal in removals:
-        put, place = removal.put, (removal.point, False, removal.priority, removal.take.number)
+        put = removal.put
+        place = (removal.point, False, removal.priority, removal.take.number)
         places.append(((*place, 1), removal.take))
         if put is not None and put.end > removal.point:
             places.append(((*place, 0), put))

@@ -258,7 +258,9 @@ class _Search:
             if other & values
         ]
         names = [show(value) for value in repeated if value in values]
-        listed = ", ".join(names[:NAMED_MAX]) + ", ..." * (len(names) > NAMED_MAX)
+        listed = ", ".join(names[:NAMED_MAX])
+        if len(names) > NAMED_MAX:
+            listed += ", ..."
         return Contradictory(
             f"{causes[0].reason}; {listed} {'was' if len(names) == 1 else 'were'} inserted "
             "more than once, but no other choice among the copies works either",

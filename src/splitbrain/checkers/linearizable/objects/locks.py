@@ -468,14 +468,15 @@ def require_known_entries(invoke: Op, end: Op, model: str) -> None:
     """
     requested = invoke.value if isinstance(invoke.value, dict) else ()
     for op in (invoke, end):
-        for name in op.value if isinstance(op.value, dict) else ():
-            if name not in FIELDS and name not in requested:
-                raise unusable(
-                    op,
-                    model,
-                    f"this field is not supported. The supported fields are {', '.join(FIELDS)}",
-                    name,
-                )
+        if isinstance(op.value, dict):
+            for name in op.value:
+                if name not in FIELDS and name not in requested:
+                    raise unusable(
+                        op,
+                        model,
+                        f"this field is not supported. The supported fields are {', '.join(FIELDS)}",
+                        name,
+                    )
         if freeze(entry(op, "owner")) not in (None, _stated_owner(op)):
             raise unusable(
                 op,

@@ -50,7 +50,8 @@ def check_sums(
 
 
 def _outcomes(calls: Calls, problem: Problem, limits: Limits) -> Iterator[Outcome]:
-    search, beam = Search(problem), Beam(problem)
+    search = Search(problem)
+    beam = Beam(problem)
     patience = STUCK_STEPS + len(calls) // 4
     steps = 0
     for steps, refuted in enumerate(_steps(search, beam, patience), start=1):
@@ -76,7 +77,9 @@ def _outcomes(calls: Calls, problem: Problem, limits: Limits) -> Iterator[Outcom
 
 def _steps(search: Search, beam: Beam, first_patience: int) -> Iterator[Observation | None]:
     """Yield None for each step, and then the observation that fits nowhere, if there is one."""
-    farthest, idle_steps, patience = 0, 0, first_patience
+    farthest = 0
+    idle_steps = 0
+    patience = first_patience
     beam_steps = iter(()) if search.problem.direction() else beam.steps()
     yield from _until_stuck(beam, beam_steps, patience)
     if beam.order is not None:
@@ -85,32 +88,38 @@ def _steps(search: Search, beam: Beam, first_patience: int) -> Iterator[Observat
         yield None
         idle_steps += 1
         if search.farthest > farthest:
-            farthest, idle_steps, patience = search.farthest, 0, first_patience
+            farthest = search.farthest
+            idle_steps = 0
+            patience = first_patience
         elif idle_steps > patience:
             yield from islice(_window_steps(search), patience)
             yield from _until_stuck(beam, beam_steps, patience)
             if beam.order is not None:
                 return
-            idle_steps, patience = 0, 2 * patience
+            idle_steps = 0
+            patience *= 2
     if search.order is None:
         yield search.misfit()
 
 
 def _until_stuck(beam: Beam, steps: Iterator[None], patience: int) -> Iterator[None]:
     """Continue the beam search until it has made no progress for ``patience`` steps."""
-    farthest, idle_steps = beam.farthest, 0
+    farthest = beam.farthest
+    idle_steps = 0
     for _ in steps:
         yield None
         idle_steps += 1
         if beam.farthest > farthest:
-            farthest, idle_steps = beam.farthest, 0
+            farthest = beam.farthest
+            idle_steps = 0
         elif idle_steps > patience:
             return
 
 
 def _window_steps(search: Search) -> Iterator[Observation | None]:
     """Search ever larger windows around the point at which the search is stuck."""
-    problem, size = search.problem, WINDOW_MIN
+    problem = search.problem
+    size = WINDOW_MIN
     while size < len(problem.observations):
         window = Search(problem.window(search.misfit(), size), is_relaxed=True)
         yield from window.steps()
@@ -123,7 +132,9 @@ def _window_steps(search: Search) -> Iterator[Observation | None]:
 def _unexplained(calls: Calls, misfit: Observation, steps: int) -> Outcome:
     """Describe a violation that only the search found, with the calls that ended just before it."""
     call = misfit.call
-    earlier = sorted((other for other in calls if other.end < call.end), key=lambda c: c.end)
+    earlier = sorted(
+        (other for other in calls if other.end < call.end), key=lambda other: other.end
+    )
     reason = f"{misfit.text()}, but no order of the adds explains both this result and those around it"
     return _invalid(reason, (*earlier[-_NEIGHBORS_SHOWN:], call), explored=steps)
 

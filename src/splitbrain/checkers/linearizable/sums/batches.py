@@ -48,7 +48,9 @@ def subsets(
     while stack:
         chosen, total, stop, crashed_left = stack.pop()
         yield chosen if low <= total <= high else None
-        for position in reversed(range(stop if crashed_left else min(stop, with_completed))):
+        if not crashed_left:
+            stop = min(stop, with_completed)
+        for position in reversed(range(stop)):
             if not can_fit(total, position + 1, crashed_left):
                 break
             amount, adds, completed = groups[position]

@@ -82,7 +82,9 @@ class Beam:
         self._index_calls()
         start = _Prefix(self.problem.initial, 0, [], 0, None)
         levels = deque([[self._settled(start, [])]], maxlen=_LEVELS_KEPT)
-        depth, width, stuck_at = 0, _WIDTH_MIN, 0
+        depth = 0
+        width = _WIDTH_MIN
+        stuck_at = 0
         while width <= _WIDTH_MAX:
             successors: dict[tuple[object, ...], _Prefix] = {}
             for prefix in levels[-1][:width]:
@@ -90,8 +92,10 @@ class Beam:
                 if not prefix.waiting or prefix.waiting[0].end == OPEN:
                     self.order = self._order_of(prefix.trail)
                     return
-                for each in self._successors(prefix):
-                    successors.setdefault((each.total, each.begun, *each.waiting), each)
+                for successor in self._successors(prefix):
+                    successors.setdefault(
+                        (successor.total, successor.begun, *successor.waiting), successor
+                    )
             if successors:
                 levels.append(_ranked(successors.values())[:_WIDTH_MAX])
                 depth += 1
@@ -99,7 +103,8 @@ class Beam:
                 if depth > stuck_at + 2 * _RETREAT:
                     width = _WIDTH_MIN
             else:
-                stuck_at, width = self.farthest, 2 * width
+                stuck_at = self.farthest
+                width *= 2
                 obstacle = levels[-1][0].waiting[0].position
                 self._rewards[obstacle] += width
                 since_obstacle = sum(level[0].begun > obstacle for level in levels)
@@ -113,8 +118,8 @@ class Beam:
             (add.call, add.amount, None) for add in self.problem.adds
         ]
         entries += [
-            (seen.call, seen.after - seen.before, seen.before)
-            for seen in self.problem.observations
+            (observation.call, observation.after - observation.before, observation.before)
+            for observation in self.problem.observations
         ]
         for call, amount, before in sorted(entries, key=lambda entry: entry[0].begin):
             self._rows.append(_Row(call.end, len(self._calls), amount, before))
@@ -145,7 +150,8 @@ class Beam:
 
     def _settled(self, prefix: _Prefix, placed: list[int]) -> _Prefix:
         """Follow the newly placed calls with every call that fits and leaves the sum as it is."""
-        total, begun = prefix.total, prefix.begun
+        total = prefix.total
+        begun = prefix.begun
         waiting: list[_Row] = []
         for row in prefix.waiting:
             if row.before == total and not row.amount:
@@ -174,7 +180,7 @@ def _ranked(prefixes: Iterable[_Prefix]) -> list[_Prefix]:
     """Return the best prefix of each sum, then the second best of each, and so on."""
     counts: Counter[int] = Counter()
     ranks: list[tuple[int, int, _Prefix]] = []
-    for prefix in sorted(prefixes, key=lambda each: (-each.score, -each.begun)):
+    for prefix in sorted(prefixes, key=lambda prefix: (-prefix.score, -prefix.begun)):
         counts[prefix.total] += 1
         ranks.append((counts[prefix.total], len(ranks), prefix))
     return [prefix for _, _, prefix in sorted(ranks)]

@@ -40,7 +40,8 @@ class Totals:
 
 def out_of_bounds(problem: Problem) -> Violation | None:
     """Return the violation of the first observation to end that has one."""
-    adds, direction = problem.changes(), problem.direction()
+    adds = problem.changes()
+    direction = problem.direction()
     rises_begun = Totals((add.begin, add.amount) for add in adds if add.amount > 0)
     rises_ended = Totals((add.end, add.amount) for add in adds if add.amount > 0)
     falls_begun = Totals((add.begin, add.amount) for add in adds if add.amount < 0)
@@ -48,28 +49,28 @@ def out_of_bounds(problem: Problem) -> Violation | None:
     completed = [add for add in adds if add.end != OPEN]
     begun = Totals((add.begin, direction * add.amount) for add in completed)
     ended = Totals((add.end, direction * add.amount) for add in completed)
-    sums, surpluses = _Records(), _Records()
-    for seen in sorted(problem.observations, key=attrgetter("end")):
-        amount = seen.after - seen.before
-        least = problem.initial + rises_ended.before(seen.begin) + falls_begun.before(seen.end)
-        most = problem.initial + rises_begun.before(seen.end) + falls_ended.before(seen.begin)
+    sums = _Records()
+    surpluses = _Records()
+    for observation in sorted(problem.observations, key=attrgetter("end")):
+        amount = observation.after - observation.before
+        begin, end = observation.begin, observation.end
+        least = problem.initial + rises_ended.before(begin) + falls_begun.before(end)
+        most = problem.initial + rises_begun.before(end) + falls_ended.before(begin)
         least += max(amount, 0)  # an add includes itself
         most += min(amount, 0)
-        if not least <= seen.after <= most:
-            return _outside(seen, least, most, adds)
+        if not least <= observation.after <= most:
+            return _outside(observation, least, most, adds)
         if not direction:
             continue
-        earlier = sums.above(direction * seen.before, seen.begin)
+        earlier = sums.above(direction * observation.before, begin)
         if earlier is not None:
-            return _too_close(earlier, seen, 0, direction)
-        earlier = surpluses.above(
-            direction * seen.before - ended.before(seen.begin), seen.begin
-        )
+            return _too_close(earlier, observation, 0, direction)
+        earlier = surpluses.above(direction * observation.before - ended.before(begin), begin)
         if earlier is not None:
-            between = ended.before(seen.begin) - begun.before(earlier.end)
-            return _too_close(earlier, seen, between, direction)
-        sums.add(direction * seen.after, seen)
-        surpluses.add(direction * seen.after - begun.before(seen.end), seen)
+            between = ended.before(begin) - begun.before(earlier.end)
+            return _too_close(earlier, observation, between, direction)
+        sums.add(direction * observation.after, observation)
+        surpluses.add(direction * observation.after - begun.before(end), observation)
     return None
 
 
@@ -80,27 +81,30 @@ class _Records:
         self._ends: list[int] = []
         self._records: list[tuple[int, Observation]] = []
 
-    def add(self, score: int, seen: Observation) -> None:
+    def add(self, score: int, observation: Observation) -> None:
         if not self._records or score > self._records[-1][0]:
-            self._ends.append(seen.end)
-            self._records.append((score, seen))
+            self._ends.append(observation.end)
+            self._records.append((score, observation))
 
     def above(self, score: int, event: int) -> Observation | None:
         """Return an observation with a higher score that ended before the event."""
         position = bisect_left(self._ends, event)
-        if position and self._records[position - 1][0] > score:
-            return self._records[position - 1][1]
-        return None
+        if position == 0:
+            return None
+        best_score, observation = self._records[position - 1]
+        return observation if best_score > score else None
 
 
-def _outside(seen: Observation, least: int, most: int, adds: list[Add]) -> Violation:
+def _outside(observation: Observation, least: int, most: int, adds: list[Add]) -> Violation:
     possible = f"{least}" if least == most else f"between {least} and {most}"
     reason = (
-        f"{seen.text()}, but the sum could only be {possible}, given the adds that completed "
+        f"{observation.text()}, but the sum could only be {possible}, given the adds that completed "
         "before this operation or overlapped it"
     )
-    earlier = sorted((add for add in adds if add.end < seen.begin), key=attrgetter("end"))
-    return reason, (*(add.call for add in earlier[-_ADDS_SHOWN:]), seen.call)
+    earlier = sorted(
+        (add for add in adds if add.end < observation.begin), key=attrgetter("end")
+    )
+    return reason, (*(add.call for add in earlier[-_ADDS_SHOWN:]), observation.call)
 
 
 def _too_close(

@@ -52,7 +52,9 @@ class Problem(msgspec.Struct, frozen=True):
     def changes(self) -> list[Add]:
         """Return all adds, including those that returned the sum."""
         return self.adds + [
-            each.as_add() for each in self.observations if each.before != each.after
+            observation.as_add()
+            for observation in self.observations
+            if observation.before != observation.after
         ]
 
     def direction(self) -> int:
@@ -72,8 +74,12 @@ class Problem(msgspec.Struct, frozen=True):
         start, stop = max(0, position - size), position + size + 1
         kept = self.observations[start:stop]
         others = (*self.observations[:start], *self.observations[stop:])
-        adds = self.adds + [each.as_add() for each in others if each.before != each.after]
-        begin, end = kept[0].begin, max(each.end for each in kept)
+        adds = self.adds + [
+            observation.as_add()
+            for observation in others
+            if observation.before != observation.after
+        ]
+        begin, end = kept[0].begin, max(observation.end for observation in kept)
         initial = self.initial + sum(add.amount for add in adds if add.end < begin)
         overlapping = [add for add in adds if add.end > begin and add.begin < end]
         return Problem(initial, kept, sorted(overlapping, key=attrgetter("begin")))

@@ -84,12 +84,13 @@ class Search:
     """
 
     def __init__(self, problem: Problem, *, is_relaxed: bool = False) -> None:
-        self.problem, self._is_relaxed = problem, is_relaxed
+        self.problem = problem
+        self._is_relaxed = is_relaxed
         self.order: list[Call] | None = None
         self._direction = problem.direction()
         self._observations = problem.observations
-        self._observation_begins = [seen.begin for seen in problem.observations]
-        ends = reversed([seen.end for seen in problem.observations])
+        self._observation_begins = [observation.begin for observation in problem.observations]
+        ends = reversed([observation.end for observation in problem.observations])
         self._first_ends = list(accumulate(ends, min, initial=OPEN))[::-1]
         self._adds = adds = sorted(problem.adds, key=attrgetter("end"))
         self._first_crashed = bisect_left(adds, OPEN, key=attrgetter("end"))
@@ -162,16 +163,19 @@ class Search:
         unused = bisect_left(self._crashed_begins, node.horizon) - node.used.bit_count()
         if not unused or not self._direction:
             return unused
-        seen = self._observations[self._candidates(node)[0]]
-        return min(unused, self._room(node), self._direction * (seen.before - node.total))
+        observation = self._observations[self._candidates(node)[0]]
+        return min(
+            unused, self._room(node), self._direction * (observation.before - node.total)
+        )
 
     @cached_property
     def _slacks(self) -> list[int]:
         """For each observation, the most that crashed adds can have contributed to its sum."""
         ended = Totals((add.end, add.amount) for add in self.problem.changes())
         return [
-            self._direction * (seen.before - self.problem.initial - ended.before(seen.begin))
-            for seen in self._observations
+            self._direction
+            * (observation.before - self.problem.initial - ended.before(observation.begin))
+            for observation in self._observations
         ]
 
     def _room(self, node: _Node) -> float:
@@ -185,21 +189,25 @@ class Search:
 
     def _candidates(self, node: _Node) -> list[int]:
         """Return the observations that may come next, best first."""
-        observations, direction = self._observations, self._direction
+        observations = self._observations
+        direction = self._direction
         if not direction:
             return sorted(node.waiting, key=lambda number: observations[number].end)
 
         def rank(number: int) -> tuple[int, int]:
-            seen = observations[number]
-            return direction * seen.before, direction * seen.after
+            observation = observations[number]
+            return direction * observation.before, direction * observation.after
 
         return [min(node.waiting, key=rank)]
 
     def _successors(self, node: _Node, crashed_max: int) -> _Successors:
         first_end = self._adds[node.pending[0]].end if node.pending else OPEN
         for number in node.waiting:
-            seen = self._observations[number]
-            if seen.before == seen.after == node.total and seen.begin < first_end:
+            observation = self._observations[number]
+            if (
+                observation.before == observation.after == node.total
+                and observation.begin < first_end
+            ):
                 yield self._place(node, (), number)
                 return
         for number in self._candidates(node):
@@ -211,13 +219,13 @@ class Search:
         yield None
 
     def _batches(
-        self, node: _Node, seen: Observation, crashed_max: int
+        self, node: _Node, observation: Observation, crashed_max: int
     ) -> Iterator[tuple[int, ...] | None]:
         pending = [self._adds[add] for add in node.pending]
         sums = list(accumulate([add.amount for add in pending], initial=node.total))
-        required = bisect_left(pending, seen.begin, key=attrgetter("end"))
+        required = bisect_left(pending, observation.begin, key=attrgetter("end"))
         for prefix in range(len(pending), required - 1, -1):
-            low = high = seen.before - sums[prefix]
+            low = high = observation.before - sums[prefix]
             if self._direction * low < 0:
                 continue
             omitted = pending[prefix] if prefix < len(pending) else None
@@ -239,10 +247,11 @@ class Search:
             if adds[add].begin < limit:
                 completed.setdefault(adds[add].amount, []).append(add)
         crashed: dict[int, list[int]] = {}
-        for bit in range(bisect_left(self._crashed_begins, limit) if crashed_max else 0):
-            if not node.used >> bit & 1:
-                add = self._first_crashed + bit
-                crashed.setdefault(adds[add].amount, []).append(add)
+        if crashed_max:
+            for bit in range(bisect_left(self._crashed_begins, limit)):
+                if not (node.used >> bit) & 1:
+                    add = self._first_crashed + bit
+                    crashed.setdefault(adds[add].amount, []).append(add)
         if prefix < len(node.pending):
             omitted_amount = adds[node.pending[prefix]].amount
             completed.pop(omitted_amount, None)
@@ -255,11 +264,12 @@ class Search:
         return groups + [Equals(amount, crashed[amount], 0) for amount in reversed(crashed)]
 
     def _place(self, node: _Node, batch: tuple[int, ...], number: int) -> _Node:
-        seen, position = self._observations[number], node.waiting.index(number)
+        observation = self._observations[number]
+        position = node.waiting.index(number)
         successor = replace(
             node,
             placed=node.placed + 1,
-            total=seen.after,
+            total=observation.after,
             waiting=node.waiting[:position] + node.waiting[position + 1 :],
             parent=node,
             batch=batch,
@@ -274,7 +284,7 @@ class Search:
                     successor.crashed_total += self._adds[add].amount
                     successor.penalty = node.penalty + self._penalty(node)
                     successor.crashed_at = successor.placed
-        if seen.end == node.horizon:
+        if observation.end == node.horizon:
             self._move_horizon(successor)
         return successor
 
@@ -303,7 +313,7 @@ def _is_new(node: _Node, visited: dict[tuple[object, ...], list[int]]) -> bool:
     """Record a node, unless a visited one is at least as good."""
     others = visited.setdefault((node.placed, node.total, node.waiting, node.pending), [])
     for used in others:
-        if used | node.used == node.used:
+        if used | node.used == node.used:  # it used a subset of this node's crashed adds
             return False
     others.append(node.used)
     return True
