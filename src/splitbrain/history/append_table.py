@@ -120,7 +120,8 @@ class _File:
         if "ok" in [event.type for event in events if event.error is not None]:
             raise Irregular
         self.starts.append(self.starts[-1] + len(events))
-        micros, keys = [micro for event in events for micro in event.value], self.keys
+        micros = [micro for event in events for micro in event.value]
+        keys = self.keys
         values = [micro.value for micro in micros]
         columns = {
             "index": indexes,
@@ -174,22 +175,32 @@ class AppendTable(TableHistory):
         super().__init__(_events(file), partner, int((kind == _INVOKE).sum()), file.notable)
 
         invoke = np.flatnonzero((kind == _INVOKE) & is_txn)
-        last = np.maximum(invoke, partner[invoke])
-        is_ok, is_failed = kind[last] == _OK, kind[last] == _FAIL
-        self.invoke, self.failed = invoke[~is_failed], invoke[is_failed]
-        self.process, self.end = process[self.invoke], np.where(is_ok, last, -1)[~is_failed]
+        last = np.maximum(invoke, partner[invoke])  # the invocation, if it has no completion
+        is_ok = kind[last] == _OK
+        is_failed = kind[last] == _FAIL
+        self.invoke = invoke[~is_failed]
+        self.failed = invoke[is_failed]
+        self.process = process[self.invoke]
+        self.end = np.where(is_ok, last, -1)[~is_failed]
 
-        is_write, value = length < 0, length.copy()
-        value[is_write], length[is_write] = file.column("appended"), 0
+        is_write = length < 0
+        value = length.copy()
+        value[is_write] = file.column("appended")
+        length[is_write] = 0
+
+        # Each micro-operation has a row in the invocation, and one in the transaction's last event.
+        # They must agree in everything but the result of a read.
         require(size[invoke] == size[last])
-        ends, size = np.cumsum(size), size[invoke]
-        asked = np.arange(size.sum()) + (ends[invoke] - np.cumsum(size)).repeat(size)
-        done = asked + (ends[last] - ends[invoke]).repeat(size)
-        for column in (key, is_write, value * is_write):
-            require(column[asked] == column[done])
-        txn = np.where(is_failed, -1 - np.cumsum(is_failed), np.cumsum(~is_failed) - 1).repeat(
-            size
-        )
+        ends = np.cumsum(size)
+        size = size[invoke]
+        requested = np.arange(size.sum()) + (ends[invoke] - np.cumsum(size)).repeat(size)
+        done = requested + (ends[last] - ends[invoke]).repeat(size)
+        for column in (key, is_write, np.where(is_write, value, 0)):
+            require(column[requested] == column[done])
+
+        # Failed transactions count down from -2, and only successful ones keep their reads.
+        numbers = np.where(is_failed, -1 - np.cumsum(is_failed), np.cumsum(~is_failed) - 1)
+        txn = numbers.repeat(size)
         known = np.flatnonzero(is_write[done] | is_ok.repeat(size))
         done = done[known]
         self.accesses = Accesses(
@@ -200,7 +211,8 @@ class AppendTable(TableHistory):
             keys=[*file.keys],
             values=(),
         )
-        self.elements, self.first = file.column("read"), (np.cumsum(length) - length)[done]
+        self.elements = file.column("read")
+        self.first = (np.cumsum(length) - length)[done]
 
 
 def read_appends(
@@ -227,8 +239,10 @@ def _partners(process: Ints, kind: Ints, faults: list[Op]) -> Ints:
     is_invoke = kind[order] == _INVOKE
     follows_invoke = np.append(False, is_invoke[:-1] & (np.diff(process[order]) == 0))
     require(is_invoke != follows_invoke)
-    partner, ends = np.full(len(kind), -1), np.flatnonzero(follows_invoke)
-    partner[order[ends]], partner[order[ends - 1]] = order[ends - 1], order[ends]
+    partner = np.full(len(kind), -1)
+    ends = np.flatnonzero(follows_invoke)
+    partner[order[ends]] = order[ends - 1]
+    partner[order[ends - 1]] = order[ends]
     for op, other in zip(faults, pair_events(faults), strict=True):
         partner[op.index] = faults[other].index if other >= 0 else -1
     return partner

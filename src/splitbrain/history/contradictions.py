@@ -68,7 +68,9 @@ def find_contradictions(
             'Jepsen, 1 and "1" are different values'
         )
         notes = (note,)
-    for invoke, completion in history.invocations() if transactions else ():
+    if not transactions:
+        return notes
+    for invoke, completion in history.invocations():
         if completion is None or completion.type != "ok" or completion.value == invoke.value:
             continue
         problem = _mismatch(invoke.value, completion.value)
@@ -170,7 +172,9 @@ def _reject_mixed_types(history: History, *, transactions: bool) -> None:
 
 def _elements(op: Op) -> Iterable[Any]:
     """Yield the elements that a transaction wrote, and the last element of each list it read."""
-    for micro in op.value if type(op.value) is list else ():
+    if type(op.value) is not list:
+        return
+    for micro in op.value:
         if type(micro) is list and len(micro) == 3:
             yield from micro[2][-1:] if type(micro[2]) is list else micro[2:]
 
@@ -181,7 +185,9 @@ def _reject_number_as_text(
     """Reject a number that also occurs as a string."""
     types: dict[str, type] = {}
     for op in history:
-        for item in items_of(op) if op.process != NEMESIS else ():
+        if op.process == NEMESIS:
+            continue
+        for item in items_of(op):
             type_ = type(item)
             if type_ in _TYPE_NAMES and types.setdefault(str(item), type_) is not type_:
                 raise Contradiction(

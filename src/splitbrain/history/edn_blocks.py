@@ -49,7 +49,8 @@ class Block(msgspec.Struct, frozen=True):
 
     def packed(self, *, keep_text: bool) -> Callable[[], list[Op]]:
         """Return a function that creates the ops again, with plain values, from their text."""
-        start, joined = self.ops[0].index, "\0".join(self.texts)
+        start = self.ops[0].index
+        joined = "\0".join(self.texts)
         general = {
             op.index: op for op, text in zip(self.ops, self.texts, strict=True) if not text
         }
@@ -97,7 +98,8 @@ def _runs(source: _Lines, names: ProcessNames, keep_text: bool) -> Iterator[Bloc
         token = reader.significant()
     position = 0
     while token is not None and token != closer:
-        line, value = reader.line, reader.value(token)
+        line = reader.line
+        value = reader.value(token)
         op = op_of_value(value, position, line, number)
         yield Block([op], [line], [original_index(value)], [""])
         position += 1
@@ -125,7 +127,8 @@ class _Lines:
     """The lines of a file, with their ops. A line with many entries is cut into several."""
 
     def __init__(self, file: Source, parser: LineParser) -> None:
-        self._file, self._parser = file, parser
+        self._file = file
+        self._parser = parser
         self._texts: list[str] = []
         self._ops: list[Any] = []
         self._stops: list[int] = []
@@ -151,9 +154,11 @@ class _Lines:
             if start == stop and not BLANK.fullmatch(self._texts[start]):
                 return
             self._next = max(stop, start + 1)
-            texts, ops = self._texts[start : self._next], self._ops[start:stop]
+            texts = self._texts[start : self._next]
+            ops = self._ops[start:stop]
             newlines = map(str.endswith, texts, repeat("\n"))
-            *lines, reader.next_line = accumulate(newlines, initial=reader.next_line)
+            lines = list(accumulate(newlines, initial=reader.next_line))
+            reader.next_line = lines.pop()
             if ops:
                 yield Block(ops, lines, [op.index for op in ops], texts)
 
@@ -162,7 +167,8 @@ class _Lines:
             more = self._file.read(max(_CHARACTERS, len(self._incomplete)))
             if not more and not self._incomplete:
                 return False
-            self._texts, self._next = _cut(self._incomplete + more), 0
+            self._texts = _cut(self._incomplete + more)
+            self._next = 0
             self._incomplete = self._texts.pop() if more else ""
             self._ops = self._parser.ops(self._texts)
             stops = [position for position, op in enumerate(self._ops) if op is None]
@@ -178,5 +184,6 @@ def _cut(text: str) -> list[str]:
     pieces: list[str] = []
     for line in lines:
         parts = _BETWEEN_OPS.split(line)
-        pieces += map(add, parts[::2], [*parts[1::2], ""])
+        entries, separators = parts[::2], parts[1::2]
+        pieces += map(add, entries, [*separators, ""])
     return pieces

@@ -33,7 +33,8 @@ _CHARACTERS: Final = r"A-Za-z0-9_$*+!?<>=./:#\[\]() -"
 
 
 def _value_pattern(brace_depth: int, comma: str = "") -> str:
-    run, special = f"[{comma}{_CHARACTERS}]*", _STRING
+    run = f"[{comma}{_CHARACTERS}]*"
+    special = _STRING
     if brace_depth:
         special += rf"|\{{{_value_pattern(brace_depth - 1, ',')}\}}"
     return f"{run}(?:(?:{special}){run})*"
@@ -104,13 +105,18 @@ def _decode(texts: Sequence[str], preferred: Any, symbols: bool) -> list[Any]:
         for old, new in _COLLECTIONS:
             template = template.replace(old, new)
     template = template.replace(" ", ",").replace("nil", "null").replace("\n", r',"\u0000",')
-    text = template % keywords if keywords or strings else template
-    items = decode(f"[{text % strings if strings else text}]")
-    separators = len(texts) - 1
-    if len(items) != len(texts) + separators or items[1::2].count(_SEPARATOR) != separators:
+    text = template
+    if keywords or strings:
+        text %= keywords  # this also turns the placeholders of strings from %%s into %s
+    if strings:
+        text %= strings
+    items = decode(f"[{text}]")
+    values, separators = items[::2], items[1::2]
+    gaps = len(texts) - 1
+    if len(items) != len(texts) + gaps or separators.count(_SEPARATOR) != gaps:
         raise ValueError("a text is not exactly one value")
     _check_limits(texts)
-    return items[::2]
+    return values
 
 
 def _set_aside(
@@ -120,7 +126,8 @@ def _set_aside(
     if start not in text:
         return text, ()
     parts = pattern.split(text)
-    return placeholder.join(parts[::2]), tuple(parts[1::2])
+    between, groups = parts[::2], parts[1::2]
+    return placeholder.join(between), tuple(groups)
 
 
 def _check_limits(texts: Sequence[str]) -> None:

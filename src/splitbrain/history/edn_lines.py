@@ -70,7 +70,8 @@ class LineParser:
             if new_layout is None or new_layout in self._layouts:
                 tried += 1
             else:
-                left, tried = self._convert(new_layout, lines, left[tried:], ops), 0
+                left = self._convert(new_layout, lines, left[tried:], ops)
+                tried = 0
         return ops
 
     def _convert(
@@ -86,11 +87,13 @@ class LineParser:
         self._layouts[layout] = self._layouts.get(layout, 0) + len(rows)
         if rows:
             columns = dict(zip(layout, zip(*rows, strict=True), strict=True))
-            matched, values = list(compress(positions, matches)), columns.get("value")
+            matched = list(compress(positions, matches))
+            values = columns.get("value")
             for position, op in zip(matched, _ops(columns, self._preferred), strict=True):
                 ops[position] = op
             for position in compress(matched, _needs_text(values)):
-                if (op := ops[position]) and len(op.value or ()) <= _PAIR_MAX:
+                op = ops[position]
+                if op is not None and len(op.value or ()) <= _PAIR_MAX:
                     _with_field(op, MARK, "", lines[position].strip(" \t,\n"))
         return list(compress(positions, map(not_, matches)))
 
@@ -113,9 +116,10 @@ def _layout(line: str) -> tuple[str, ...] | None:
     start = _START.match(line)
     if start is None:
         return None
-    keys, position = [], start.end()
+    keys = []
+    position = start.end()
     while entry := entry_pattern().match(line, position):
-        keys.append(entry[1][1:])
+        keys.append(entry[1].removeprefix(":"))
         position = entry.end()
     names = set(keys)
     if line[position:].strip(" ,\n") or len(names) < len(keys):
@@ -152,10 +156,16 @@ def _ops(columns: dict[str, tuple[str, ...]], preferred: Any) -> Sequence[Op | N
         for index, time_ns, process, kind, f, value in rows
     ]
     if columns.pop("independent", None):
-        ops = [op and _split(op, text) for op, text in zip(ops, texts or (), strict=True)]
+        ops = [
+            None if op is None else _split(op, text)
+            for op, text in zip(ops, texts or (), strict=True)
+        ]
     for name, column in columns.items():
         items = zip(ops, column, plain_values(column, symbols=name != "key"), strict=True)
-        ops = [op and _with_field(op, name, text, item) for op, text, item in items]
+        ops = [
+            None if op is None else _with_field(op, name, text, item)
+            for op, text, item in items
+        ]
     return ops
 
 

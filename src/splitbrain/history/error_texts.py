@@ -53,7 +53,11 @@ def meaning_of(text: str, stated: Mapping[str, str] = {}) -> str | None:
     >>> [meaning_of(text) for text in ("OK", "ErrNoKey", "i/o timeout", "session not found")]
     ['ok', 'absent', 'info', None]
     """
-    return (stated_meaning(text, stated) if stated else None) or _usual_meaning(text)
+    if stated:
+        meaning = stated_meaning(text, stated)
+        if meaning:
+            return meaning
+    return _usual_meaning(text)
 
 
 @lru_cache(maxsize=1024)

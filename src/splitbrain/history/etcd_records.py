@@ -146,7 +146,8 @@ class Record(_Strict, frozen=True):
             return
         if self.end < self.call:
             raise ValueError("the return time is before the call time")
-        if len(self.results) != (1 if self.input.range else len(self.accesses)):
+        expected_results = 1 if self.input.range else len(self.accesses)
+        if len(self.results) != expected_results:
             raise ValueError("the response does not have one result for each operation")
 
     @property
@@ -166,7 +167,8 @@ class Record(_Strict, frozen=True):
         txn = self.input.txn or Txn()
         if self.is_unknown:
             return [*(txn.on_success or ()), *(txn.on_failure or ())]
-        return (txn.on_failure if self.took_failure_branch else txn.on_success) or []
+        branch = txn.on_failure if self.took_failure_branch else txn.on_success
+        return branch or []
 
     @property
     def results(self) -> list[Result]:

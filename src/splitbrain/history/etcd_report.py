@@ -94,7 +94,7 @@ def _require_all_writes(records: Sequence[Record], path: str | os.PathLike[str])
     """Reject a report with more revisions than requests that can create one."""
     revision = max((record.output.revision for record in records), default=0)
     writes = sum(record.may_write for record in records)
-    if revision - 1 > writes:
+    if revision - 1 > writes:  # an empty cluster is at revision 1
         raise MalformedFile(
             path,
             None,
@@ -132,11 +132,13 @@ class _Report:
             if not record.is_unknown:
                 self._by_revision[put.key, record.output.revision] = value
             self._leased[put.lease_id].append((put.key, value))
-        self._leased.pop(0, None)
+        self._leased.pop(0, None)  # the puts without a lease
         for record in records:
-            for pair in (pair for result in record.results for pair in result.pairs or ()):
-                if (pair.key, pair.value.text) in self._uncertain:
-                    self._by_revision.setdefault((pair.key, pair.revision), pair.value.text)
+            for result in record.results:
+                for pair in result.pairs or ():
+                    text = pair.value.text
+                    if (pair.key, text) in self._uncertain:
+                        self._by_revision.setdefault((pair.key, pair.revision), text)
 
     def _value(self, key: str, text: str, revision: int) -> str:
         return text if (key, text) in self._uncertain else f"{text}@{revision}"
@@ -159,9 +161,8 @@ class _Report:
                 self._add_range(record, request.range, record.results[0])
 
     def _add_transaction(self, record: Record, txn: Txn) -> None:
-        keys = {access.key for access in record.accesses} | {
-            c.key for c in txn.conditions or ()
-        }
+        keys = {access.key for access in record.accesses}
+        keys.update(condition.key for condition in txn.conditions or ())
         if len(keys) > 1:
             self.skipped["transactions on several keys were not checked for atomicity"] += 1
         expected = self._expected_values(txn)
@@ -191,9 +192,11 @@ class _Report:
         """Return the value that each key must have for the conditions to hold, where it is known."""
         expected: dict[str, str | None] = {}
         for condition in txn.conditions or ():
-            place = condition.key, condition.expected_revision
-            if not condition.expected_version and (not place[1] or place in self._by_revision):
-                expected[condition.key] = self._by_revision.get(place)
+            key = condition.key
+            revision = condition.expected_revision  # 0 requires that the key is absent
+            is_known = revision == 0 or (key, revision) in self._by_revision
+            if is_known and not condition.expected_version:
+                expected[key] = self._by_revision.get((key, revision))
             else:
                 self.skipped[
                     "conditions on a version or an unseen revision were not checked"
@@ -204,7 +207,9 @@ class _Report:
         """Add a put or a delete. It consumes the condition on its key, and becomes a cas."""
         if access.type == "range-operation":
             return
-        key, value, revision = access.key, None, record.output.revision
+        key = access.key
+        value = None
+        revision = record.output.revision
         if access.type == "put-operation":
             value = self._value(key, access.put.value.text, revision)
         if key in expected:
@@ -232,6 +237,7 @@ class _Report:
                 self._emit(record, "read", request.start)
             return
         self.skipped["ranges were checked key by key, and not as snapshots or for counts"] += 1
+        # In etcd, a range whose end is a single zero byte has no upper bound.
         end = chr(0x10FFFF) if request.end == "\0" else request.end
         if pairs and request.limit and len(pairs) >= request.limit:
             end = max(pair.key for pair in pairs)
@@ -297,10 +303,13 @@ def _lifetimes(operations: Iterable[Operation]) -> dict[str, tuple[int, float]]:
     for op in operations:
         if op.f != "read" and op.type != "fail":
             value = op.argument[1] if op.f == "cas" else op.argument
-            (deletes if value is None else puts)[op.key].append(op)
+            if value is None:
+                deletes[op.key].append(op)
+            else:
+                puts[op.key].append(op)
     lifetimes = {}
-    for key, own in puts.items():
-        written_ns = max(op.end if op.type == "ok" else math.inf for op in own)
+    for key, key_puts in puts.items():
+        written_ns = max(op.end if op.type == "ok" else math.inf for op in key_puts)
         ends = (op.end for op in deletes[key] if op.type == "ok" and op.call > written_ns)
-        lifetimes[key] = min(op.call for op in own), min(ends, default=math.inf)
+        lifetimes[key] = min(op.call for op in key_puts), min(ends, default=math.inf)
     return lifetimes

@@ -67,7 +67,8 @@ class Excerpt(History):
         partners = map(indexes.__getitem__, pair_events(self._ops))
         self._by_index = dict(zip(indexes, self._ops, strict=False))
         self._partner = dict(zip(indexes, partners, strict=False))
-        self._whole, self.overview = None, overview
+        self._whole = None
+        self.overview = overview
 
     def with_ops(self, changed: Mapping[int, Op]) -> History:
         return Excerpt([changed.get(op.index, op) for op in self], self.overview)

@@ -88,8 +88,9 @@ def parse_fields(given: Any) -> FieldMap:
             )
         allowed = _TRANSLATED if has_word else TARGETS
         if target not in allowed:
+            separator = ":" if has_word else "="
             raise RequestError(
-                f"invalid value {text!r} for --field: the name before '{has_word or '='}' must "
+                f"invalid value {text!r} for --field: the name before '{separator}' must "
                 f"be one of {', '.join(allowed)}"
             )
         if has_word and target == "error" and word not in _MEANINGS:
@@ -109,11 +110,13 @@ def _texts(given: Any) -> list[str]:
     if isinstance(given, str):
         return [given]
     if isinstance(given, Mapping):
-        return [
-            f"{name}={field}"
-            for name, fields in given.items()
-            for field in (fields if isinstance(fields, list | tuple) else [fields])
-        ]
+        texts = []
+        for name, fields in given.items():
+            if isinstance(fields, list | tuple):
+                texts += [f"{name}={field}" for field in fields]
+            else:
+                texts.append(f"{name}={fields}")
+        return texts
     if isinstance(given, Iterable):
         return [str(text) for text in given]
     raise RequestError(

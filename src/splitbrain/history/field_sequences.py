@@ -25,7 +25,8 @@ def scalars_in(value: Any) -> Iterator[Any]:
     if type(value) in (int, float, str):
         yield value
     elif isinstance(value, list | dict):
-        for item in value.values() if isinstance(value, dict) else value:
+        items = value.values() if isinstance(value, dict) else value
+        for item in items:
             yield from scalars_in(item)
 
 
@@ -117,11 +118,12 @@ class Partition:
             self._last_write = invoke.value[-1] if is_cas else invoke.value
             self._last_writes[value] = self._last_write
             return
-        own, last = self._last_writes.get(value), self._last_write
-        seen = [end.value, *end.value] if isinstance(end.value, list) else [end.value]
-        if own != last and last in seen:
+        own = self._last_writes.get(value)
+        last = self._last_write
+        returned = [end.value, *end.value] if isinstance(end.value, list) else [end.value]
+        if own != last and last in returned:
             self.across += 1
-        elif own != last and own in seen:
+        elif own != last and own in returned:
             self.within += 1
 
 
@@ -131,7 +133,7 @@ class FieldSequences:
     def __init__(self) -> None:
         self.clocks: dict[tuple[str, str], Clock] = defaultdict(Clock)
         self.partitions: dict[str, Partition] = {}
-        self._seen = Counter[Any]()
+        self._sampled = Counter[Any]()
         self._open: dict[int, tuple[Op, Mapping[str, Any]]] = {}
 
     def add(
@@ -146,8 +148,8 @@ class FieldSequences:
         """
         fields_at: dict[int, Mapping[str, Any]] = {}
         for name, group in groups.items():
-            sample = group[: max(0, _SAMPLE_MAX - self._seen[name])]
-            self._seen[name] += len(sample)
+            sample = group[: max(0, _SAMPLE_MAX - self._sampled[name])]
+            self._sampled[name] += len(sample)
             wanted = [op for op in sample if op.key is None]
             wanted += [op for op in group if op.time_ns == -1]
             fields_at |= {op.index: op.ext or {} for op in wanted}
@@ -173,16 +175,16 @@ class FieldSequences:
                     self.clocks[first, second].add(invoke, end, start, finish)
         if invoke.key is None:
             for name, value in {**response, **request}.items():
-                is_scalar = type(value) in (int, str)
-                if is_scalar and (
-                    name in self.partitions or len(self.partitions) < _FIELDS_MAX
-                ):
-                    if name not in self.partitions:
-                        self.partitions[name] = Partition(invoke if name in request else end)
-                    if response.get(name, value) == value:
-                        self.partitions[name].add(invoke, end, value)
-                    else:
-                        self.partitions[name].changes = True
+                if type(value) not in (int, str):
+                    continue
+                if name not in self.partitions:
+                    if len(self.partitions) >= _FIELDS_MAX:
+                        continue
+                    self.partitions[name] = Partition(invoke if name in request else end)
+                if response.get(name, value) == value:
+                    self.partitions[name].add(invoke, end, value)
+                else:
+                    self.partitions[name].changes = True
 
 
 def _flat(fields: Mapping[str, Any], used: Collection[str]) -> dict[str, Any]:

@@ -119,9 +119,11 @@ class FieldTally:
             if op.ext:
                 has_value = _has_results(op) if op.f == "txn" else op.value is not None
                 groups[op.f, op.type, has_value, op.process == NEMESIS, *op.ext].append(op)
-        unused = {
-            key: group for key, group in groups.items() if not self._used.issuperset(key[4:])
-        }
+        unused = {}
+        for key, group in groups.items():
+            _f, _type, _has_value, _is_nemesis, *names = key
+            if not self._used.issuperset(names):
+                unused[key] = group
         if unused:
             self._add_groups(ops, unused)
 
@@ -168,7 +170,9 @@ class FieldTally:
         self.written_types.update(map(type, arguments))
         written = _Written(arguments)
         for (f, type_, has_value, is_nemesis, *names), events in groups.items():
-            for name in [name for name in names if name not in self._used]:
+            for name in names:
+                if name in self._used:
+                    continue
                 self.counts[name] += len(events)
                 if type_ in ("invoke", "ok") and not is_nemesis:
                     values = [op.ext[name] for op in events]  # type: ignore[index]
@@ -205,6 +209,7 @@ def _has_results(op: Op) -> bool:
     """Return whether a transaction has a value, other than a completion whose reads are all nil."""
     if op.type != "ok" or type(op.value) is not list:
         return op.value is not None
+    # The micro-operations are not validated yet, and slices tolerate those that are too short.
     reads = [micro[2:] for micro in op.value if type(micro) is list and micro[:1] == ["r"]]
     return not reads or reads.count([None]) < len(reads)
 

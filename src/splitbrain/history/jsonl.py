@@ -373,18 +373,18 @@ def ops_of_lines(lines: bytes) -> list[Op]:
     intern = dict[Any, Any]().setdefault
     return [
         Op(
-            index=it.index,
-            time_ns=it.time if it.time_ns == -1 else it.time_ns,
-            process=it.process,
-            type=it.type,
-            f=intern(it.f, it.f),
-            key=intern(it.key, it.key) if type(it.key) is str else it.key,
-            value=it.value,
-            node=it.node and intern(it.node, it.node),
-            error=it.error,
-            ext=it.ext,
+            index=event.index,
+            time_ns=event.time if event.time_ns == -1 else event.time_ns,
+            process=event.process,
+            type=event.type,
+            f=intern(event.f, event.f),
+            key=intern(event.key, event.key) if type(event.key) is str else event.key,
+            value=event.value,
+            node=event.node and intern(event.node, event.node),
+            error=event.error,
+            ext=event.ext,
         )
-        for it in events
+        for event in events
     ]
 
 

@@ -31,7 +31,8 @@ _OBJECTS_MAX: Final = 20
 
 def first_record(head: str) -> Any:
     """Return the first JSON object in the start of a file that is not a wrapper of a list."""
-    decode, start = json.JSONDecoder().raw_decode, -1
+    decode = json.JSONDecoder().raw_decode
+    start = -1
     for _ in range(_OBJECTS_MAX):
         start = head.find("{", start + 1)
         if start < 0:
@@ -53,7 +54,8 @@ def gather_json(
     """Read a JSON file whose records are events, or else whole operations."""
     data = read_utf8(path)
     reject_too_deep(data, path)
-    torn_bytes, unused = torn_length(data), dict[str, int]()
+    torn_bytes = torn_length(data)
+    unused = dict[str, int]()
     records = entries(data[: len(data) - torn_bytes], path, unused)
     source = _gather(records, path, fields, has_operations=has_operations)
     return msgspec.structs.replace(

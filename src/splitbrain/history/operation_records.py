@@ -57,6 +57,8 @@ _DEFAULTS: Final = {
 }
 _NEVER_MIN: Final = (1 << 63) - 1024
 """The largest 64-bit integer, less the error of storing it as a float."""
+_UNIX_TIME_MIN_NS: Final = 10**18
+"""Times from this one on (the year 2001) are dates, which are made relative to the first call."""
 _ZERO_TIME: Final = "0001-01-01T00:00:00"
 _ACKNOWLEDGED: Final = ("add", "enqueue", "push", "remove", "append", "broadcast")
 _TEXTS_MAX: Final = 5
@@ -108,23 +110,26 @@ def gather_operations(
             operations.append(_operation(record, line, finder))
         except ValueError as error:
             raise _malformed(path, line, len(operations), str(error)) from None
-        first = first or record
+        if not first:
+            first = record
     notes = _convert_times(operations, finder.name_of(first, "call") or "call", path)
     assumed = _name_functions(operations, path)
     is_kv = {operation.f for operation in operations} <= _KV_FUNCTIONS
-    is_go = "." in (finder.name_of(first, "f") or "")
+    is_go = "." in (finder.name_of(first, "f") or "")  # a member such as Input.Op
     assumed += _convert_absent_updates(operations, is_kv=is_kv)
     zero = _zero_value(operations, is_go=is_go) if is_kv else None
     if is_go:
         _drop_zero_results(operations)
     for operation in operations:
         if operation.type == "absent":
-            operation.type, operation.result = "ok", zero
+            operation.type = "ok"
+            operation.result = zero
     if zero is not None:
         assumed += (f"an absent key reads as {msgspec.json.encode(zero).decode()}, as in Go",)
         for operation in operations:
             if operation.f == "delete":
-                operation.f, operation.argument = "write", zero
+                operation.f = "write"
+                operation.argument = zero
     assumed += _unknown_errors(operations)
     remarks = Remarks(
         model="kv" if is_kv else None,
@@ -145,7 +150,9 @@ def _convert_absent_updates(operations: Sequence[Operation], *, is_kv: bool) -> 
         return ()
     read = "get" if any(op.f in ("get", "put") for op in operations) else "read"
     for op in updates:
-        op.f, op.argument, op.result = read, None, None
+        op.f = read
+        op.argument = None
+        op.result = None
     return (
         f"each delete or cas that found no key ({len(updates):,}) is a read of an absent key",
     )
@@ -154,9 +161,9 @@ def _convert_absent_updates(operations: Sequence[Operation], *, is_kv: bool) -> 
 def _drop_zero_results(operations: Sequence[Operation]) -> None:
     """Drop the results of the updates that only ever return Go's zero value."""
     for f in _ACKNOWLEDGED:
-        own = [op for op in operations if op.f == f and op.result is not None]
-        if all(type(op.result) is int and op.result == 0 for op in own):
-            for op in own:
+        with_result = [op for op in operations if op.f == f and op.result is not None]
+        if all(type(op.result) is int and op.result == 0 for op in with_result):
+            for op in with_result:
                 op.result = None
 
 
@@ -184,46 +191,49 @@ def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
         raise ValueError(
             "the entry is not an object with the call and return times of an operation"
         )
-    found, others = finder.split(record)
-    if "call" not in found:
+    standard, others = finder.split(record)
+    if "call" not in standard:
         raise ValueError(_missing("call time", "call", others))
-    f = finder.function(found, {})
+    f = finder.function(standard, {})
     if isinstance(f, str | float) and re.fullmatch(r"[0-9]{1,9}(\.0)?", str(f)):
         f = int(float(f))
-    arguments = found.get("input") or found.get("value") or [None]
+    arguments = standard.get("input") or standard.get("value") or [None]
     argument = without_colons(arguments[0])
-    result = without_colons((found.get("output") or found.get("value") or [None])[-1])
+    results = standard.get("output") or standard.get("value") or [None]
+    result = without_colons(results[-1])
     if f is None and not is_transaction(argument):
         raise ValueError(_missing("function", "f", others))
-    f = "txn" if f is None else f
+    if f is None:
+        f = "txn"
     if isinstance(f, str):
-        if f in WITH_ARGUMENT and not found.keys() & {"input", "value"}:
+        if f in WITH_ARGUMENT and not standard.keys() & {"input", "value"}:
             raise ValueError(_missing(f"value of this {f}", "input", others))
-        argument, result = _without_zero_values(f, argument, result, found)
-    end = found.get("return", [None])[0]
-    if _is_never(end, found["call"][0]):
+        argument, result = _without_zero_values(f, argument, result, standard)
+    end = standard.get("return", [None])[0]
+    if _is_never(end, standard["call"][0]):
         end = None
     is_get = f == 0 and not argument  # ``_name_functions`` rejects any other function 0
     needs_key = f == "cas" or (f == "delete" and argument is None)
-    type_, error = finder.completion(found, "get" if is_get else f, result, needs_key=needs_key)
-    if needs_key and error is None and finder.flags_absence(record, found, f):
+    named_f = "get" if is_get else f
+    type_, error = finder.completion(standard, named_f, result, needs_key=needs_key)
+    if needs_key and error is None and finder.flags_absence(record, standard, f):
         type_ = "absent"
-    if others and not result and _found_nothing("get" if is_get else f, others):
+    if others and not result and _found_nothing(named_f, others):
         result = None
     request = {
         name: others.pop(name) for name in [*others] if name.lower().startswith("input.")
     }
     return Operation(
         line=line,
-        client=word_of(found["process"][0]) if "process" in found else None,
-        call=found["call"][0],
+        client=word_of(standard["process"][0]) if "process" in standard else None,
+        call=standard["call"][0],
         end=end,
         type="info" if end is None and type_ in ("ok", "absent") else type_,
         f=f,
-        key=found.get("key", [None])[0],
+        key=standard.get("key", [None])[0],
         argument=argument,
         result=result,
-        node=word_of(found["node"][0]) if "node" in found else None,
+        node=word_of(standard["node"][0]) if "node" in standard else None,
         error=error,
         request_ext=request or None,
         ext=others or None,
@@ -257,15 +267,17 @@ def _missing(what: str, target: str, others: Mapping[str, Any]) -> str:
     )
 
 
-def _without_zero_values(f: str, argument: Any, result: Any, found: Found) -> tuple[Any, Any]:
+def _without_zero_values(
+    f: str, argument: Any, result: Any, standard: Found
+) -> tuple[Any, Any]:
     """Drop the empty values that Go writes for the members that a function does not use."""
-    if f in READS and (not argument or "input" not in found):
+    if f in READS and (not argument or "input" not in standard):
         return None, result
     if f in WITHOUT_VALUE and not argument:
         argument = None
     if f in WITHOUT_VALUE | WITH_ARGUMENT and result in ("", {}):
         return argument, None
-    needs_no_result = f in ("write", "put", "delete") or (f == "cas" and "outcome" in found)
+    needs_no_result = f in ("write", "put", "delete") or (f == "cas" and "outcome" in standard)
     if needs_no_result and type(result) is int and result == 0:
         return argument, None
     return argument, result
@@ -299,7 +311,7 @@ def _convert_times(
                 )
                 raise _malformed(path, op.line, position, problem) from None
         raise
-    start_ns = min(times) if min(times) >= 10**18 else 0
+    start_ns = min(times) if min(times) >= _UNIX_TIME_MIN_NS else 0
     for position, op in enumerate(operations):
         call_ns, end_ns = times[position], times[len(operations) + position]
         if end_ns < call_ns:
@@ -308,7 +320,9 @@ def _convert_times(
                 "one monotonic clock, or use -1 for an operation that never returned"
             )
             raise _malformed(path, op.line, position, problem)
-        op.call, op.end = call_ns - start_ns, None if op.end is None else end_ns - start_ns
+        op.call = call_ns - start_ns
+        if op.end is not None:
+            op.end = end_ns - start_ns
     return () if unit is None else (f'times are read from field "{name}", {unit}',)
 
 
@@ -381,7 +395,8 @@ def events_of(operations: Sequence[Operation], path: str | os.PathLike[str]) -> 
     processes = _processes(operations, [position for position in order if position < total])
     events = []
     for index, position in enumerate(order):
-        op, is_call = operations[position % total], position < total
+        op = operations[position % total]
+        is_call = position < total
         events.append(
             Op(
                 index=index,
@@ -400,25 +415,28 @@ def events_of(operations: Sequence[Operation], path: str | os.PathLike[str]) -> 
     return FileEvents(path=path, ops=events, line_at=lines.__getitem__)
 
 
+def _is_process_number(client: str | None) -> bool:
+    """Return whether a name is a number of at most nine digits, without leading zeros."""
+    return client is not None and re.fullmatch("0|[1-9][0-9]{0,8}", client) is not None
+
+
 def _processes(operations: Sequence[Operation], by_call: Sequence[int]) -> list[int]:
     """Return the process of each operation. A numbered client starts as the process of its number."""
-    numbers = {
-        client: int(client)
-        for client in {op.client for op in operations}
-        if client is not None and client.isascii() and client.isdecimal() and len(client) < 10
-        if client == str(int(client))
-    }
+    clients = {op.client for op in operations}
+    numbers = {client: int(client) for client in clients if _is_process_number(client)}
     unused = count(max(numbers.values(), default=-1) + 1)
     busy_until: dict[Any, list[tuple[float, int]]] = defaultdict(list)
     processes = [0] * len(operations)
     for position in by_call:
         op = operations[position]
-        own = busy_until[op.client]
-        if op.client is not None and own and own[0][0] < op.call:
-            process = heapq.heappop(own)[1]
+        heap = busy_until[op.client]  # the client's processes, with the first to be idle on top
+        if op.client is not None and heap and heap[0][0] < op.call:
+            process = heapq.heappop(heap)[1]
+        elif op.client in numbers:
+            process = numbers.pop(op.client)
         else:
-            process = numbers.pop(op.client) if op.client in numbers else next(unused)
+            process = next(unused)
         is_open = op.type == "info" or op.end is None
-        heapq.heappush(own, (math.inf if is_open else op.end, process))
+        heapq.heappush(heap, (math.inf if is_open else op.end, process))
         processes[position] = process
     return processes

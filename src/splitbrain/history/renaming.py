@@ -1,4 +1,9 @@
-"""Applies a ``FieldMap`` to the records of a file. See ``field_map`` for the notation."""
+"""Applies a ``FieldMap`` to the records of a file. See ``field_map`` for the notation.
+
+An update with an unexplained error gets an unknown outcome, unless the file says that it failed. A
+checker assumes that a failed update had no effect, so a wrong guess would turn a later read of its
+value into a false anomaly.
+"""
 
 from __future__ import annotations
 
@@ -84,11 +89,11 @@ class FieldFinder:
         self._defaults = defaults
         self.time_name = "timestamp" + unit_suffix(fields.sources.get("time", [""])[0])
         """The field for mapped times, from whose name and values the reader infers their unit."""
-        self._given = [
-            _Source(target, function, tuple(names.split("+")))
-            for target, sources in {**fields.sources, "ignore": fields.removed}.items()
-            for function, _, names in (source.rpartition(":") for source in sources)
-        ]
+        self._given: list[_Source] = []
+        for target, texts in {**fields.sources, "ignore": fields.removed}.items():
+            for text in texts:
+                function, _, names = text.rpartition(":")
+                self._given.append(_Source(target, function, tuple(names.split("+"))))
         paths = {name for source in self._given for name in source.names}
         self._parents = {
             path[: dot.start()] for path in paths for dot in re.finditer(r"\.", path)
@@ -101,32 +106,32 @@ class FieldFinder:
         flat: dict[str, Any] = {}
         self._flatten(record, "", flat)
         sources, others = self._plan(tuple(flat))
-        found: Found = {}
+        standard: Found = {}
         specific: Found = {}
         for source in sources:  # those of f come first
-            if source.function and source.function != self.function(found, flat):
+            if source.function and source.function != self.function(standard, flat):
                 continue
             if len(source.names) > 1:
                 specific.setdefault(source.target, []).append([flat[n] for n in source.names])
             else:
-                values = specific if source.function else found
+                values = specific if source.function else standard
                 values.setdefault(source.target, []).append(flat[source.names[0]])
-        return found | specific, {name: flat[name] for name in others}
+        return standard | specific, {name: flat[name] for name in others}
 
     def name_of(self, record: Mapping[str, Any], target: str, f: str = "") -> str | None:
         """Return the path of the field that holds a standard name, for ``f`` if it is given."""
         flat: dict[str, Any] = {}
         self._flatten(record, "", flat)
-        sources = self._plan(tuple(flat))[0]
+        sources, _ = self._plan(tuple(flat))
         if f:
-            sources = [source for source in sources if source.function == f] + [
-                source for source in sources if not source.function
-            ]
+            specific = [source for source in sources if source.function == f]
+            general = [source for source in sources if not source.function]
+            sources = specific + general
         return next((source.names[0] for source in sources if source.target == target), None)
 
-    def function(self, found: Found, others: Mapping[str, Any]) -> Any:
+    def function(self, standard: Found, others: Mapping[str, Any]) -> Any:
         """Return the function of a record, which is not a string if it has no standard name."""
-        f = found["f"][0] if "f" in found else others.get("f")
+        f = standard["f"][0] if "f" in standard else others.get("f")
         translated = self.translated("f", f)
         return word_of(f).lower() if translated is f and isinstance(f, str) else translated
 
@@ -135,7 +140,7 @@ class FieldFinder:
         return words.get(word_of(value), value) if words else value
 
     def completion(
-        self, found: Found, f: Any, result: Any, *, needs_key: bool = False
+        self, standard: Found, f: Any, result: Any, *, needs_key: bool = False
     ) -> tuple[str, str | None]:
         """Return ok, absent, fail or info for a completion, and its error.
 
@@ -145,17 +150,14 @@ class FieldFinder:
         Raises:
             ValueError: the outcome has an unknown meaning.
         """
-        type_ = self._outcome(found)
+        type_ = self._outcome(standard)
         stated = self._words.get("error", {})
         is_read = isinstance(f, str) and f in READS
-        texts = map(word_of, found.get("error", ()))
+        texts = map(word_of, standard.get("error", ()))
         error = next((text for text in texts if meaning_of(text, stated) != "ok"), None)
-        if (
-            error is None
-            and is_read
-            and any(flag is False for flag in found.get("outcome", ()))
-        ):
-            error = _FALSE_OUTCOME if type_ == "fail" else None
+        is_unexplained_read = is_read and type_ == "fail" and error is None
+        if is_unexplained_read and any(flag is False for flag in standard.get("outcome", ())):
+            error = _FALSE_OUTCOME
         if error is not None:
             meaning = meaning_of(error, stated)
             may_be_absent = (is_read and not result) or (needs_key and type_ != "info")
@@ -167,11 +169,13 @@ class FieldFinder:
                 type_ = "fail" if meaning == "fail" else "info"
         if type_ == "absent" and not is_read and not needs_key:
             type_ = "ok" if f == "delete" else "fail"
-        return type_, None if type_ in ("ok", "absent") else error
+        if type_ in ("ok", "absent"):
+            return type_, None
+        return type_, error
 
-    def flags_absence(self, record: Mapping[str, Any], found: Found, f: str) -> bool:
+    def flags_absence(self, record: Mapping[str, Any], standard: Found, f: str) -> bool:
         """Return whether the outcome is a false flag with a name such as ``found``."""
-        if found.get("outcome") != [False]:
+        if standard.get("outcome") != [False]:
             return False
         flag = self.name_of(record, "outcome", f) or ""
         return flag.lower().rpartition(".")[2] in PRESENCE_FLAGS
@@ -180,9 +184,9 @@ class FieldFinder:
         """Return whether an option gives the meaning of an error."""
         return stated_meaning(word_of(error), self._words.get("error", {})) is not None
 
-    def _outcome(self, found: Found) -> str:
+    def _outcome(self, standard: Found) -> str:
         type_ = "ok"
-        for outcome in found.get("outcome", ()):
+        for outcome in standard.get("outcome", ()):
             word = word_of(self.translated("type", outcome))
             if word.lower() not in _OUTCOMES:
                 raise ValueError(
@@ -191,7 +195,7 @@ class FieldFinder:
                 )
             if type_ == "ok":
                 type_ = _OUTCOMES[word.lower()]
-        flags = found.get("failed", ())
+        flags = standard.get("failed", ())
         if type_ == "ok" and any(meaning_of(word_of(flag)) != "ok" for flag in flags):
             return "fail"
         return type_
@@ -240,48 +244,48 @@ def renamed_event(record: Mapping[str, Any], finder: FieldFinder) -> dict[str, A
     Raises:
         ValueError: the outcome has an unknown meaning.
     """
-    found, event = finder.split(record)
+    standard, event = finder.split(record)
     members = {name: event.pop(name) for name in list(event) if name.startswith("value.")}
-    if members and not found.keys() & {"value", "input", "output"}:
+    if members and not standard.keys() & {"value", "input", "output"}:
         event["value"] = {name.removeprefix("value."): item for name, item in members.items()}
     else:
         event |= members
     for target in _SAME_FOR_BOTH_EVENTS:
-        if target in found:
-            event[target] = found[target][0]
-    f = (
-        finder.function(found, event)
-        if "f" in found
-        else finder.translated("f", event.get("f"))
-    )
+        if target in standard:
+            event[target] = standard[target][0]
+    if "f" in standard:
+        f = finder.function(standard, event)
+    else:
+        original_f = event.get("f")
+        f = finder.translated("f", original_f)
     if f is not None:
         event["f"] = f
     type_ = finder.translated(
-        "type", found["type"][0] if "type" in found else event.get("type")
+        "type", standard["type"][0] if "type" in standard else event.get("type")
     )
     if type_ is None:
         return event
     event["type"] = type_
     is_invocation = word_of(type_).lower() == "invoke"
-    if "time" in found:
+    if "time" in standard:
         event.pop("time", None)
-        event[finder.time_name] = found["time"][0 if is_invocation else -1]
+        event[finder.time_name] = standard["time"][0 if is_invocation else -1]
     if is_invocation:
-        if values := found.get("input") or found.get("value"):
+        if values := standard.get("input") or standard.get("value"):
             event["value"] = values[0]
         return event
-    if values := found.get("output") or found.get("value"):
+    if values := standard.get("output") or standard.get("value"):
         event["value"] = values[-1]
     own_type = word_of(type_).lower()
     if finder.derives_types and own_type in ("ok", "fail", "info"):
-        _set_outcome(event, record, found, finder, own_type)
+        _set_outcome(event, record, standard, finder, own_type)
     return event
 
 
 def _set_outcome(
     event: dict[str, Any],
     record: Mapping[str, Any],
-    found: Found,
+    standard: Found,
     finder: FieldFinder,
     own_type: str,
 ) -> None:
@@ -291,19 +295,20 @@ def _set_outcome(
     """
     if word_of(event.get("process")).lower() in ("nemesis", str(NEMESIS)):
         return
-    if "error" not in found and finder.is_stated(event.get("error")):
-        found = found | {"error": [event.pop("error")]}
+    if "error" not in standard and finder.is_stated(event.get("error")):
+        standard = standard | {"error": [event.pop("error")]}
     f = word_of(event.get("f"))
     needs_key = f == "cas" or (f == "delete" and not event.get("value"))
-    type_, error = finder.completion(found, f, event.get("value"), needs_key=needs_key)
-    if needs_key and error is None and finder.flags_absence(record, found, f):
+    type_, error = finder.completion(standard, f, event.get("value"), needs_key=needs_key)
+    if needs_key and error is None and finder.flags_absence(record, standard, f):
         type_ = "absent"
     if error is not None:
         event["error"] = error
-    may_override = own_type == "ok" or any(map(finder.is_stated, found.get("error", ())))
+    may_override = own_type == "ok" or any(map(finder.is_stated, standard.get("error", ())))
     has_failed = needs_key if may_override else (own_type == "fail" and f in NEEDS_KEY)
     if type_ == "absent" and has_failed:
-        event["type"], event["observed"] = "fail", None
+        event["type"] = "fail"
+        event["observed"] = None
         return
     if not may_override:
         return
@@ -314,7 +319,9 @@ def _set_outcome(
 
 def omits_value(op: Op) -> bool:
     """Return whether an event was read from an EDN map without ``:value``."""
-    text = None if op.value is not None or op.ext is None else op.ext.get(MARK)
+    if op.value is not None or op.ext is None:
+        return False
+    text = op.ext.get(MARK)
     return isinstance(text, str) and not _HAS_VALUE.search(text)
 
 

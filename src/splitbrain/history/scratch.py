@@ -45,7 +45,8 @@ class Scratch:
 
     def scan(self, query: str, *arguments: Any) -> Iterator[Any]:
         """Yield the rows of ``SELECT rowid, ... WHERE ...``. The table may change in between."""
-        page, last = f"{query} AND rowid > ? ORDER BY rowid LIMIT {_PAGE_ROWS}", 0
+        page = f"{query} AND rowid > ? ORDER BY rowid LIMIT {_PAGE_ROWS}"
+        last = 0
         while rows := self.execute(page, *arguments, last):
             yield from rows
             last = rows[-1][0]

@@ -77,23 +77,23 @@ def stand_ins(tally: FieldTally, *, has_keys: bool, is_custom: bool) -> list[Sta
     by_path: dict[str, list[Column]] = defaultdict(list)
     for column in tally.columns.values():
         by_path[column.path].append(column)
-    found = [*_arguments(tally, is_custom=is_custom), *_times(tally)]
+    candidates = [*_arguments(tally, is_custom=is_custom), *_times(tally)]
     for columns in by_path.values():
-        found += _results(tally, columns)
-        found += _outcomes(tally, columns)
+        candidates += _results(tally, columns)
+        candidates += _outcomes(tally, columns)
     if tally.with_error is not None:
         problem = f"this completion is ok, but has the error {tally.with_error.error!r:.60}"
-        found.append(StandIn(tally.with_error, "error", problem, "error=error"))
+        candidates.append(StandIn(tally.with_error, "error", problem, "error=error"))
     for path, partition in tally.sequences.partitions.items():
         if partition.changes:
             continue
         if set(partition.functions) == {"txn"} and _is_process(tally, path, partition):
             problem = f'the transactions have no process, but they have the field "{path}"'
-            found.append(StandIn(partition.first, path, problem, f"process={path}"))
+            candidates.append(StandIn(partition.first, path, problem, f"process={path}"))
         elif has_keys and _name(path) in ("k", "key") and _varies(tally, path):
-            found.append(_key(path, partition))
+            candidates.append(_key(path, partition))
     first_uses: dict[str, StandIn] = {}
-    for stand_in in found:
+    for stand_in in candidates:
         is_member = any(stand_in.path.startswith(f"{path}.") for path in first_uses)
         if not is_member:
             first_uses.setdefault(stand_in.path, stand_in)
@@ -102,13 +102,13 @@ def stand_ins(tally: FieldTally, *, has_keys: bool, is_custom: bool) -> list[Sta
 
 def absences(tally: FieldTally, stated: Mapping[str, str]) -> list[StandIn]:
     """Return the fields that may report an absent key, unless an option gives another meaning."""
-    found: dict[str, StandIn] = {}
+    candidates: dict[str, StandIn] = {}
     for (path, text), op in tally.absences.items():
         if stated_meaning(text, stated) is None:
             problem = f'this {op.f} may have found no key, because its "{path}" is {text:.60}'
             meanings = ("error:absent=404",) if text == "404" else ()
-            found.setdefault(path, StandIn(op, path, problem, f"error={path}", meanings))
-    return list(found.values())
+            candidates.setdefault(path, StandIn(op, path, problem, f"error={path}", meanings))
+    return list(candidates.values())
 
 
 def describes_earlier_attempts(path: str) -> bool:
@@ -134,9 +134,9 @@ def possible_keys(tally: FieldTally, *, is_valid: bool, has_events: bool) -> Ite
         if is_constant_so_far and not is_valid and _varies(tally, path):
             yield _key(path, partition)  # it changes only after the measured operations
         if not 1 < len(partition.values) < partition.count or partition.follows_function:
-            continue
+            continue  # it is constant, unique to each operation, or determined by the function
         if partition.across >= max(_EVIDENCE_MIN, partition.within + 1):
-            continue
+            continue  # reads mostly see the writes of other groups
         if partition.across and not partition.within and partition.count >= _EXPLAINED_MIN:
             continue
         if partition.follows_process:  # usually a server or a host
@@ -209,7 +209,9 @@ def argument_field(tally: FieldTally, f: str) -> str | None:
     has_pair = any(list in column.types for column in own if column.path in paths)
     if f == "cas" and len(paths) > 1 and not has_pair:
         return "+".join(paths[-2:])
-    return paths[-1] if paths and "." not in paths[-1] else next(iter(paths), None)
+    if not paths:
+        return None
+    return paths[0] if "." in paths[-1] else paths[-1]
 
 
 def _arguments(tally: FieldTally, *, is_custom: bool) -> Iterator[StandIn]:
@@ -235,7 +237,9 @@ def _results(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
             continue
         if _name(column.path) != "value" and _is_general(column, columns):
             continue
-        fits = {list, dict, *tally.written_types} | ({bool} if f == "contains" else set())
+        fits = {list, dict, *tally.written_types}
+        if f == "contains":
+            fits.add(bool)
         has_results = tally.kinds[f, "ok", True] > 0
         if f == "txn":
             is_result = list in column.types and (column.written is not None or not has_results)
@@ -243,7 +247,8 @@ def _results(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
             is_fitting = not tally.written_types or not fits.isdisjoint(column.types)
             is_result = column.written is not None or (is_fitting and not has_results)
         if is_result or _name(column.path) == "value":
-            op, path = column.written or column.first, column.path
+            op = column.written or column.first
+            path = column.path
             is_member = "." in path and path in (op.ext or ())  # the reader split the object
             if is_member and dict in tally.written_types and dict not in column.types:
                 path = path.rpartition(".")[0]
@@ -271,7 +276,8 @@ def _repeats_transaction(column: Column) -> bool:
 
 
 def _outcomes(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
-    path, name = columns[0].path, _name(columns[0].path)
+    path = columns[0].path
+    name = _name(columns[0].path)
     is_named = _SUCCESS.fullmatch(name) or _FAILURE.fullmatch(name)
     is_deep = "." in path and path.partition(".")[0].lower() not in ("value", "output")
     if is_deep and not is_named:
@@ -297,12 +303,13 @@ def _outcomes(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]
 
 def _other_outcomes(tally: FieldTally, completions: Sequence[Column]) -> tuple[str, ...]:
     """Return the options for the other functions that use the flag of a cas to report failures."""
-    options = {
-        f"outcome={column.f}:{column.path}"
-        for column in completions
-        if column.f != "cas" and (op := column.sample.get((bool, False))) is not None
-        if _outcome_option(tally, column, completions, False, op)
-    }
+    options = set()
+    for column in completions:
+        op = column.sample.get((bool, False))
+        if column.f == "cas" or op is None:
+            continue
+        if _outcome_option(tally, column, completions, False, op):
+            options.add(f"outcome={column.f}:{column.path}")
     return tuple(sorted(options))
 
 
@@ -310,16 +317,15 @@ def _outcome_option(
     tally: FieldTally, column: Column, completions: Sequence[Column], value: Any, op: Op
 ) -> str | None:
     """Return the option that maps a field, if this value of it may mean that ``op`` failed."""
-    path, name = column.path, _name(column.path)
+    path = column.path
+    name = _name(column.path)
     if _FAILURE.fullmatch(name):
         is_setting = type(value) in (int, float) and not name.startswith("err")
         if is_setting or not is_error(value, op.value):
             return None
-        return (
-            f"failed={path}"
-            if value is True and _NO_EFFECT.fullmatch(name)
-            else f"error={path}"
-        )
+        if value is True and _NO_EFFECT.fullmatch(name):
+            return f"failed={path}"
+        return f"error={path}"
     if type(value) is str:
         return f"outcome={path}" if _FAILURE.fullmatch(word_of(value).lower()) else None
     if value is not False:
@@ -338,11 +344,8 @@ def _outcome_option(
     is_shared = path.lower().startswith("output.")  # Go writes the members that it never set
     if column.f not in ever_true and (is_false_with_result or (is_shared and ever_true)):
         return None
-    if (
-        is_shared
-        and ever_true
-        and any(other.f not in ever_true | READS for other in completions)
-    ):
+    some_update_never_sets_it = any(other.f not in ever_true | READS for other in completions)
+    if is_shared and ever_true and some_update_never_sets_it:
         return f"outcome={column.f}:{path}"
     return f"outcome={path}"
 

@@ -49,7 +49,8 @@ class Blocks:
         independent: bool | None = False,
         fields: FieldMap = NO_FIELDS,
     ) -> None:
-        self._source, self._independent = read_blocks(path, format_, fields), independent
+        self._source = read_blocks(path, format_, fields)
+        self._independent = independent
         self.notes: tuple[str, ...] = ()
 
     def __iter__(self) -> Iterator[Sequence[Op]]:
@@ -64,7 +65,9 @@ class Blocks:
                 first = block.ops[0]
                 if first.time_ns == -1 and find_time_field(first.ext or {}):
                     raise Unsplittable("its times are not in the field time or time_ns")
-                indexes = [*indexes[-1:], *(block.indexes or [op.index for op in block.ops])]
+                # The last event of the previous block is kept, to check the order between blocks.
+                block_indexes = block.indexes or [op.index for op in block.ops]
+                indexes = [*indexes[-1:], *block_indexes]
                 times = times[-1:] + [op.time_ns for op in block.ops]
                 if not is_file_order(indexes, times):
                     raise Unsplittable(

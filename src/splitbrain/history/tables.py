@@ -12,7 +12,7 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.history.history import History
-from splitbrain.history.op import Op
+from splitbrain.history.op import Op, OpType
 
 Ints = npt.NDArray[np.int64]
 T = TypeVar("T")
@@ -42,7 +42,8 @@ class Lazy(Sequence[T]):
     """A sequence that creates each item when it is first used."""
 
     def __init__(self, length: int, make: Callable[[int], T]) -> None:
-        self._positions, self._make = range(length), cache(make)
+        self._positions = range(length)
+        self._make = cache(make)
 
     def __len__(self) -> int:
         return len(self._positions)
@@ -51,8 +52,10 @@ class Lazy(Sequence[T]):
         return map(self._make, self._positions)
 
     def __getitem__(self, position: Any) -> Any:
-        found = self._positions[position]
-        return tuple(map(self._make, found)) if isinstance(found, range) else self._make(found)
+        selected = self._positions[position]
+        if isinstance(selected, range):
+            return tuple(map(self._make, selected))
+        return self._make(selected)
 
 
 class TableHistory(History):
@@ -79,8 +82,10 @@ class TableHistory(History):
     ) -> None:
         """``notable`` has the events of the nemesis, and those with extra fields."""
         self._ops = self._by_index = Lazy(len(partner), event)
-        self._partner, self._whole = array("q", partner.tobytes()), None
-        self._operations, self._notable = operations, notable
+        self._partner = array("q", partner.tobytes())
+        self._whole = None
+        self._operations = operations
+        self._notable = notable
 
     def operation_count(self) -> int:
         return self._operations
@@ -99,13 +104,21 @@ class RegisterTable(TableHistory):
     """Register transactions without times. The committed ones come before the failed ones."""
 
     def __init__(self, accesses: Accesses, process: Ints, *, overlapping: bool = False) -> None:
-        count, committed = len(process), accesses.txn.max(initial=-1) + 1
-        invoke = np.arange(count) * (1 if overlapping else 2)
-        end = invoke + (count if overlapping else 1)
+        count = len(process)
+        committed = accesses.txn.max(initial=-1) + 1
+        if overlapping:  # all invocations precede all completions
+            invoke = np.arange(count)
+            end = invoke + count
+        else:
+            invoke = 2 * np.arange(count)
+            end = invoke + 1
         bounds = np.flatnonzero(np.diff(accesses.txn, prepend=-1, append=-1) != 0)
 
         def event(index: int) -> Op:
-            number, is_end = divmod(index, count)[::-1] if overlapping else divmod(index, 2)
+            if overlapping:
+                is_end, number = divmod(index, count)
+            else:
+                number, is_end = divmod(index, 2)
             rows = slice(bounds[number], bounds[number + 1])
             columns = accesses.is_write, accesses.key, accesses.value
             micros = [
@@ -115,25 +128,23 @@ class RegisterTable(TableHistory):
                     accesses.values[value] if (is_write or is_end) and value >= 0 else None,
                 ]
                 for is_write, key, value in zip(
-                    *[it[rows].tolist() for it in columns], strict=True
+                    *[column[rows].tolist() for column in columns], strict=True
                 )
             ]
+            type_: OpType = "invoke"
+            if is_end:
+                type_ = "ok" if accesses.txn[rows.start] >= 0 else "fail"
             return Op(
-                index=index,
-                process=int(process[number]),
-                type="invoke"
-                if not is_end
-                else "ok"
-                if accesses.txn[rows.start] >= 0
-                else "fail",
-                f="txn",
-                value=micros,
+                index=index, process=int(process[number]), type=type_, f="txn", value=micros
             )
 
         partner = np.empty(2 * count, np.int64)
         partner[invoke], partner[end] = end, invoke
         super().__init__(event, partner, count)
-        self.process, self.invoke, self.end = (it[:committed] for it in (process, invoke, end))
-        self.accesses, self.failed = accesses, invoke[committed:]
+        self.process = process[:committed]
+        self.invoke = invoke[:committed]
+        self.end = end[:committed]
+        self.accesses = accesses
+        self.failed = invoke[committed:]
         self.overlapping = lambda: RegisterTable(accesses, process, overlapping=True)
         """Returns the history in which all transactions overlap each other."""
