@@ -26,12 +26,16 @@ def messages(
         for work in works:
             with suppress(OSError):
                 ours, theirs = Pipe()
-                if not (pid := os.fork()):
+                pid = os.fork()
+                if pid == 0:
                     _serve(work, theirs, [ours, *children])
                 children[ours] = pid
                 theirs.close()
         running: list[Any] = list(children)
-        while running and (timeout_s := remaining_s()):
+        while running:
+            timeout_s = remaining_s()
+            if not timeout_s:
+                break
             ready: list[Any] = wait(running, min(timeout_s, 60))
             for connection in ready:
                 try:

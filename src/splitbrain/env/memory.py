@@ -41,15 +41,15 @@ def release_free_memory() -> None:
 
     gc.collect()
     if sys.platform == "linux":
-        with suppress(
-            OSError, AttributeError
-        ):  # only glibc keeps the memory, and has this function
+        # Only glibc keeps the memory, and has this function.
+        with suppress(OSError, AttributeError):
             ctypes.CDLL(None).malloc_trim(0)
 
 
 def _on_linux(pid: int | None) -> int:
     with open(f"/proc/{pid or 'self'}/statm", "rb") as file:
-        return int(file.read().split()[1]) * mmap.PAGESIZE
+        resident_pages = int(file.read().split()[1])
+    return resident_pages * mmap.PAGESIZE
 
 
 def _on_macos(pid: int) -> int:
@@ -81,7 +81,8 @@ def _on_windows(pid: int) -> int:
     if pid != os.getpid():
         raise OSError("only this process can be measured")
     kernel32 = ctypes.windll.kernel32  # type: ignore[attr-defined]
-    this_process, counters = ctypes.c_void_p(-1), Counters()
+    this_process = ctypes.c_void_p(-1)
+    counters = Counters()
     size = ctypes.sizeof(counters)
     if not kernel32.K32GetProcessMemoryInfo(this_process, ctypes.pointer(counters), size):
         raise OSError("GetProcessMemoryInfo failed")

@@ -1,6 +1,6 @@
 """Keeps a plugin working when its base class gains an attribute whose name the plugin uses.
 
-The plugin's attribute *overrides* the inherited one if it has the same shape: a value of the
+The plugin's attribute *overrides* the inherited one if it is compatible: a value of the
 declared type, or a method that takes the same arguments and returns that type. Otherwise the two
 are unrelated. The plugin's code then sees its own attribute, and splitbrain sees the inherited one.
 
@@ -34,7 +34,7 @@ class BaseAttributes:
 
     Args:
         original: the names that no plugin can have used first.
-        established: the names for which a wrong shape is more likely a mistake, which must not be
+        established: the names for which a mismatch is more likely a mistake, which must not be
             hidden. They are unrelated only if the plugin's methods also use them.
         helpers: the methods that a plugin calls, but overrides only if it calls ``super()``. This
             also applies to all private methods.
@@ -58,10 +58,10 @@ class BaseAttributes:
         """Separate the attributes of a plugin's class from unrelated ones that it inherits."""
         if is_bundled(plugin):
             return
-        classes = [each for each in plugin.__mro__[:-1] if not is_bundled(each)]
+        classes = [owner for owner in plugin.__mro__[:-1] if not is_bundled(owner)]
         names = {*instance_names, *_accessed(plugin, "STORE_ATTR")}
-        for each in classes:
-            names.update(vars(each), inspect.get_annotations(each))
+        for owner in classes:
+            names.update(vars(owner), inspect.get_annotations(owner))
         for name in sorted(names):
             if isinstance(vars(plugin).get(name), _SharedName):
                 continue
@@ -89,7 +89,8 @@ class BaseAttributes:
             return own
         if name in self._helpers or name.startswith("_"):
             code = getattr(own, "__code__", None)
-            return own if code and {"super", name} <= {*code.co_names} else inherited
+            calls_super = code and {"super", name} <= {*code.co_names}
+            return own if calls_super else inherited
         if not _takes_same_arguments(own, inherited):
             return inherited
         return own if name in self._established else _with_fallback(own, inherited)
@@ -99,19 +100,23 @@ class _SharedName:
     """A descriptor that behaves as the plugin's attribute, except toward splitbrain's code."""
 
     def __init__(self, attributes: BaseAttributes, plugin: type, name: str) -> None:
-        self._attributes, self._plugin, self._name = attributes, plugin, name
+        self._attributes = attributes
+        self._plugin = plugin
+        self._name = name
         self.replaced = _declared([plugin], name)
 
     def _own(self, owner: type) -> Any:
         return _declared(owner.__mro__[owner.__mro__.index(self._plugin) :], self._name)
 
     def __get__(self, instance: Any, owner: type) -> Any:
-        name, declared = self._name, self._own(owner)
+        name = self._name
+        declared = self._own(owner)
         if name in getattr(instance, "__dict__", ()) and not inspect.isdatadescriptor(declared):
             own = vars(instance)[name]
         else:
             own = _MISSING
-        if not sys._getframe(1).f_globals.get("__name__", "").startswith("splitbrain."):
+        calling_module = sys._getframe(1).f_globals.get("__name__", "")
+        if not calling_module.startswith("splitbrain."):
             return _bound(declared, instance, owner) if own is _MISSING else own
         inherited = _bound(self._attributes.inherited(owner, name), instance, owner)
         if own is _MISSING:
@@ -121,13 +126,15 @@ class _SharedName:
         return self._attributes.choose(owner, owner, name, own, inherited)
 
     def __set__(self, instance: Any, value: Any) -> None:
-        if hasattr(declared := self._own(type(instance)), "__set__"):
+        declared = self._own(type(instance))
+        if hasattr(declared, "__set__"):
             declared.__set__(instance, value)
         else:
             vars(instance)[self._name] = value
 
     def __delete__(self, instance: Any) -> None:
-        if hasattr(declared := self._own(type(instance)), "__delete__"):
+        declared = self._own(type(instance))
+        if hasattr(declared, "__delete__"):
             declared.__delete__(instance)
         elif vars(instance).pop(self._name, _MISSING) is _MISSING:
             raise AttributeError(self._name)
@@ -140,9 +147,10 @@ def declarations(owner: type) -> dict[str, Any]:
 
 
 def _declared(classes: Iterable[type], name: str) -> Any:
-    for each in classes:
-        value = vars(each).get(name, _MISSING)
-        value = value.replaced if isinstance(value, _SharedName) else value
+    for owner in classes:
+        value = vars(owner).get(name, _MISSING)
+        if isinstance(value, _SharedName):
+            value = value.replaced
         if value is not _MISSING:
             return value
     return _MISSING
@@ -171,21 +179,26 @@ def _accessed(plugin: type, opname: str) -> frozenset[str]:
                 loaded = step.argval[-1:] if isinstance(step.argval, tuple) else (step.argval,)
                 follows_self = loaded == ("self",)
 
-    return frozenset(
-        name
-        for each in plugin.__mro__
-        if not is_bundled(each)
-        for method in filter(inspect.isfunction, declarations(each).values())
-        for name in names(method.__code__)
-    )
+    accessed: set[str] = set()
+    for owner in plugin.__mro__:
+        if not is_bundled(owner):
+            for method in filter(inspect.isfunction, declarations(owner).values()):
+                accessed.update(names(method.__code__))
+    return frozenset(accessed)
 
 
 def _takes_same_arguments(own: Any, inherited: Callable[..., Any]) -> bool:
     if inspect.iscoroutinefunction(own) and not inspect.iscoroutinefunction(inherited):
         return False
     parameters = inspect.signature(inherited).parameters.values()
-    names = [each.name for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
-    required = [each.name for each in parameters if each.default is each.empty]
+    names = [
+        parameter.name
+        for parameter in parameters
+        if parameter.kind is parameter.POSITIONAL_OR_KEYWORD
+    ]
+    required = [
+        parameter.name for parameter in parameters if parameter.default is parameter.empty
+    ]
     for arguments in (names, required):
         try:
             given = inspect.signature(own).bind(*arguments).arguments
@@ -221,14 +234,15 @@ def _hints(definition: Any) -> dict[str, Any]:
 
 def _attribute_hint(base: type, name: str) -> Any:
     classes = filter(is_bundled, reversed(base.__mro__))
-    return next((_hints(each)[name] for each in classes if name in _hints(each)), None)
+    return next((_hints(owner)[name] for owner in classes if name in _hints(owner)), None)
 
 
 def _conforms(value: Any, hint: Any) -> bool:
     """Return whether a value can stand for a type. All kinds of collection are interchangeable."""
-    kind, arguments = get_origin(hint) or hint, get_args(hint)
+    kind = get_origin(hint) or hint
+    arguments = get_args(hint)
     if kind in (Union, UnionType):
-        return any(_conforms(value, each) for each in arguments)
+        return any(_conforms(value, alternative) for alternative in arguments)
     if kind is Any or not isinstance(kind, type) or getattr(kind, "_is_protocol", False):
         return True
     if issubclass(kind, Mapping):
@@ -239,4 +253,6 @@ def _conforms(value: Any, hint: Any) -> bool:
             return isinstance(value, Iterator | str)
         items = arguments[0] if arguments else Any
         return not isinstance(value, Mapping) and all(_conforms(item, items) for item in value)
-    return isinstance(value, int | float if kind in (bool, float) else kind)
+    if kind in (bool, float):
+        return isinstance(value, int | float)
+    return isinstance(value, kind)

@@ -37,7 +37,7 @@ def _exclusive(method: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _shareable(base: Any, names: tuple[str, ...]) -> Any:
-    methods = {it: _exclusive(getattr(base, it)) for it in names}
+    methods = {name: _exclusive(getattr(base, name)) for name in names}
     attributes = {"__module__": base.__module__, "_user": 0, "_waiters": None}
     return type(base.__name__, (base,), methods | attributes)
 

@@ -147,7 +147,7 @@ def _new_debugger(terminal: _Terminal) -> Any:
             )
 
         def get_stack(self, f: Any, t: Any) -> tuple[list[tuple[FrameType, int]], int]:
-            stack = [it for it in super().get_stack(f, t)[0] if not _is_own(it[0])]
+            stack = [entry for entry in super().get_stack(f, t)[0] if not _is_own(entry[0])]
             return stack, len(stack) - 1
 
         def interaction(self, frame: FrameType | None, traceback: Any) -> None:

@@ -377,6 +377,9 @@ def install() -> None:
         sendfile=_send_file,
         copy_file_range=_copy_range,
         splice=lambda *_, **__: scheduler.escape("called os.splice"),
-        **{name: _dispatching(it, getattr(os, name)) for name, it in simulated.items()},
+        **{
+            name: _dispatching(function, getattr(os, name))
+            for name, function in simulated.items()
+        },
     )
     replace_functions(fcntl, fcntl=_control, ioctl=_control_device)

@@ -16,17 +16,19 @@ from splitbrain.guest.scheduler import state
 
 
 def _change_entry(kind: str, name: str, perform: Callable[[], None], *effect: Any) -> None:
-    source = effect[1] if effect[0] == "rename" else ""
+    """Perform a change between its two trigger points, and report ``effect`` to the disk."""
+    action = effect[0]
+    source = effect[1] if action == "rename" else ""
     scheduler.preempt()
     files.point("before", kind, name, source)
     if kind == "create":
         files.check_space()
     perform()
-    if effect[0] == "create":
+    if action == "create":
         files.touch(paths.data.path + name)
     for changed in filter(None, (name, source)):
         files.touch_parent(changed)
-    if effect[0] in ("move_in", "move_out"):
+    if action in ("move_in", "move_out"):
         scheduler.call("disk", *effect)  # the simulator inspects the moved files
     else:
         effects.append(("disk", *effect))
@@ -81,7 +83,7 @@ def _linking(real: Callable[..., None], kind: str, effect: str) -> Callable[...,
         if old is not None and new is not None:
             _change_entry(kind, new, perform, effect, old, new)
         elif old != new and state.version == 1:
-            if all(os.path.isdir(os.path.dirname(it) or ".") for it in (src, dst)):
+            if all(os.path.isdir(os.path.dirname(path) or ".") for path in (src, dst)):
                 raise os_error(errno.EXDEV)
             perform()
         elif new is not None:

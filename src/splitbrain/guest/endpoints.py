@@ -115,8 +115,9 @@ class Endpoint(Description):
             if other is self or (ip != other.local[0] and ANY not in (ip, other.local[0])):
                 continue
             reuses_address, reuses_port = (
-                self.options.get((SOL_SOCKET, it)) and other.options.get((SOL_SOCKET, it))
-                for it in (SO_REUSEADDR, SO_REUSEPORT)
+                self.options.get((SOL_SOCKET, option))
+                and other.options.get((SOL_SOCKET, option))
+                for option in (SO_REUSEADDR, SO_REUSEPORT)
             )
             is_listening = isinstance(other, Stream) and other.state == "listening"
             if not reuses_port and (is_listening or not reuses_address):
@@ -159,7 +160,9 @@ class Endpoint(Description):
 def _choose_receiver(candidates: list[Any], ip: str) -> Any:
     """Choose among the sockets that share a port. One that is bound to ``ip`` comes first."""
     if len(candidates) > 1:
-        candidates = [it for it in candidates if it.local[0] == ip] or candidates
+        bound_to_ip = [endpoint for endpoint in candidates if endpoint.local[0] == ip]
+        if bound_to_ip:
+            candidates = bound_to_ip
         return candidates[int(scheduler.random.random() * len(candidates))]
     return candidates[0]
 
@@ -263,7 +266,9 @@ class Stream(Endpoint):
     def report_timers(self) -> None:
         """Send the options in ``TIMER_DEFAULTS`` to the simulator, if the program has set any."""
         if self.number in _connections and not TIMER_DEFAULTS.keys().isdisjoint(self.options):
-            values = [self.options.get(*it) for it in TIMER_DEFAULTS.items()]
+            values = [
+                self.options.get(option, default) for option, default in TIMER_DEFAULTS.items()
+            ]
             effects.append(("timers", self.number, *values))
 
     def receive(self, size: int, timeout: float | None, *, peek: bool = False) -> bytes:
@@ -573,9 +578,13 @@ def _on_credit(number: int, size: int) -> None:
 
 
 def _on_datagram(local: Address, sender: Address, data: bytes) -> None:
-    sockets = [it for it in _receivers.get((SOCK_DGRAM, local[1]), ()) if it.accepts(sender)]
+    sockets = [
+        endpoint
+        for endpoint in _receivers.get((SOCK_DGRAM, local[1]), ())
+        if endpoint.accepts(sender)
+    ]
     if sockets:
-        connected = [it for it in sockets if it.peer is not None]
+        connected = [endpoint for endpoint in sockets if endpoint.peer is not None]
         _choose_receiver(connected or sockets, local[0]).on_datagram(data, sender)
     else:
         effects.append(("refuse", local, sender))

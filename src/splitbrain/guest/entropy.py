@@ -18,9 +18,8 @@ _LOCAL_KEYS: Final = ("multiprocessing.process", "opentelemetry.context")
 def _draw(bits: int) -> int:
     if not scheduler.state.now_ns:
         callers = sys._getframe(2), sys._getframe(3)
-        scheduler.state.early_calls += all(
-            it.f_globals.get("__name__") not in _LOCAL_KEYS for it in callers
-        )
+        if all(caller.f_globals.get("__name__") not in _LOCAL_KEYS for caller in callers):
+            scheduler.state.early_calls += 1
     return _stream.getrandbits(bits)
 
 

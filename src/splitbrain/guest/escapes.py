@@ -68,7 +68,10 @@ def _rule_by_argument(
         (
             _instruction(_JUMP_IF_EQUAL, call, 2 + 2 * len(operands)),
             _instruction(_LOAD, _ARGUMENTS_OFFSET + 8 * argument),
-            *(_instruction(test, it, 1) + _instruction(_RETURN, then) for it in operands),
+            *(
+                _instruction(test, operand, 1) + _instruction(_RETURN, then)
+                for operand in operands
+            ),
             _instruction(_RETURN, otherwise),
         )
     )

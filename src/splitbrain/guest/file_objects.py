@@ -43,7 +43,9 @@ class _SimulatedIO(io.RawIOBase):
     """A raw file for a simulated pipe or socket. ``os.dup2`` may redirect it to a real file."""
 
     def __init__(self, fd: int, mode: str, closefd: bool) -> None:
-        self.name, self.mode, self.closefd = fd, mode, closefd
+        self.name = fd
+        self.mode = mode
+        self.closefd = closefd
 
     def fileno(self) -> int:
         return self.name
@@ -98,9 +100,7 @@ def open_file(
         file = files.open_path(file, os.O_RDONLY)
     if isinstance(file, int) and file in descriptors.table:
         raw = _SimulatedIO(file, raw_mode, closefd)
-    elif opener is None and not (
-        file in files.table if isinstance(file, int) else paths.tracked(file, follow=True)
-    ):
+    elif opener is None and not _is_tracked(file):
         file = paths.real_proc_path(file)
         opened = _real_open(file, mode, buffering, encoding, errors, newline, closefd)
         if not isinstance(file, int):
@@ -112,10 +112,16 @@ def open_file(
     return _buffered(raw, mode, buffering, encoding, errors, newline)
 
 
+def _is_tracked(file: Any) -> bool:
+    if isinstance(file, int):
+        return file in files.table
+    return paths.tracked(file, follow=True) is not None
+
+
 def _check_mode(mode: str, *text_options: str | None) -> None:
     if len(set(mode) & set("rwxabt+")) != len(mode):
         raise ValueError(f"invalid mode: {mode!r}")
-    if "b" in mode and ("t" in mode or any(it is not None for it in text_options)):
+    if "b" in mode and ("t" in mode or any(option is not None for option in text_options)):
         raise ValueError("binary mode doesn't take text mode options")
 
 
@@ -131,8 +137,13 @@ def _buffered(raw: Any, mode: str, buffering: int, *text_options: Any) -> Any:
         return raw
     size = buffering if buffering > 1 else 4096  # the block size of ext4
     module = shareable_io if isinstance(raw, _SimulatedIO) else io
-    layer: Any = module.BufferedReader if "r" in mode else module.BufferedWriter
-    buffer = (io.BufferedRandom if "+" in mode else layer)(raw, size)
+    buffer: Any
+    if "+" in mode:
+        buffer = io.BufferedRandom(raw, size)
+    elif "r" in mode:
+        buffer = module.BufferedReader(raw, size)
+    else:
+        buffer = module.BufferedWriter(raw, size)
     if "b" in mode:
         return buffer
     encoding, errors, newline = text_options

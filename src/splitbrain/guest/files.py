@@ -325,7 +325,10 @@ def install() -> None:
         fsync=_sync,
         fdatasync=lambda fd: _sync(fd, is_data_only=True),
         sync=lambda: sync_handle(0, False),
-        **{name: _on_tracked_files(it, getattr(os, name)) for name, it in tracked.items()},
+        **{
+            name: _on_tracked_files(function, getattr(os, name))
+            for name, function in tracked.items()
+        },
     )
     replace_functions(fcntl, flock=_flock)
 

@@ -68,11 +68,11 @@ def _fingerprint(name: str, module: object) -> int:
 
 def _load_and_report(spec: ModuleSpec) -> object:
     stack = _stacks.setdefault(scheduler.current_ident(), [])
-    path = (
-        spec.origin
-        if spec.has_location
-        else next(iter(spec.submodule_search_locations or ()), "")
-    )
+    if spec.has_location:
+        path = spec.origin
+    else:
+        directories = spec.submodule_search_locations or ()
+        path = next(iter(directories), "")
     if path and coverage.is_user_file(path, spec.name):
         stack[:] = [False] * len(stack)
         return _load(spec)
@@ -116,7 +116,8 @@ def _process_state() -> object:
 def preload(name: str) -> tuple[dict[str, int], list[str], bool]:
     """Import a module in the zygote, and return the fields of ``process.Preloaded``."""
     variables = vars(os.environ)["_data"]
-    environment, before = _Environment(variables), _process_state()
+    environment = _Environment(variables)
+    before = _process_state()
     channel.effects.clear()
     for view in (os.environ, os.environb):
         replace(view, _data=environment)
@@ -130,7 +131,8 @@ def preload(name: str) -> tuple[dict[str, int], list[str], bool]:
     _readers.update(dict.fromkeys(environment.reads, name))
     imports = [effect for effect in channel.effects if effect[0] == "import"]
     is_shareable = _process_state() == before and len(imports) == len(channel.effects)
-    return {it[1]: it[3] for it in imports}, sorted(environment.reads), is_shareable
+    fingerprints = {module: fingerprint for _, module, _, fingerprint in imports}
+    return fingerprints, sorted(environment.reads), is_shareable
 
 
 def start() -> None:

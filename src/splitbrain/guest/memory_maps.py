@@ -28,13 +28,13 @@ class _Map(mmap.mmap):
         )
         memory._offset = index(given.get("offset", 0))
         memory._is_shared = bool(given.get("flags", mmap.MAP_SHARED) & mmap.MAP_SHARED)
-        memory._can_flush = given.get("access") not in (
-            mmap.ACCESS_READ,
-            mmap.ACCESS_COPY,
-        ) and bool(given.get("prot", mmap.PROT_WRITE) & mmap.PROT_WRITE)
+        writes_through = given.get("access") not in (mmap.ACCESS_READ, mmap.ACCESS_COPY)
+        protection = given.get("prot", mmap.PROT_WRITE)
+        memory._can_flush = writes_through and bool(protection & mmap.PROT_WRITE)
         with files.handle_of(fileno) as handle:
-            memory._handle = handle and scheduler.next_number()
+            memory._handle = 0
             if handle:
+                memory._handle = scheduler.next_number()
                 effects.append(("disk", "map", memory._handle, handle))
         return memory
 
@@ -45,7 +45,8 @@ class _Map(mmap.mmap):
             if self._handle:
                 files.sync_handle(self._handle, True)
             return
-        offset, size = index(offset), length if size is None else index(size)
+        offset = index(offset)
+        size = length if size is None else index(size)
         if offset < 0 or size < 0 or offset + size > length:
             raise ValueError("flush values out of range")
         if not self._can_flush:

@@ -24,7 +24,15 @@ _TRAMPOLINE: Final = (
 """Calls a function while the pending exception is set aside. ``48b8...ffd0`` calls an address."""
 _PYTHON_API: Final = ("PyGILState_Ensure", "PyErr_Fetch", "PyErr_Restore", "PyGILState_Release")
 
-_DT_PLTRELSZ, _DT_STRTAB, _DT_SYMTAB, _DT_RELA, _DT_RELASZ, _DT_JMPREL = 2, 5, 6, 7, 8, 23
+# The tags of an ELF file's dynamic section.
+_DT_NULL: Final = 0
+_DT_PLTRELSZ: Final = 2
+_DT_STRTAB: Final = 5
+_DT_SYMTAB: Final = 6
+_DT_RELA: Final = 7
+_DT_RELASZ: Final = 8
+_DT_JMPREL: Final = 23
+_DYNAMIC_ENTRY_BYTES: Final = 16
 _ADDRESS_RELOCATIONS: Final = (1, 6, 7)
 """R_X86_64_64, R_X86_64_GLOB_DAT and R_X86_64_JUMP_SLOT."""
 _SYMBOL_BYTES: Final = 24
@@ -53,12 +61,14 @@ def callback(
     plain = ctypes.CFUNCTYPE(result, *arguments, use_errno=use_errno)(function)
     _callbacks.append(plain)
     targets = {"function": plain, **{name: ctypes.pythonapi[name] for name in _PYTHON_API}}
-    return machine_code(_TRAMPOLINE, **{name: _address(it) for name, it in targets.items()})
+    return machine_code(
+        _TRAMPOLINE, **{name: _address(target) for name, target in targets.items()}
+    )
 
 
 def machine_code(template: str, **addresses: int) -> int:
     """Return the address of a new function. ``template`` is hexadecimal, with fields for addresses."""
-    fields = {name: struct.pack("P", it).hex() for name, it in addresses.items()}
+    fields = {name: struct.pack("P", address).hex() for name, address in addresses.items()}
     code = bytes.fromhex(template.format_map(fields))
     allocate = libc["mmap"]
     allocate.restype = c_void_p
@@ -86,15 +96,18 @@ def _imports(library: ctypes.CDLL) -> Iterator[tuple[str, int]]:
     """Yield each symbol that a library uses, with the location of a pointer to that symbol."""
     base, _, dynamic = read("PPP", library._handle)  # the handle is a struct link_map
     tags: dict[int, int] = {}
-    while 0 not in tags:
-        tag, tags[tag] = read("QQ", dynamic)
-        dynamic += 16
+    while _DT_NULL not in tags:
+        tag, value = read("QQ", dynamic)
+        tags[tag] = value
+        dynamic += _DYNAMIC_ENTRY_BYTES
 
     def table(tag: int) -> int:
         return tags[tag] + (base if tags[tag] < base else 0)  # only glibc adds the base itself
 
     for start, size in ((_DT_RELA, _DT_RELASZ), (_DT_JMPREL, _DT_PLTRELSZ)):
-        entries = ctypes.string_at(table(start), tags[size]) if start in tags else b""
+        if start not in tags:
+            continue
+        entries = ctypes.string_at(table(start), tags[size])
         for offset, kind, symbol, _ in struct.iter_unpack("QIIq", entries):
             if kind in _ADDRESS_RELOCATIONS:
                 (name,) = read("I", table(_DT_SYMTAB) + symbol * _SYMBOL_BYTES)
@@ -106,10 +119,11 @@ def redirect(library: ctypes.CDLL, callbacks: Mapping[str, int]) -> set[str]:
 
     A name such as ``open`` also stands for its alias ``open64``.
     """
-    found = set()
+    redirected = set()
     for symbol, location in _imports(library):
-        if (name := symbol.removesuffix("64")) in callbacks:
+        name = symbol.removesuffix("64")
+        if name in callbacks:
             _protect(location, mmap.PROT_WRITE)
             c_void_p.from_address(location).value = callbacks[name]
-            found.add(name)
-    return found
+            redirected.add(name)
+    return redirected

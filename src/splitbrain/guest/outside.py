@@ -23,7 +23,8 @@ def _report(*effect: Any) -> None:
 
 
 def on_open(fd: int) -> None:
-    status, path = posix.fstat(fd), paths.of_descriptor(fd)
+    status = posix.fstat(fd)
+    path = paths.of_descriptor(fd)
     if stat.S_ISREG(status.st_mode) and not path.startswith(("/proc/", "/sys/")):
         _report("open", path, _control(fd, fcntl.F_GETFL), status.st_ino, status.st_size)
 

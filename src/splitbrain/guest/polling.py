@@ -156,7 +156,9 @@ class _EpollInstance(Description):
     def remove(self, fd: int) -> None:
         if (interest := self.interests.pop(fd, None)) is not None:
             watched = interest.description
-            watched.watchers = tuple(it for it in watched.watchers if it is not interest)
+            watched.watchers = tuple(
+                watcher for watcher in watched.watchers if watcher is not interest
+            )
             self.candidates.pop(fd, None)
 
     def close(self) -> None:
@@ -168,8 +170,9 @@ class _EpollInstance(Description):
 
     def _ready(self) -> Ready:
         found = []
-        for fd, it in tuple(self.candidates.items()):
-            if (events := it.description.events() & it.mask) and it.description.references:
+        for fd, interest in tuple(self.candidates.items()):
+            events = interest.description.events() & interest.mask
+            if events and interest.description.references:
                 found.append((fd, events))
             else:
                 self.candidates.pop(fd, None)

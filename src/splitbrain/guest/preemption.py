@@ -52,7 +52,8 @@ class _Function:
     __slots__ = ("code", "is_atomic", "is_guest", "is_user", "label", "origin", "sites")
 
     def __init__(self, frame: FrameType) -> None:
-        code, module = frame.f_code, str(frame.f_globals.get("__name__", ""))
+        code = frame.f_code
+        module = str(frame.f_globals.get("__name__", ""))
         path = code.co_filename
         self.code = code
         self.sites: dict[int, Site] = {}
@@ -60,7 +61,12 @@ class _Function:
         self.is_guest = path.startswith(_GUEST)
         self.is_user = not self.is_guest and coverage.is_user_file(path, module)
         is_standard = path.startswith(_STANDARD_LIBRARY) and "/site-packages/" not in path
-        self.origin = "user" if self.is_user else "standard" if is_standard else "library"
+        if self.is_user:
+            self.origin = "user"
+        elif is_standard:
+            self.origin = "standard"
+        else:
+            self.origin = "library"
         owner = frame.f_globals.get(code.co_qualname.partition(".")[0])
         # C code holds a lock of the one real thread during imports, and around a raw file's methods.
         self.is_atomic = path.startswith("<frozen importlib") or (
@@ -99,16 +105,19 @@ def _on_event(frame: Any, event: str, callee: Any) -> None:
     function = _functions.get(id(frame.f_code)) or _function_of(frame)
     top = frame
     if function.is_guest:
+        # A replacement stands for a C function, so the site is in its caller. It is visited on
+        # return, and also on entry if the function is a system call.
         if event != "return" and not (event == "call" and _replacements.get(id(frame.f_code))):
             return
         frame = frame.f_back
-        if frame is None or (function := _function_of(frame)).is_guest:
+        if frame is None or _function_of(frame).is_guest:
             return
         frame = _outside_standard_library(frame)
         function = _function_of(frame)
     elif event == "call":
         back = frame.f_back or frame
-        if (caller := _functions.get(id(back.f_code)) or _function_of(back)).is_user:
+        caller = _functions.get(id(back.f_code)) or _function_of(back)
+        if caller.is_user:
             frame, function = back, caller
     elif event == "c_exception":
         return
@@ -140,7 +149,7 @@ def _enters_kernel(callee: Any) -> bool:
 
 
 def _on_due(site: Site, frame: Any, event: str) -> None:
-    is_near = any(it.is_user for it in islice(_stack(frame), _NEAR_FRAMES))
+    is_near = any(function.is_user for function in islice(_stack(frame), _NEAR_FRAMES))
     duration_ns = stalls.draw_duration_ns(site, is_near)
     if duration_ns and _can_switch(frame, event):
         sys.call_tracing(_stall, (site, duration_ns))
@@ -150,7 +159,8 @@ def _can_switch(frame: Any, event: str) -> bool:
     if state.thread is None or not state.can_switch or state.unpreemptible:
         return False
     if _function_of(frame).is_guest:
-        is_system_call, frame = _replacements[id(frame.f_code)], frame.f_back
+        is_system_call = _replacements[id(frame.f_code)]
+        frame = frame.f_back
         if not is_system_call and not _C_LOOPS.isdisjoint(frame.f_code.co_names):
             return False
         if _instruction(frame)[0] not in _CALLS:  # such as the start of a with block
@@ -162,9 +172,9 @@ def _can_switch(frame: Any, event: str) -> bool:
     stack = list(_stack(frame))
     while stack and stack[-1].is_guest:  # these functions started the thread
         stack.pop()
-    return not (
-        _copies_locals(frame.f_code) or any(it.is_guest or it.is_atomic for it in stack)
-    )
+    if _copies_locals(frame.f_code):
+        return False
+    return not any(function.is_guest or function.is_atomic for function in stack)
 
 
 def _stall(site: Site, duration_ns: int) -> None:
@@ -174,7 +184,8 @@ def _stall(site: Site, duration_ns: int) -> None:
 
 
 def _instruction(frame: FrameType) -> bytes:
-    code, offset = frame.f_code.co_code, frame.f_lasti
+    code = frame.f_code.co_code
+    offset = frame.f_lasti
     while offset > 0 and not code[offset]:  # an inline cache
         offset -= 2
     return code[offset : offset + 2]

@@ -100,7 +100,9 @@ def _report(error: BaseException) -> str:
     stack = traceback.extract_tb(frames)
     location = ""
     if stack:
-        last = next((it for it in stack[::-1] if coverage.is_user_file(it.filename)), stack[-1])
+        last = next(
+            (frame for frame in stack[::-1] if coverage.is_user_file(frame.filename)), stack[-1]
+        )
         location = f" ({os.path.basename(last.filename)}:{last.lineno} in {last.name})"
     text = " ".join(str(error).split())
     return f"{type(error).__name__}{': ' + text if text else ''}{location}"

@@ -30,8 +30,8 @@ _SWITCHES: Final = {
     (IPPROTO_TCP, _socket.TCP_NODELAY),
 }
 _POSITIVE: Final = {
-    (IPPROTO_TCP, it)
-    for it in (_socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT)
+    (IPPROTO_TCP, option)
+    for option in (_socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT)
 }
 _DEFAULTS: Final[dict[tuple[int, int], Any]] = {
     **TIMER_DEFAULTS,
@@ -59,12 +59,14 @@ def _take_error(endpoint: Endpoint) -> int:
 
 _COMPUTED: Final[dict[tuple[int, int], Callable[[Endpoint], int]]] = {
     (SOL_SOCKET, _socket.SO_ERROR): _take_error,
-    (SOL_SOCKET, _socket.SO_TYPE): lambda it: it.kind,
+    (SOL_SOCKET, _socket.SO_TYPE): lambda endpoint: endpoint.kind,
     (SOL_SOCKET, _socket.SO_PROTOCOL): protocol_of,
-    (SOL_SOCKET, _socket.SO_DOMAIN): lambda it: (
-        _socket.AF_UNIX if it.is_pair else _socket.AF_INET
+    (SOL_SOCKET, _socket.SO_DOMAIN): lambda endpoint: (
+        _socket.AF_UNIX if endpoint.is_pair else _socket.AF_INET
     ),
-    (SOL_SOCKET, _socket.SO_ACCEPTCONN): lambda it: getattr(it, "state", "") == "listening",
+    (SOL_SOCKET, _socket.SO_ACCEPTCONN): lambda endpoint: (
+        getattr(endpoint, "state", "") == "listening"
+    ),
 }
 
 

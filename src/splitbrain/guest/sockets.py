@@ -336,7 +336,10 @@ def _getaddrinfo(
 
 def _host_entry(name: str) -> tuple[str, list[str], list[str]]:
     ip = _resolve(name)
-    names = {LOOPBACK: "localhost", **{it: node for node, it in host.addresses.items()}}
+    names = {
+        LOOPBACK: "localhost",
+        **{node_ip: node for node, node_ip in host.addresses.items()},
+    }
     if ip not in names:
         raise _socket.herror(1, "Unknown host")
     return names[ip], [], [ip]

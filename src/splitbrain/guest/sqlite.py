@@ -46,7 +46,8 @@ def _system_call(function: Callable[..., int | None], *, blocks: bool) -> Callab
         thread = state.thread
         if thread is not None:
             thread.c_depth += 1
-        state.unpreemptible += not blocks
+        if not blocks:
+            state.unpreemptible += 1
         try:
             return function(*arguments) or 0
         except OSError as error:
@@ -56,7 +57,8 @@ def _system_call(function: Callable[..., int | None], *, blocks: bool) -> Callab
             sys.setrecursionlimit(sys.getrecursionlimit() + 50)
             scheduler.escape(f"raised {error!r} inside SQLite")
         finally:
-            state.unpreemptible -= not blocks
+            if not blocks:
+                state.unpreemptible -= 1
             if thread is not None:
                 thread.c_depth -= 1
 
@@ -107,7 +109,8 @@ def _link_status(path: bytes, result: int) -> None:
 
 def _working_directory(buffer: int, size: int) -> int:
     with contextlib.suppress(OSError):
-        if len(path := os.getcwdb() + b"\0") <= size:
+        path = os.getcwdb() + b"\0"
+        if len(path) <= size:
             return ctypes.memmove(buffer, path, len(path))
     return 0
 
@@ -139,7 +142,7 @@ def _libc_callbacks() -> dict[str, int]:
         "fsync": wrap(os.fsync, c_int, blocks=True),
         "fdatasync": wrap(os.fdatasync, c_int, blocks=True),
         "sleep": wrap(sleep, c_uint, blocks=True),
-        "usleep": wrap(lambda it: sleep(it / 1e6), c_uint, blocks=True),
+        "usleep": wrap(lambda duration_us: sleep(duration_us / 1e6), c_uint, blocks=True),
         "nanosleep": wrap(_sleep_for, c_void_p, blocks=True),
         "gettimeofday": wrap(_get_time, c_void_p, blocks=True),  # polling the clock takes time
     }
@@ -180,7 +183,8 @@ _static_mutexes: Final[dict[int, int]] = {}
 def _new_mutex(kind: int) -> int:
     if kind in _static_mutexes:
         return _static_mutexes[kind]
-    address = ctypes.addressof(mutex := _Mutex())
+    mutex = _Mutex()
+    address = ctypes.addressof(mutex)
     _mutexes[address] = mutex
     if kind >= _FIRST_STATIC_MUTEX:
         _static_mutexes[kind] = address
@@ -200,7 +204,8 @@ def _enter_contended(address: int) -> None:
     while mutex.owner:
         scheduler.wait((mutex.waiters,))
     mutex.contenders -= 1
-    mutex.owner, mutex.count = running_ident[0], 1
+    mutex.owner = running_ident[0]
+    mutex.count = 1
 
 
 def _mutex_methods(ident: int) -> Any:
@@ -210,7 +215,8 @@ def _mutex_methods(ident: int) -> Any:
         slow_path = native.callback(_system_call(contended, blocks=True), c_int, c_void_p)
         return native.machine_code(code, ident=ident, contended=slow_path)
 
-    succeed, confirm = native.callback(lambda: _OK, c_int), native.callback(lambda: 1, c_int)
+    succeed = native.callback(lambda: _OK, c_int)
+    confirm = native.callback(lambda: 1, c_int)
     return (c_void_p * 9)(
         succeed,
         succeed,
@@ -218,7 +224,7 @@ def _mutex_methods(ident: int) -> Any:
         native.callback(_free_mutex, None, c_void_p),
         with_fast_path(_ENTER, _enter_contended),
         with_fast_path(_ENTER, lambda _: _BUSY),
-        with_fast_path(_LEAVE, lambda it: scheduler.wake_all(_mutexes[it].waiters)),
+        with_fast_path(_LEAVE, lambda address: scheduler.wake_all(_mutexes[address].waiters)),
         confirm,
         confirm,
     )
@@ -238,12 +244,12 @@ def _simulate(module: ctypes.CDLL) -> ctypes.CDLL | None:
     if not hasattr(module, "sqlite3_os_init"):
         return None
     library = native.library_of(module.sqlite3_os_init)
-    found = native.redirect(library, _libc_callbacks())
+    redirected = native.redirect(library, _libc_callbacks())
     ident = ctypes.addressof(c_long.from_buffer(running_ident))
     get_ident = native.machine_code(_GET_IDENT, ident=ident)  # for check_same_thread
-    found |= native.redirect(module, {"PyThread_get_thread_ident": get_ident})
+    redirected |= native.redirect(module, {"PyThread_get_thread_ident": get_ident})
     is_simulated = (
-        all(found & names for names in _REQUIRED_IMPORTS)
+        all(redirected & names for names in _REQUIRED_IMPORTS)
         and library.sqlite3_config(_CONFIG_MUTEX, _mutex_methods(ident)) == _OK
         and library.sqlite3_initialize() == _OK
     )

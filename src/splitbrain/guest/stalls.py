@@ -48,6 +48,8 @@ _SLICE_NS: Final = 5_000_000
 _LATE_SHARE: Final = 0.15
 _LATE_MAX_NS: Final = 5_000_000
 _RIVALS_MAX: Final = 2
+_FOR_GAP, _FOR_LENGTH, _FOR_SKIP = range(3)
+"""The purposes of a site's draws. Stored simulations depend on these numbers."""
 
 
 class Site:
@@ -75,7 +77,10 @@ class Site:
     )
 
     def __init__(self, name: str, location: str, code: CodeType, origin: str) -> None:
-        self.name, self.location, self.code, self.origin = name, location, code, origin
+        self.name = name
+        self.location = location
+        self.code = code
+        self.origin = origin
         self.seed = zlib.crc32(name.encode(errors="replace"))
         self.is_described = origin != "standard" or name in _plan.selection
         self.gap = _SELECTED_GAP if name in _plan.selection else _GAPS[origin] * _plan.sparsity
@@ -83,6 +88,7 @@ class Site:
         self.visits = self.countdown = 0
 
     def draw(self, purpose: int) -> float:
+        """Return a number in [0, 1) that depends only on the seeds, the visits and the purpose."""
         mixed = hash((self.visits, self.seed, purpose, _plan.seed))
         return ((mixed ^ mixed >> 29) * 0x9E3779B97F4A7C15 >> 32 & 0xFFFFFFFF) / 2**32
 
@@ -109,7 +115,8 @@ stalled: Final[dict[int, dict[Site, int]]] = {}
 
 
 def start(seed: int, selection: tuple[str, ...]) -> None:
-    _plan.seed, _plan.selection = seed, frozenset(selection)
+    _plan.seed = seed
+    _plan.selection = frozenset(selection)
     _plan.sparsity = _SPARSITIES[int(scheduler.random.random() * len(_SPARSITIES))]
 
 
@@ -119,14 +126,17 @@ def _is_selected(name: str) -> bool:
 
 def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: bool) -> Site:
     function = code.co_qualname.replace(".<locals>", "")
-    offset = len({it for _, _, it in code.co_lines() if it is not None and it < line})
+    offset = len(
+        {number for _, _, number in code.co_lines() if number is not None and number < line}
+    )
     name = f"{file}:{function}+{offset}".replace(",", "_")
     if name not in _sites:
         _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, origin)
         _advance(_sites[name])
     site = _sites[name]
     if is_file_call and site.backoff:  # it releases the GIL, so a switch is likely
-        site.gap, site.backoff = _FILE_GAP, 0.0
+        site.gap = _FILE_GAP
+        site.backoff = 0.0
         site.visits -= site.countdown
         _advance(site)
     return site
@@ -135,7 +145,7 @@ def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: boo
 def _advance(site: Site, factor: float = 1.0) -> None:
     """Draw the number of visits until the site is due again."""
     site.countdown = 1 + int(
-        -log1p(-site.draw(0)) * factor * site.gap * (1 + site.visits) ** site.backoff
+        -log1p(-site.draw(_FOR_GAP)) * factor * site.gap * (1 + site.visits) ** site.backoff
     )
     site.visits += site.countdown
     _plan.work += site.countdown
@@ -151,7 +161,8 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
     now_ns = state.now_ns
     if elapsed_ns := now_ns - _plan.credited_ns:
         _plan.credit_ns = min(_CREDIT_MAX_NS, _plan.credit_ns + _STALLED_SHARE * elapsed_ns)
-        _plan.credited_ns, _plan.work = now_ns, 0
+        _plan.credited_ns = now_ns
+        _plan.work = 0
     elif _plan.work > _SLICE_VISITS:
         return _SLICE_NS
     if not _is_selected(site.name) or len(scheduler.threads) < 2:
@@ -162,11 +173,13 @@ def draw_duration_ns(site: Site, is_near: bool) -> int:
     share = min(1.0, 2 * credit) / (1 if is_near else _FAR_FACTOR)
     shortest_ns, longest_ns = _DURATIONS_NS
     longest_ns = max(_BUSY_LONGEST_NS, int(longest_ns * credit**2))
-    length = sqrt(site.draw(1)) if is_cold else site.draw(1)
+    length = site.draw(_FOR_LENGTH)
+    if is_cold:
+        length = sqrt(length)
     duration_ns = int(shortest_ns * (longest_ns / shortest_ns) ** length)
-    return (
-        duration_ns if site.draw(2) < share and _cost_ns(duration_ns) <= _plan.credit_ns else 0
-    )
+    if site.draw(_FOR_SKIP) < share and _cost_ns(duration_ns) <= _plan.credit_ns:
+        return duration_ns
+    return 0
 
 
 def _cost_ns(duration_ns: int) -> int:
@@ -189,7 +202,9 @@ def stall(site: Site, duration_ns: int) -> None:
         scheduler.wait((), state.now_ns + duration_ns)
     finally:
         del stalled[ident]
-    rivals = [(_thread_name(visited[it]), it.location) for it in _closest(site, visited)]
+    rivals = [
+        (_thread_name(visited[rival]), rival.location) for rival in _closest(site, visited)
+    ]
     fields = {
         "site": site.name,
         "origin": site.origin,
@@ -201,26 +216,29 @@ def stall(site: Site, duration_ns: int) -> None:
 
 def _closest(site: Site, visited: dict[Site, int]) -> list[Site]:
     """Return a site in each of the functions that share the most names with the stalled one."""
-    names, code = set(site.code.co_names), site.code
-    by_function = {id(it.code): it for it in visited}
+    names = set(site.code.co_names)
+    code = site.code
+    by_function = {id(rival.code): rival for rival in visited}
     if site in visited:
         by_function[id(code)] = site
     ranks = [
         (
-            it.code.co_filename != code.co_filename,
-            _GAPS[it.origin],
-            -len(names.intersection(it.code.co_names)),
-            it.name,
+            rival.code.co_filename != code.co_filename,
+            _GAPS[rival.origin],
+            -len(names.intersection(rival.code.co_names)),
+            rival.name,
         )
-        for it in by_function.values()
+        for rival in by_function.values()
     ]
-    return [_sites[rank[-1]] for rank in sorted(ranks)[:_RIVALS_MAX]]
+    return [_sites[name] for _, _, _, name in sorted(ranks)[:_RIVALS_MAX]]
 
 
 def _thread_name(ident: int) -> str:
     thread = vars(sys.modules["threading"])["_active"].get(ident)
     name = str(getattr(thread, "_name", "Thread-"))
-    return f"thread {ident if name.startswith('Thread-') else f'{ident} ({name})'}"
+    if name.startswith("Thread-"):
+        return f"thread {ident}"
+    return f"thread {ident} ({name})"
 
 
 def delay_wakeup() -> None:

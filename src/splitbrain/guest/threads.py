@@ -332,7 +332,9 @@ def _join_non_daemons() -> None:
 
 
 def _current_frames() -> dict[int, Any]:
-    frames = {ident: it.gr_frame for ident, it in scheduler.threads.items() if it.gr_frame}
+    frames = {
+        ident: thread.gr_frame for ident, thread in scheduler.threads.items() if thread.gr_frame
+    }
     return frames | {current_ident(): sys._getframe(1)}
 
 

@@ -175,7 +175,7 @@ def _fail(fd: int) -> NoReturn:
 
 def _preload(preloads: tuple[tuple[Any, ...], ...], requests: _socket.socket) -> None:
     """Import the modules of ``Image.preloads``. A zygote for nodes reports on each import."""
-    is_reported = scheduler.state.version >= 2 and all(len(it) == 1 for it in preloads)
+    is_reported = scheduler.state.version >= 2 and all(len(entry) == 1 for entry in preloads)
     if is_reported:
         posix.chdir("/proc")  # no import can create files here
     for module, *call in preloads:

@@ -189,13 +189,14 @@ async def _create(command: Command, tables: Tables, in_transaction: bool) -> Rep
 
 async def _create_collection(name: Name, tables: Tables) -> Table:
     databases = await tables.databases()
-    for database in () if name[0] in databases else databases:
-        if database.encode().lower() == name[0].encode().lower():
-            raise Unsupported(
-                f"the database name {name[0]!r}",
-                f"it differs only in case from the name of the existing database {database!r}",
-                _DATABASE_DIFFERS_IN_CASE,
-            )
+    if name[0] not in databases:
+        for database in databases:
+            if database.encode().lower() == name[0].encode().lower():
+                raise Unsupported(
+                    f"the database name {name[0]!r}",
+                    f"it differs only in case from the name of the existing database {database!r}",
+                    _DATABASE_DIFFERS_IN_CASE,
+                )
     return await tables.create(name, ("_id",))
 
 

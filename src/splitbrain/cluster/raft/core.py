@@ -131,7 +131,9 @@ class Raft:
         self.quiet_ticks = 0 if may_have_promised else config.election_ticks
         # The most recent reading of the node's monotonic clock. Only leases use it.
         self._now = self._promised_until_ns = 0
-        self._promise_ns = (config.election_ticks - 1) * config.tick_ns * config.lease_reads
+        self._promise_ns = 0
+        if config.lease_reads:
+            self._promise_ns = (config.election_ticks - 1) * config.tick_ns
         # The contents of the next Ready, and the state that the previous one reported.
         self._ready_number = 0
         self._messages: list[Message] = []

@@ -94,10 +94,11 @@ def _search(compiled: regex.Pattern[str], pattern: str, text: str) -> bool:
 def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], bool]:
     """Compile a pattern into a function that tests whether a string contains a match."""
     is_regex = isinstance(pattern, bson.Regex)
-    if letters is MISSING:
-        pattern, letters = (
-            (pattern.pattern, regex_flags(pattern)) if is_regex else (pattern, "")
-        )
+    if letters is MISSING and is_regex:
+        letters = regex_flags(pattern)
+        pattern = pattern.pattern
+    elif letters is MISSING:
+        letters = ""
     elif is_regex and not pattern.flags:
         pattern = pattern.pattern
     if (
@@ -113,7 +114,8 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
     if type(letters) is not str or not set(letters) <= set(_FLAGS):
         raise bad_operand("$options", letters, f"the letters {', '.join(_FLAGS)}")
     while inline := re.match(r"\(\?([imsx]+)\)", pattern):
-        pattern, letters = pattern[inline.end() :], letters + inline[1]
+        pattern = pattern[inline.end() :]
+        letters += inline[1]
     try:
         flags = sum(_FLAGS[letter] for letter in set(letters))
         translated = "".join(_translate(pattern, letters))
@@ -140,7 +142,8 @@ def compile_pattern(pattern: Any, letters: Any = MISSING) -> Callable[[str], boo
 def _translate(pattern: str, letters: str) -> Iterator[str]:
     if pattern.count("(") > _GROUPS_MAX:
         raise re.error(f"the pattern has more than {_GROUPS_MAX} groups")
-    position, previous = 0, "open"
+    position = 0
+    previous = "open"
     groups = [[1]]  # the expanded sizes of the items in each open group
     tokens = []
     while position < len(pattern):
@@ -178,12 +181,12 @@ def _translate(pattern: str, letters: str) -> Iterator[str]:
 
 def _reject_empty_repeats(tokens: list[re.Match[str]]) -> None:
     """Reject a repeated group that can be empty, because ``regex`` and PCRE capture it differently."""
-    groups = [
-        [[False]]
-    ]  # whether each item of each alternative of each open group consumes text
+    # Whether each item of each alternative of each open group consumes text.
+    groups = [[[False]]]
     previous = ""
     for token in tokens:
-        text, items = token[0], groups[-1][-1]
+        text = token[0]
+        items = groups[-1][-1]
         if token.lastgroup == "open":
             is_lookaround = text[-1] in "=!"
             groups.append([[], []] if is_lookaround else [[]])
@@ -197,10 +200,17 @@ def _reject_empty_repeats(tokens: list[re.Match[str]]) -> None:
                 raise re.error(
                     "a pattern with a backreference cannot repeat a group that may be empty"
                 )
-            items[-1] &= int(token["low"] or text[0] == "+") > 0
+            if _fewest_repeats(token) == 0:
+                items[-1] = False
         else:
             items.append(token.lastgroup != "anchor" and not _BACKREFERENCE.match(text))
         previous = text
+
+
+def _fewest_repeats(quantifier: re.Match[str]) -> int:
+    if quantifier["low"]:
+        return int(quantifier["low"])
+    return 1 if quantifier[0].startswith("+") else 0
 
 
 def _count(token: re.Match[str], groups: list[list[int]]) -> None:
@@ -211,7 +221,7 @@ def _count(token: re.Match[str], groups: list[list[int]]) -> None:
         size = sum(groups.pop())
         groups[-1].append(size)
     elif token.lastgroup == "repeat":
-        low = int(token["low"] or token[0][0] == "+")
+        low = _fewest_repeats(token)
         if max(low, int(token["high"] or 0)) > _REPEATS_MAX:
             raise re.error(f"a quantifier exceeds {_REPEATS_MAX}")
         groups[-1][-1] *= low + 1
@@ -222,8 +232,9 @@ def _count(token: re.Match[str], groups: list[list[int]]) -> None:
 def _translate_set(text: str) -> str:
     """Translate a character set, whose classes contain only ASCII characters."""
     negated = text.startswith("[^")
+    members = text[1:-1].removeprefix("^")
     choices = []
-    for low, high in re.findall(rf"(\]|{_MEMBER})(?:-({_MEMBER}))?", text[1 + negated : -1]):
+    for low, high in re.findall(rf"(\]|{_MEMBER})(?:-({_MEMBER}))?", members):
         if high and (low in _CLASSES or high in _CLASSES):
             raise re.error(
                 f"the character range {low}-{high} is invalid, because a range cannot begin "
@@ -232,5 +243,7 @@ def _translate_set(text: str) -> str:
         ends = (re.escape(end) if len(end) == 1 else end for end in (low, high) if end)
         choices.append(_TRANSLATIONS[low] if low in _CLASSES else f"[{'-'.join(ends)}]")
     if not any(choice.startswith("[^") for choice in choices):  # a single set is much faster
-        return f"[{_NEGATION * negated}{''.join(choice[1:-1] for choice in choices)}]"
-    return f"(?:(?{'!' if negated else '='}{'|'.join(choices)})(?s:.))"
+        negation = _NEGATION if negated else ""
+        return f"[{negation}{''.join(choice[1:-1] for choice in choices)}]"
+    lookahead = "?!" if negated else "?="
+    return f"(?:({lookahead}{'|'.join(choices)})(?s:.))"

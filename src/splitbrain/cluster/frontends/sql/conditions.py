@@ -89,11 +89,13 @@ def has_inexact_bound(table: Table, where: exp.Expr, scope: Scope) -> bool:
     for condition in operands_of(where, exp.And):
         node, comparisons, operands = _comparison(condition)
         column = key.get(folded(node.name)) if isinstance(node, exp.Column) else None
-        for operand in operands if column else ():
+        if not column:
+            continue
+        for operand in operands:
             bound = compiled(operand, scope)
-            if comparisons and column and column.kind == bound.type.kind == "integer":
+            if comparisons and column.kind == bound.type.kind == "integer":
                 continue
-            if column and bound.is_constant and not _holds(column, bound.evaluate({})):
+            if bound.is_constant and not _holds(column, bound.evaluate({})):
                 return True
     return False
 
@@ -111,7 +113,9 @@ def _holds(column: Column, value: Any) -> bool:
 def _limits(table: Table, where: exp.Expr | None, scope: Scope) -> dict[str, _Limits]:
     limits: dict[str, _Limits] = {}
     names = {folded(name): name for name in table.key}
-    for condition in operands_of(where, exp.And) if where else ():
+    if not where:
+        return limits
+    for condition in operands_of(where, exp.And):
         column, comparisons, operands = _comparison(condition)
         name = names.get(folded(column.name)) if isinstance(column, exp.Column) else None
         if name is None or any(operand.find(exp.Column) for operand in operands):

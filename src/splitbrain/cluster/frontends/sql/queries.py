@@ -66,9 +66,10 @@ class Query:
         self._items = self._select_list(table.key if table else ())
         self._selection = Selection(table, node, self._scope) if table else None
         order = node.args.get("order")
+        sort_parts = order.expressions if order else ()
         self._order = [
             (self._sort_item(part.this.unnest()), bool(part.args.get("desc")))
-            for part in (order.expressions if order else ())
+            for part in sort_parts
         ]
         if order and self._aggregates and "ONLY_FULL_GROUP_BY" in context.variables["sql_mode"]:
             raise unsupported(
@@ -226,13 +227,14 @@ class Query:
         aliases = {
             folded(item.title) for item in self._items if folded(item.title) != item.source
         }
-        for column in () if source else node.find_all(exp.Column):
-            name = folded(column.name)
-            if name in aliases and name not in (self._scope.columns or ()):
-                raise unsupported(
-                    "an alias inside an ORDER BY expression",
-                    "replace the alias with the expression that it stands for",
-                )
+        if not source:
+            for column in node.find_all(exp.Column):
+                name = folded(column.name)
+                if name in aliases and name not in (self._scope.columns or ()):
+                    raise unsupported(
+                        "an alias inside an ORDER BY expression",
+                        "replace the alias with the expression that it stands for",
+                    )
         return _Item("", compiled(node, self._scope), source)
 
     def _has_key_order(self, table: Table) -> bool:

@@ -269,7 +269,9 @@ def _typed_column(part: Part) -> Column:
     if type_name in BITS:
         bits, unsigned = BITS[type_name], bool(part.get("unsigned"))
         end = min(2**bits, 2**63) if unsigned else 2 ** (bits - 1)
-        sql_type = type_name + (f"({length})" if length else "") + " unsigned" * unsigned
+        sql_type = f"{type_name}({length})" if length else type_name
+        if unsigned:
+            sql_type += " unsigned"
         between = (0 if unsigned else -end, end - 1)
         return Column(name=name, kind="integer", sql_type=sql_type, between=between)
     if is_blob and length:

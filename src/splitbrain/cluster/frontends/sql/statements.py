@@ -169,8 +169,10 @@ class Insert(_Writer):
                 row = self._assigned(existing[key], self._on_duplicate, inserted=row)
                 if self._key(row) != key:
                     raise unsupported("changing the primary key in ON DUPLICATE KEY UPDATE")
-                changed += 2 * (row != existing[key])
-                unchanged += row == existing[key]
+                if row == existing[key]:
+                    unchanged += 1
+                else:
+                    changed += 2  # MySQL counts an updated row twice
             elif self._ignores:
                 self._scope.context.has_warnings = True
                 continue
