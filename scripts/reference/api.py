@@ -21,7 +21,7 @@ INTRODUCTION = """
 The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md),
 [`splitbrain.protocols`](#deployment-protocols) and `splitbrain.cluster`.
 All other modules are internal. For examples, see
-[Using splitbrain from Python](../guides/python.md), [Plugins](../guides/plugins.md) and
+[Using splitbrain from Python](../reference/python.md), [Plugins](../guides/plugins.md) and
 [Systems](systems.md). `splitbrain.__version__` is the installed version.
 """
 TOPICS = {

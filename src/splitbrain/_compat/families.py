@@ -89,7 +89,8 @@ def group_of_family(name: str, make: Any) -> type[FaultInjector]:
     """Build a fault group from a family factory, with one member for each of its faults."""
     if isinstance(make, HasInjector):
         return make.as_injector()
-    key, promised_faults = name, make.faults
+    key = name  # the body of Group defines its own ``name``
+    promised_faults = make.faults
 
     def make_family(context: FaultContext) -> CheckedFamily:
         world = context.run
@@ -120,7 +121,7 @@ def group_of_family(name: str, make: Any) -> type[FaultInjector]:
         __doc__ = getattr(make, "func", make).__doc__
         name = key
         members = tuple(
-            type(each, (Member,), {"name": each}) for each in sorted(promised_faults)
+            type(fault, (Member,), {"name": fault}) for fault in sorted(promised_faults)
         )
 
         def draw(self, stream: Stream) -> Injection:
@@ -131,8 +132,10 @@ def group_of_family(name: str, make: Any) -> type[FaultInjector]:
 
 
 def _update(injection: Injection, outcome: Outcome) -> Sequence[Proof]:
-    injection.targets, injection.parameters = tuple(outcome[0]), dict(outcome[1])
-    return outcome[2]
+    targets, parameters, proofs = outcome
+    injection.targets = tuple(targets)
+    injection.parameters = dict(parameters)
+    return proofs
 
 
 class _InjectorFamily:
@@ -140,9 +143,9 @@ class _InjectorFamily:
 
     def __init__(self, context: FaultContext, classes: Iterable[type[FaultInjector]]) -> None:
         self._context = context
-        self._classes = {each.name: each for each in classes}
+        self._classes = {kind.name: kind for kind in classes}
         self.faults = frozenset(
-            name for name, each in self._classes.items() if not each.members
+            name for name, kind in self._classes.items() if not kind.members
         )
 
     def _injector(self, name: str) -> FaultInjector:
@@ -193,7 +196,8 @@ class OwnFamily(_InjectorFamily):
 
 # --- validation of a family's results -------------------------------------------------------------
 
-_MEMBERS = ("faults", "kinds", "draft", "start", "stop", "heal")
+_METHODS = ("kinds", "draft", "start", "stop", "heal")
+_MEMBERS = ("faults", *_METHODS)
 
 
 def check_family(
@@ -312,7 +316,9 @@ def _family_problems(family: Any, promised_faults: frozenset[str] | None) -> Ite
     if missing_members:
         yield f"it is missing {', '.join(missing_members)}"
     not_callable = [
-        m for m in _MEMBERS[1:] if m not in missing_members and not callable(getattr(family, m))
+        name
+        for name in _METHODS
+        if name not in missing_members and not callable(getattr(family, name))
     ]
     if not_callable:
         yield f"{', '.join(not_callable)} must be callable"
@@ -367,7 +373,8 @@ def _draft_problems(
     for name in ("lasting", "aimed"):
         if not isinstance(getattr(draft, name), bool):
             yield f"{name} must be True or False, not {short_repr(getattr(draft, name))}"
-    if draft.lasting is (draft.fault in one_shot):
+    is_one_shot = draft.fault in one_shot
+    if draft.lasting is is_one_shot:  # they must be opposites
         yield f"lasting must be {not draft.lasting}, because one_shot is {_join_names(one_shot)}"
 
 

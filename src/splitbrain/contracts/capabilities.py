@@ -1,4 +1,9 @@
-"""What splitbrain can do with a system. For most systems, this follows from their methods."""
+"""What splitbrain can do with a system. For most systems, this follows from their methods.
+
+Capabilities are derived instead of declared, so that they cannot disagree with the methods. A
+system with a ``program`` accepts ``--endpoints`` only if its deployment defines ``drop_namespace``,
+because it could otherwise leave data on servers that splitbrain does not own.
+"""
 
 from __future__ import annotations
 
@@ -65,9 +70,12 @@ class SelfManaged(SystemUnderTest):
 
 
 def capabilities_of(system: SystemUnderTest | type[SystemUnderTest]) -> Capabilities:
-    if issubclass(system if isinstance(system, type) else type(system), SelfManaged):
+    system_class = system if isinstance(system, type) else type(system)
+    if issubclass(system_class, SelfManaged):
         return cast("SelfManaged", system).capabilities
-    kind, has_command = system.Deployment, has_program(system)
+    kind = system.Deployment
+    has_command = has_program(system)
+    # A deployment that launches without a program is a Python object in this process.
     is_external = has_command or not issubclass(kind, Launch)
     return Capabilities(
         is_external=is_external,

@@ -167,15 +167,15 @@ def has_program(system: SystemUnderTest | type[SystemUnderTest]) -> bool:
 
 def declared_options(system: type[SystemUnderTest]) -> dict[str, Option]:
     """Return the options and server settings of a system and its base classes, by their keys."""
-    found: dict[str, Option] = {}
-    for each in reversed(system.__mro__):
-        if not issubclass(each, SystemUnderTest):
+    options: dict[str, Option] = {}
+    for base in reversed(system.__mro__):
+        if not issubclass(base, SystemUnderTest):
             continue
-        if isinstance(each.options, Mapping):
-            found |= {k: Option(words=v, owner=each.name) for k, v in each.options.items()}
+        if isinstance(base.options, Mapping):
+            options |= {k: Option(words=v, owner=base.name) for k, v in base.options.items()}
         else:
-            found |= each.options.declarations()
-    return found | setting_options(system.variations)
+            options |= base.options.declarations()
+    return options | setting_options(system.variations)
 
 
 def draw_options(

@@ -1,4 +1,9 @@
-"""Runs a plugin's clients: in a thread if they block, and with the run's prefix on their keys."""
+"""Runs a plugin's clients: in a thread if they block, and with the run's prefix on their keys.
+
+A blocking call on the event loop would delay every other client and the faults. Each blocking
+client therefore has one thread, which both creates it and runs its calls, because some drivers
+require that.
+"""
 
 from __future__ import annotations
 
@@ -120,7 +125,9 @@ class Prefixed:
         if "keys" in fields:
             fields["keys"] = [prefix + log for log in fields["keys"]]
         if "offsets" in fields:
-            fields["offsets"] = {prefix + log: at for log, at in fields["offsets"].items()}
+            fields["offsets"] = {
+                prefix + log: offset for log, offset in fields["offsets"].items()
+            }
         response = await send(**fields)
         if not isinstance(response, Mapping):
             return response

@@ -1,4 +1,10 @@
-"""Finds the mistakes in a plugin's description that would otherwise be ignored or fail late."""
+"""Finds the mistakes in a plugin's description that would otherwise be ignored or fail late.
+
+A system enables features by defining members with certain names. A misspelled or misplaced member
+would therefore silently disable its feature, and the test would pass without it. A name counts as
+misspelled only if it is an old name or resembles a missing one, and the class's own methods do not
+use it. Names that start with an underscore are exempt.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +27,10 @@ from splitbrain.errors import RequestError, describe_origin
 from splitbrain.systems.sql.database import SqlDatabase
 from splitbrain.systems.sql.deployment import SqlDeployment
 
+_TYPO_SIMILARITY: Final = 0.87
+"""The least ``difflib`` ratio between a misspelled name and the intended one."""
+_COMMON_NAMES: Final = ("client", "server", "driver", "options", "name")
+"""The members of a system whose names a deployment may use for its own purposes."""
 _GUIDE: Final = "docs/reference/systems.md"
 _REPLACEMENTS: Final = {
     "server = Server(...)": "needs ports same_addresses data_files failure_log_lines "
@@ -54,7 +64,10 @@ _MEMBERS: Final = tuple(name for name in vars(SystemUnderTest) if not name.start
 
 def check_declaration(system: type[SystemUnderTest]) -> None:
     """Raise RequestError for the first mistake in a plugin's class or in its deployment."""
-    for problem in () if is_bundled(system) else _problems(system):
+    if is_bundled(system):
+        return
+    # Each check assumes that the earlier ones have passed, so stop at the first problem.
+    if problem := next(_problems(system), None):
         raise RequestError(f"{describe_origin(system)} {problem}. See {_GUIDE}")
 
 
@@ -66,11 +79,10 @@ def _problems(system: type[SystemUnderTest]) -> Iterator[str]:
             yield f"defines {name}, which is a method of its Deployment. Move it there"
         yield from _misnamed(name, system, _MEMBERS)
     for name, value in _own_members(kind):
-        if (
-            name in _MEMBERS
-            and (inspect.isroutine(value) or isinstance(value, FaultModel | msgspec.Struct))
-            and name not in ("client", "server", "driver", "options", "name")
-        ):
+        is_declaration = inspect.isroutine(value) or isinstance(
+            value, FaultModel | msgspec.Struct
+        )
+        if is_declaration and name in _MEMBERS and name not in _COMMON_NAMES:
             yield f"defines {name} in its Deployment. Move it to the system's own class"
         if inspect.isfunction(value) and MARK not in vars(value):
             yield from _misnamed(name, kind, _METHODS)
@@ -131,10 +143,10 @@ def _wrong_signatures(kind: type[Deployment]) -> Iterator[str]:
         if not takes(value, len(expected[name])):
             yield f"must give {name} the parameters ({', '.join(('self', *expected[name]))})"
         is_async = inspect.iscoroutinefunction(value)
-        if name in (
-            ("open_client", "joining_program") if is_async else ("launch", "open_session")
-        ):
-            yield f"must define {name} with {'def' if is_async else 'async def'}"
+        if is_async and name in ("open_client", "joining_program"):
+            yield f"must define {name} with def"
+        if not is_async and name in ("launch", "open_session"):
+            yield f"must define {name} with async def"
     if not takes(kind.__init__, 0):
         yield "has a Deployment whose __init__ requires arguments. Use self.spec instead"
 
@@ -150,19 +162,22 @@ def _unimplemented(kind: type[Deployment]) -> Iterator[str]:
 
 
 def _own_members(kind: type) -> Iterator[tuple[str, object]]:
-    for base in kind.__mro__[:-1]:
-        if not is_bundled(base):
-            yield from ((k, v) for k, v in vars(base).items() if not k.startswith("_"))
+    for base in kind.__mro__:
+        if base is object or is_bundled(base):
+            continue
+        for name, value in vars(base).items():
+            if not name.startswith("_"):
+                yield name, value
 
 
 def _misnamed(name: str, owner: type, known: Collection[str]) -> Iterator[str]:
     """Report a member that nothing uses, and whose name suggests that splitbrain should."""
     if name in known or uses_attribute(owner, name):
         return
-    missing = {*known} - {own for own, _ in _own_members(owner)}
-    for new in (
-        [_OLD_NAMES[name]]
-        if name in _OLD_NAMES
-        else difflib.get_close_matches(name, missing, 1, 0.87)
-    ):
+    if name in _OLD_NAMES:
+        intended = [_OLD_NAMES[name]]
+    else:
+        missing = {*known} - {own for own, _ in _own_members(owner)}
+        intended = difflib.get_close_matches(name, missing, n=1, cutoff=_TYPO_SIMILARITY)
+    for new in intended:
         yield f"defines {name}, which splitbrain does not use. Define {new}, or rename it to _{name}"

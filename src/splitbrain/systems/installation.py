@@ -31,9 +31,13 @@ class Installation:
 
     def __init__(self, spec: TestSpec) -> None:
         options = BinariesOptions.of(spec)
-        self._is_local, upgrade = spec.uses_local_programs, options.upgrade_binaries
+        self._is_local = spec.uses_local_programs
         self.directory = os.path.expanduser(options.binaries)
-        self.upgrade_directory = upgrade and os.path.abspath(os.path.expanduser(upgrade))
+        self.upgrade_directory = ""
+        if options.upgrade_binaries:
+            self.upgrade_directory = os.path.abspath(
+                os.path.expanduser(options.upgrade_binaries)
+            )
         self.search_path = search_path()
 
     def selected(self, name: str) -> str | None:

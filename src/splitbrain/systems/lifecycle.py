@@ -18,7 +18,8 @@ from splitbrain.systems.sql.database import SqlDatabase, validate_sql
 
 def validate_system(system: SystemUnderTest, spec: TestSpec) -> None:
     """Reject an invalid or unsupported test before anything is started."""
-    if uses_program := client_adapter.has_client_program(spec):
+    uses_program = client_adapter.has_client_program(spec)
+    if uses_program:
         client_adapter.validate_program(spec)
     if isinstance(system, SqlDatabase):
         validate_sql(system, spec)

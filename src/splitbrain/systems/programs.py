@@ -23,7 +23,8 @@ def program_on(
     build: Callable[[Node, Links], Program] | None = None,
 ) -> Program:
     """Return a node's program from ``build``, or else from the system's ``program`` method."""
-    node, server = testbed.node(name), system.server
+    node = testbed.node(name)
+    server = system.server
     links = (
         Links.direct(testbed.nodes, name)
         if has_same_addresses(server, spec)
@@ -42,12 +43,12 @@ async def start_programs(
     system: SystemUnderTest, spec: TestSpec, testbed: Testbed, nodes: Iterable[str]
 ) -> None:
     programs = {name: program_on(system, spec, testbed, name) for name in nodes}
-    await asyncio.gather(*(testbed.node(name).start(each) for name, each in programs.items()))
+    await asyncio.gather(
+        *(testbed.node(name).start(program) for name, program in programs.items())
+    )
 
 
 def has_same_addresses(server: Server, spec: TestSpec) -> bool:
-    return (
-        server.same_addresses(spec)
-        if callable(server.same_addresses)
-        else server.same_addresses
-    )
+    if callable(server.same_addresses):
+        return server.same_addresses(spec)
+    return server.same_addresses

@@ -43,7 +43,8 @@ class ClusterReuse:
     """
 
     def __init__(self, cluster: Cluster) -> None:
-        self._cluster, self._deployment = cluster, cluster.deployment
+        self._cluster = cluster
+        self._deployment = cluster.deployment
         self._first_spec = self._deployment.spec
         self._first_namespace = self._deployment.namespace
         self.has_bundled_clients = _has_bundled_clients(type(self._deployment))
@@ -75,7 +76,8 @@ class ClusterReuse:
     def _can_separate(self, spec: TestSpec) -> bool:
         if spec.has_endpoints or has_client_program(spec):
             return False
-        kind, system = type(self._deployment), self._deployment.system
+        kind = type(self._deployment)
+        system = self._deployment.system
         if not self.has_bundled_clients:
             # The deployment may have configured its clients for the first test's guarantee.
             is_same_level = system.consistency(spec) == system.consistency(self._first_spec)
@@ -112,7 +114,9 @@ class ClusterReuse:
 
     async def _distinguishes(self, prefix: str, node: str) -> bool:
         """Whether a key with this prefix stays absent if it is written with a similar prefix."""
-        written, unwritten = f"y{prefix[1:]}{_PROBE_KEY}", f"{prefix}{_PROBE_KEY}"
+        similar_prefix = "y" + prefix.removeprefix("z")  # no test uses it
+        written = f"{similar_prefix}{_PROBE_KEY}"
+        unwritten = f"{prefix}{_PROBE_KEY}"
         async with closing(await self._open_prefixed("", node)) as session:
             await session.put(written, 1)
             return await session.get(written) == 1 and await session.get(unwritten) is None

@@ -1,4 +1,8 @@
-"""Records the keys that a test writes to existing servers, so that a client can delete them."""
+"""Records the keys that a test writes to existing servers, so that a client can delete them.
+
+A key is recorded before its request is sent, because a write that fails or times out may still take
+effect.
+"""
 
 from __future__ import annotations
 
@@ -33,8 +37,10 @@ class TrackedSession:
             return method
 
         def call(key: str, *arguments: Any) -> Any:
-            suffixes = arguments[0] if name == "write_many" else ("",)
-            self._changed.update(key + suffix for suffix in suffixes)
+            if name == "write_many":  # it takes a prefix, and the changes by suffix
+                self._changed.update(key + suffix for suffix in arguments[0])
+            else:
+                self._changed.add(key)
             return method(key, *arguments)
 
         return call

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 from msgspec.structs import replace
 
@@ -123,7 +123,8 @@ class OldSystem(SelfManaged, Instrumented):
 
     def faults(self, spec: TestSpec) -> FaultModel:
         model = FaultModel((), restarts=not getattr(self.inner, "in_memory", False))
-        model.kinds, model.also = self.inner.withstands(spec), self.inner.further_faults(spec)
+        model.kinds = self.inner.withstands(spec)
+        model.also = self.inner.further_faults(spec)
         if isinstance(model.also, str):
             raise RequestError(
                 f"also_withstands of {spec.system} must be a tuple of names, such as ({model.also!r},)"
@@ -137,11 +138,9 @@ class OldSystem(SelfManaged, Instrumented):
 
     def connection_url(self, addresses: Sequence[str]) -> str:
         owner = self.inner if isinstance(self.inner, HasUrl) else self.extends
-        return (
-            owner.connection_url(addresses)
-            if isinstance(owner, HasUrl)
-            else f"http://{addresses[0]}"
-        )
+        if isinstance(owner, HasUrl):
+            return owner.connection_url(addresses)
+        return f"http://{addresses[0]}"
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -158,10 +157,17 @@ def adapt(system: Any) -> OldSystem:
     return adapter
 
 
+class _OldRun(NamedTuple):
+    running: Any
+    system: Any
+    spec: TestSpec
+    testbed: Testbed
+
+
 class OldRunning(RunningSystem):
     """Adds the defaults to an old running system. A plugin's faults can use it as their own object."""
 
-    _old: tuple[Any, Any, TestSpec, Testbed]
+    _old: _OldRun
 
     def __init__(self, running: Any, system: Any, spec: TestSpec, testbed: Testbed) -> None:
         openers = {
@@ -169,7 +175,7 @@ class OldRunning(RunningSystem):
             for name in {spec.vocabulary, *system.vocabularies}
         }
         vars(self).update(
-            _old=(running, system, spec, testbed),
+            _old=_OldRun(running, system, spec, testbed),
             openers={name: opener for name, opener in openers.items() if opener},
         )
 
@@ -180,7 +186,7 @@ class OldRunning(RunningSystem):
         if name in own("openers"):
             return own("openers")[name]
         try:
-            value = getattr(own("_old")[0], name)
+            value = getattr(own("_old").running, name)
         except AttributeError:
             return own(name)
         return own(name) if value is None and name in vars(RunningSystem) else value
@@ -189,11 +195,13 @@ class OldRunning(RunningSystem):
         if name == "openers":
             vars(self)[name] = value
         else:
-            setattr(self._old[0], name, value)
+            setattr(self._old.running, name, value)
 
     def describe_wait(self) -> str:
-        running = self._old[0]
-        return getattr(running, "awaited", "") or getattr(running, "describe_wait", str)()
+        running = self._old.running
+        if awaited := getattr(running, "awaited", ""):
+            return awaited
+        return getattr(running, "describe_wait", lambda: "")()
 
     async def accepts_clients(self, node: str) -> bool:
         _, system, _, testbed = self._old
@@ -224,9 +232,8 @@ async def call_routine(
     system: Any, run: Any, name: str, is_probe: bool, arguments: Sequence[str]
 ) -> Any:
     routine = system.routine_operations()[name]
-    return await call_plugin(
-        routine.probe if is_probe and routine.probe else routine.method, run, *arguments
-    )
+    method = routine.probe if is_probe and routine.probe else routine.method
+    return await call_plugin(method, run, *arguments)
 
 
 def takes_endpoints(factory: object) -> bool:

@@ -97,7 +97,7 @@ class System(Instrumented):
     def __init_subclass__(cls, **keywords: Any) -> None:
         super().__init_subclass__(**keywords)
         for attribute in _NOT_INHERITED:
-            owner = next(each for each in cls.__mro__ if attribute in declarations(each))
+            owner = next(base for base in cls.__mro__ if attribute in declarations(base))
             if owner is not System and is_bundled(owner) and not is_bundled(cls):
                 setattr(cls, attribute, getattr(System, attribute))
         if "hunt_settings" in vars(cls):

@@ -120,7 +120,8 @@ class _ExtendedNamespaced(ExtendedProgram, NamespacedSystem):
 @cache
 def old_class(current: Any) -> type[System]:
     """Return the class that a bundled description had in earlier releases."""
-    parent, capabilities = current.__base__, capabilities_of(current)
+    parent = current.__base__
+    capabilities = capabilities_of(current)
     base: type = ExtendedProgram if capabilities.has_program else Extended
     if parent.name in _SYSTEMS.values():
         base = old_class(parent)
@@ -136,12 +137,13 @@ def old_class(current: Any) -> type[System]:
         body |= {"_renamed": {"executable": "server"}, "server": current.executable}
     if issubclass(current, Instrumented):
         body |= {
-            it: getattr(current, it)
-            for it in ("checks", "bugs", "admin_actions", "faults_of", "places")
+            name: getattr(current, name)
+            for name in ("checks", "bugs", "admin_actions", "faults_of", "places")
         }
-    made: Any = type(next(k for k, v in _SYSTEMS.items() if v == current.name), (base,), body)
-    made._settings_owner = current.variations.namespace
-    return cast("type[System]", made)
+    class_name = next(old for old, system in _SYSTEMS.items() if system == current.name)
+    kind: Any = type(class_name, (base,), body)
+    kind._settings_owner = current.variations.namespace
+    return cast("type[System]", kind)
 
 
 def _inherit(method: Callable[..., Any]) -> Callable[..., Any]:
@@ -239,19 +241,21 @@ class SqlSystem(ExtendedProgram):
 
     def _current(self) -> Any:
         current = super()._current()
-        current.levels, current.paramstyle = self.levels, self.paramstyle
-        current.connect, current.classify_error = self.connect, self.refused
+        current.levels = self.levels
+        current.paramstyle = self.paramstyle
+        current.connect = self.connect
+        current.classify_error = self.refused
         current.dialect = getattr(self, "dialect", None)
         return current
 
     def _overridden_calls(self, spec: TestSpec) -> Iterable[str]:
         routine = self.routine_operations().get("initialize")
-        return (
-            *super()._overridden_calls(spec),
-            "is_ready",
-            *["leaders"] * (self._overrides("primaries") or self._overrides("leads")),
-            *["initialize"] * bool(routine and not routine.unavailable(spec)),
-        )
+        names = [*super()._overridden_calls(spec), "is_ready"]
+        if self._overrides("primaries") or self._overrides("leads"):
+            names.append("leaders")
+        if routine and not routine.unavailable(spec):
+            names.append("initialize")
+        return names
 
 
 def as_released(system: SystemUnderTest) -> Any:

@@ -80,7 +80,8 @@ class Extended(System):
 
     def _current(self) -> Any:
         """Return the description, updated with this object's attributes."""
-        old, current = OldSystem(self), self._current_instance
+        old = OldSystem(self)
+        current = self._current_instance
         names = (
             "name",
             "vocabularies",
@@ -112,9 +113,8 @@ class Extended(System):
         return float(self._inherited("timeouts", spec).election_s)
 
     def default_op_timeout_s(self, spec: TestSpec) -> float:
-        return self._inherited("timeouts", spec).operation_s or 2 * self.election_timeout_s(
-            spec
-        )
+        operation_s: float | None = self._inherited("timeouts", spec).operation_s
+        return operation_s or 2 * self.election_timeout_s(spec)
 
     def level(self, spec: TestSpec) -> str:
         return str(self._inherited("consistency", spec))
@@ -153,16 +153,21 @@ class ExtendedProgram(Extended, ProgramSystem):
         return hasattr(self, name) and not is_bundled(getattr(self, name))
 
     def _current(self) -> Any:
-        current, first = super()._current(), self._current_class.server
+        current = super()._current()
+        bundled = self._current_class.server
+        same_addresses: bool | Callable[[TestSpec], bool] = bool(self.same_addresses)
+        if same_addresses and callable(bundled.same_addresses):
+            # The old attribute cannot depend on the test.
+            same_addresses = bundled.same_addresses
         current.program = self.program
         current.server = replace(
             current.server,
             check_installation=self.refuse_missing,
-            same_addresses=self.same_addresses and (first.same_addresses or True),
+            same_addresses=same_addresses,
             # A plugin's command may have relative paths.
-            native=first.native and not self._overrides("program"),
-            drops_root=first.drops_root,
-            sharded=first.sharded,
+            native=bundled.native and not self._overrides("program"),
+            drops_root=bundled.drops_root,
+            sharded=bundled.sharded,
         )
         return current
 
@@ -178,7 +183,8 @@ class ExtendedProgram(Extended, ProgramSystem):
 
     def refuse_missing(self, spec: TestSpec) -> None:
         if spec.uses_local_programs:
-            (self._current_class.server.check_installation or super().refuse_missing)(spec)
+            check = self._current_class.server.check_installation or super().refuse_missing
+            check(spec)
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         return impossible_for_server(self.name, self._current().server, spec)
@@ -214,25 +220,22 @@ class ExtendedProgram(Extended, ProgramSystem):
             inherited = (
                 NamespacedSystem if isinstance(self, NamespacedSystem) else ProgramSystem
             )
-            names += (
-                k
-                for k, old in _OLD_NAMES.items()
-                if hasattr(inherited, old) and self._overrides(old)
-            )
-            names += ["leaders"] * self._overrides("leads")
+            for name, old_name in _OLD_NAMES.items():
+                if hasattr(inherited, old_name) and self._overrides(old_name):
+                    names.append(name)
+            if self._overrides("leads"):
+                names.append("leaders")
         routine = self.routine_operations().get("initialize")
         is_called = not issubclass(kind, Sessions) or hasattr(kind, "initialize")
-        return names + ["initialize"] * bool(
-            is_called and routine and not routine.unavailable(spec)
-        )
+        if is_called and routine and not routine.unavailable(spec):
+            names.append("initialize")
+        return names
 
     async def launch(self, spec: TestSpec, testbed: Testbed) -> None:
-        is_deployed = self._cluster is not None and self._cluster.deployment.testbed is testbed
-        await (
-            self._cluster.launch()
-            if self._cluster and is_deployed
-            else super().launch(spec, testbed)
-        )
+        if self._cluster is not None and self._cluster.deployment.testbed is testbed:
+            await self._cluster.launch()
+        else:
+            await super().launch(spec, testbed)
 
     def _deployment(self, spec: TestSpec | None = None) -> Any:
         """Return the run's deployment, or one without nodes if a method is called outside a run."""
@@ -247,11 +250,12 @@ class ExtendedProgram(Extended, ProgramSystem):
 
     async def _call_at(self, method: str, address: str, default: object) -> Any:
         """Call a method that takes a node, for the node at an address."""
-        if not (function := getattr(self._current_class.Deployment, method, None)):
+        function = getattr(self._current_class.Deployment, method, None)
+        if not function:
             return default
         deployment = self._deployment()
         node = next(
-            (it for it in deployment.testbed.nodes if deployment.address(it) == address),
+            (name for name in deployment.testbed.nodes if deployment.address(name) == address),
             address,
         )
         if node == address:
@@ -260,7 +264,8 @@ class ExtendedProgram(Extended, ProgramSystem):
 
     def open_client(self, spec: TestSpec, address: str) -> Any:
         deployment = copy.copy(self._deployment(spec))
-        deployment.spec, deployment.timeout_s = spec, self.op_timeout_s(spec)
+        deployment.spec = spec
+        deployment.timeout_s = self.op_timeout_s(spec)
         return self._current_class.Deployment.open_client(deployment, address, spec.vocabulary)
 
     async def serves(self, address: str) -> bool:
@@ -285,11 +290,9 @@ def _forward(calls: Deployment, name: str) -> Callable[..., Any]:
                 await calls.wait_until(partial(accepts_connections, calls.address(node)))
         return await method(*arguments)
 
-    return (
-        call
-        if inspect.iscoroutinefunction(method)
-        else lambda _, *arguments: method(*arguments)
-    )
+    if inspect.iscoroutinefunction(method):
+        return call
+    return lambda _, *arguments: method(*arguments)
 
 
 def old_routines(kind: type[Deployment]) -> dict[str, Any]:
@@ -299,7 +302,9 @@ def old_routines(kind: type[Deployment]) -> dict[str, Any]:
         name = function.__name__
 
         async def call(self: ExtendedProgram, _run: object, *arguments: Any) -> Any:
-            return await self._call(name, *(() if name == "initialize" else arguments))
+            if name == "initialize":  # its old form also took the testbed
+                return await self._call(name)
+            return await self._call(name, *arguments)
 
         def build(self: ExtendedProgram, spec: TestSpec, node: Node, links: Links) -> Any:
             return function(self._deployment(spec), node, links)
@@ -310,6 +315,7 @@ def old_routines(kind: type[Deployment]) -> dict[str, Any]:
 
     methods: dict[str, Any] = {}
     for routine in deployment_routines(kind).values():
-        method, probe = old_form(routine.method), routine.probe and old_form(routine.probe)
+        method = old_form(routine.method)
+        probe = old_form(routine.probe) if routine.probe else None
         setattr(method, MARK, replace(routine, method=method, probe=probe))
     return methods

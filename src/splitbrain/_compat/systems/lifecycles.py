@@ -64,7 +64,7 @@ class ExistingBrokers(Cluster):
     def __init__(
         self, spec: TestSpec, endpoints: Sequence[Endpoint], broker: Any, ledger: Any
     ) -> None:
-        urls = RunOptions.named(endpoints=",".join(each.url for each in endpoints))
+        urls = RunOptions.named(endpoints=",".join(endpoint.url for endpoint in endpoints))
         spec = replace(spec, options={**spec.options, **urls})
         super().__init__(*_bundled("rabbitmq", spec, broker.timeout_s), _NO_NODES)
         vars(self.deployment)["_ledger"] = ledger
@@ -82,12 +82,15 @@ class TrackedSystem(Cluster):
                 return await connect(self.address(node))
 
             async def server_version(self, node: str) -> Any:
-                return system and await system.server_version(self.address(node))
+                if not system:
+                    return None
+                return await system.server_version(self.address(node))
 
         described = SystemUnderTest()
         described.vocabularies = frozenset({"kv", "txn", "queue", "lock", "watch"})
         super().__init__(described, spec, _NO_NODES, Calls)
-        self.prefix, self.changed = self.deployment.namespace, self._written_keys
+        self.prefix = self.deployment.namespace
+        self.changed = self._written_keys
 
 
 class ExistingSystem(Cluster):

@@ -276,10 +276,8 @@ class Running(Cluster):
     ) -> None:
         super().__init__(OldSystem(system), spec, testbed, kind)
         self._system = system
-        self.wait_until, self.raise_crash = (
-            self.deployment.wait_until,
-            partial(raise_crash, testbed),
-        )
+        self.wait_until = self.deployment.wait_until
+        self.raise_crash = partial(raise_crash, testbed)
         if kind is ProgramCalls:
             self.simulate_clients(type(system))
 

@@ -41,12 +41,12 @@ class ReplicationOptions(Options, owner="mysql, postgres"):
 
 def reject_server_options(spec: TestSpec, names: Iterable[str]) -> None:
     """Raise RequestError if a test of existing servers has an option that configures servers."""
-    for name in sorted(set(names).intersection(spec.builtin_options)):
-        if spec.has_endpoints:
-            raise RequestError(
-                f"the option {name} configures the servers that splitbrain starts, so it cannot "
-                "be combined with --endpoints. Remove the option"
-            )
+    given = set(names).intersection(spec.builtin_options)
+    if given and spec.has_endpoints:
+        raise RequestError(
+            f"the option {min(given)} configures the servers that splitbrain starts, so it cannot "
+            "be combined with --endpoints. Remove the option"
+        )
 
 
 def reject_value(name: str, value: str | None, system: str, supported: Sequence[str]) -> None:

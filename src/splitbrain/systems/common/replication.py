@@ -19,11 +19,9 @@ class Replication:
     has_replicas = False
 
     def __init__(self, servers: ReplicatedServers) -> None:
-        self.spec, self.testbed, self.wait_until = (
-            servers.spec,
-            servers.testbed,
-            servers.wait_until,
-        )
+        self.spec = servers.spec
+        self.testbed = servers.testbed
+        self.wait_until = servers.wait_until
         self._open = servers.open
 
     async def ready(self) -> None:

@@ -127,7 +127,7 @@ class OptimisticTxn:
 def pairs_of(values: Mapping[str, Any], limit: int) -> list[tuple[str, Any]]:
     """Return the first ``limit`` pairs in key order, skipping None values (0: no limit)."""
     pairs = [(key, value) for key, value in sorted(values.items()) if value is not None]
-    return pairs[: limit or None]
+    return pairs[:limit] if limit else pairs
 
 
 def secret_of(*names: str) -> str:

@@ -1,4 +1,9 @@
-"""Stops a test before it harms an existing server, unless the user accepts the risk."""
+"""Stops a test before it harms an existing server, unless the user accepts the risk.
+
+A separate namespace protects the existing keys, but not what they share with the test: memory, a
+storage quota and replication. Deleting the test's data does not undo an eviction or restart a
+replica, so each database checks for such risks before its first write.
+"""
 
 from __future__ import annotations
 

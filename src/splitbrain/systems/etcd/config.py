@@ -48,8 +48,8 @@ def logged_settings(wanted: Mapping[str, object], log: Sequence[str]) -> list[Se
             name,
             value,
             logged[name],
-            name.startswith("snapshot-"),
-            {**GO_DURATION_UNITS, "": _UNITS.get(name, 1)},
+            is_essential=name.startswith("snapshot-"),
+            units={**GO_DURATION_UNITS, "": _UNITS.get(name, 1)},
         )
         for name, value in wanted.items()
         if name in logged
@@ -64,6 +64,7 @@ def for_version(spec: TestSpec, settings: Mapping[str, object]) -> dict[str, obj
         # For an unknown version, write both names. etcd reads keys in any case, and 3.6 rejects
         # such a pair only if both are in lowercase.
         return {**settings, **{key.upper(): value for key, value in old.items()}}
-    if Installation.version(program)[1] >= _RENAMED_IN:
+    _, version = Installation.version(program)
+    if version >= _RENAMED_IN:
         return dict(settings)
     return {name: settings[name] for name in settings if name not in _OLD_KEYS} | old

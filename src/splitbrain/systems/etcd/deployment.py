@@ -47,7 +47,7 @@ class EtcdDeployment(Deployment):
     def __init__(self) -> None:
         from splitbrain.systems.etcd.existing import members_of
 
-        self._endpoints = {each.url: each for each in members_of(self.spec)}
+        self._endpoints = {endpoint.url: endpoint for endpoint in members_of(self.spec)}
         self._monitors: dict[str, Member] = {}
 
     def _connect(self, node: str, timeout_s: float = 0) -> Member:
@@ -91,7 +91,8 @@ class EtcdDeployment(Deployment):
         from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
         from splitbrain.systems.etcd.watch import WatchSession
 
-        member, options = self._connect(node), StandardOptions.of(self.spec)
+        member = self._connect(node)
+        options = StandardOptions.of(self.spec)
         if vocabulary == "txn":
             return TxnSession(member, self.namespace)
         if vocabulary == "watch":
@@ -129,7 +130,8 @@ class EtcdDeployment(Deployment):
             return await version_of(member, node)
 
     async def server_version(self, node: str) -> str:
-        return (version := await self._version(node)) and f"etcd {version}"
+        version = await self._version(node)
+        return f"etcd {version}" if version else ""
 
     async def server_settings(self) -> Mapping[str, str]:
         """Report the oldest version among the members."""

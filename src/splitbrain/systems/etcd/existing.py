@@ -1,4 +1,8 @@
-"""The members in ``--endpoints``: their logins, and the checks before a test writes to them."""
+"""The members in ``--endpoints``: their logins, and the checks before a test writes to them.
+
+All members must belong to one cluster. Otherwise a write to one would be missing on another, and
+the test would report a false anomaly.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +71,8 @@ async def check_members(spec: TestSpec, prefix: str, timeout_s: float) -> None:
             almost full, does not respond or rejects the login.
     """
     clusters = {
-        await _log_in(each, prefix, timeout_s): each.address for each in members_of(spec)
+        await _log_in(endpoint, prefix, timeout_s): endpoint.address
+        for endpoint in members_of(spec)
     }
     if len(clusters) > 1:
         raise HostError(

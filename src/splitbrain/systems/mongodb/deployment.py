@@ -60,13 +60,13 @@ class MongoDBDeployment(Deployment, SavedStates):
         from splitbrain.systems.mongodb import change_streams, session
 
         routes = self._routes if self._routes or self.spec.client_faults else None
-        settings, timeout_s = Settings.of(self.spec), self.timeout_s
+        settings = Settings.of(self.spec)
         kind = session.Session
         if vocabulary == "watch" and self._is_sharded:
             kind = change_streams.WatchSession
         elif vocabulary == "watch":
             kind = change_streams.ReplicaSetWatchSession
-        return kind(address, self.namespace, settings, timeout_s, routes)
+        return kind(address, self.namespace, settings, self.timeout_s, routes)
 
     async def close(self) -> None:
         await self._admin.close()
@@ -100,7 +100,8 @@ class MongoDBDeployment(Deployment, SavedStates):
 
         address = self.address(self.spec.nodes[0])
         if not self.spec.has_endpoints and not MongoOptions.of(self.spec).shards:
-            if not (primaries := await self._cluster.primaries()):
+            primaries = await self._cluster.primaries()
+            if not primaries:
                 raise Definite("no-primary")
             address = self._cluster.client_address(primaries[0])
         self._is_sharded = await is_router(self._admin, address)

@@ -250,7 +250,7 @@ async def _rehearse(server: _Server, copies: Mapping[str, _Collection]) -> None:
         raise Unsupported(f"a collection cannot be recreated: {error}") from error
     finally:
         await server.write(_SCRATCH, {"dropDatabase": 1})
-    if {name: each for (_, name), each in recreated.items()} != copies:
+    if {name: collection for (_, name), collection in recreated.items()} != copies:
         raise Unsupported("the server changes a collection when it is recreated")
 
 

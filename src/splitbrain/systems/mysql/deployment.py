@@ -30,7 +30,10 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
         return dict(zip(self.spec.nodes, cycle(servers_of(self.spec).items()), strict=False))
 
     def describe_server(self, node: str) -> str:
-        return self._existing[node][0] if self._existing else self.address(node)
+        if not self._existing:
+            return self.address(node)
+        address, _ = self._existing[node]
+        return address
 
     def dialect(self) -> Dialect:
         from splitbrain.systems.mysql.session import IN_DATABASE
@@ -41,11 +44,10 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
     async def open(self, node: str, timeout_s: float = 0) -> Connection:
         from splitbrain.systems.mysql.session import Connection
 
-        server = (
-            self._existing[node][1]
-            if self._existing
-            else self.system.credentials(self.address(node))
-        )
+        if self._existing:
+            _, server = self._existing[node]
+        else:
+            server = self.system.credentials(self.address(node))
         return await Connection.open(server, timeout_s or self.timeout_s)
 
     def replicate(self) -> Replication:

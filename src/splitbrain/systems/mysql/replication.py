@@ -71,7 +71,7 @@ class FixedPrimary(Replication):
 
     async def ready(self) -> None:
         await asyncio.gather(
-            *(self.wait_until(partial(self._follow, it)) for it in self._replicas)
+            *(self.wait_until(partial(self._follow, replica)) for replica in self._replicas)
         )
         # Without replicas a semi-synchronous primary would block the first client.
         await self.wait_until(self._has_replicas, "the replicas to connect")

@@ -84,7 +84,7 @@ class _Schema(NamedTuple):
     counters: Mapping[str, int]
 
     def names(self, kind: str) -> list[str]:
-        return [each.name for each in self.definitions if each.kind == kind]
+        return [definition.name for definition in self.definitions if definition.kind == kind]
 
 
 class _Session:
@@ -146,12 +146,15 @@ class _Session:
             if kind in _KINDS:
                 (row,) = self.ask(f"SHOW CREATE {kind} {_quoted(name)}")
                 if kind in _PROGRAMS:
-                    definition = _Definition(kind, name, detail, row[2], row[1], row[4])
+                    _, sql_mode, statement, _, collation, *_ = row
+                    definition = _Definition(kind, name, detail, statement, sql_mode, collation)
                 elif kind == "VIEW":
-                    definition = _Definition(kind, name, detail, row[1], collation=row[3])
+                    _, statement, _, collation, *_ = row
+                    definition = _Definition(kind, name, detail, statement, collation=collation)
                 else:
-                    definition = _Definition(kind, name, detail, _COUNTER.sub(r"\1", row[1]))
-                    counter = _COUNTER.search(row[1])
+                    _, statement, *_ = row
+                    definition = _Definition(kind, name, detail, _COUNTER.sub(r"\1", statement))
+                    counter = _COUNTER.search(statement)
                     counters[name] = int(counter[2]) if counter else 1
             definitions.append(definition)
         return _Schema(definitions, counters)
@@ -200,7 +203,8 @@ class SavedDatabases:
     """One saved state of a server. All methods block."""
 
     def __init__(self, server: Server, previous: SavedDatabases | None) -> None:
-        self._server, self._previous = server, previous
+        self._server = server
+        self._previous = previous
         self._number: int = previous._number + 1 if previous else 1
         self._copies = f"{_PREFIX}_{self._number}"
         self._variables: dict[str, str] = {}
@@ -248,11 +252,14 @@ class SavedDatabases:
         self._checksums = session.checksums([_quoted("mysql", name) for name in names])
 
     def _save_rows(self, session: _Session, database: str, name: str) -> None:
-        table, copy = _quoted(database, name), f"{self._copies}.t{len(self._inserts)}"
+        table = _quoted(database, name)
+        copy = f"{self._copies}.t{len(self._inserts)}"
         if session.has_rows(table):
             names = session.ask(_STORED_COLUMNS, database, name)
             columns = ", ".join(_quoted(column) for (column,) in names)
-            values = ", ".join(f"{_quoted(each)} AS c{i}" for i, (each,) in enumerate(names))
+            values = ", ".join(
+                f"{_quoted(column)} AS c{i}" for i, (column,) in enumerate(names)
+            )
             copied = ", ".join(f"c{i}" for i in range(len(names)))
             session.ask(f"CREATE TABLE {copy} (position SERIAL) SELECT {values} FROM {table}")  # noqa: S608
             self._inserts[table] = (
@@ -299,9 +306,8 @@ class SavedDatabases:
         current |= {name: session.schema(name) for name in missing}
         for name, schema in current.items():
             has_triggers = self._refill(session, name, schema)
-            self._expected[name] = (
-                session.schema(name) if has_triggers else schema
-            ).definitions
+            refilled = session.schema(name) if has_triggers else schema
+            self._expected[name] = refilled.definitions
         for statement in self._restarts:
             session.ask(statement)
         self._restore_system_tables(session)
@@ -325,9 +331,11 @@ class SavedDatabases:
     def _create(self, session: _Session, databases: Sequence[str]) -> None:
         """Create all objects. One that fails is retried, as it may depend on a later one."""
         pending = [
-            (name, each) for name in databases for each in self._schemas[name].definitions
+            (name, definition)
+            for name in databases
+            for definition in self._schemas[name].definitions
         ]
-        pending.sort(key=lambda each: _KINDS.index(each[1].kind))
+        pending.sort(key=lambda pair: _KINDS.index(pair[1].kind))
         while pending:
             failed, errors = [], []
             for database, definition in pending:
@@ -350,9 +358,9 @@ class SavedDatabases:
             if table in self._inserts or session.has_rows(table)
         }
         triggers = [
-            each
-            for each in saved.definitions
-            if each.kind == "TRIGGER" and each.detail in filled
+            definition
+            for definition in saved.definitions
+            if definition.kind == "TRIGGER" and definition.detail in filled
         ]
         for trigger in triggers:
             session.ask(f"DROP TRIGGER {_quoted(database, trigger.name)}")

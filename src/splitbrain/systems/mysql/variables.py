@@ -20,8 +20,11 @@ _ESSENTIAL: Final = re.compile(
 
 def settings_of(argv: Sequence[str], variables: Mapping[str, object]) -> list[Setting]:
     """Return a setting for each flag. If a flag is repeated, its last value applies."""
-    flags = filter(None, (_FLAG.fullmatch(_SWITCHES.get(word, word)) for word in argv))
-    wanted = {flag[1].replace("-", "_"): flag[2] for flag in flags}
+    wanted = {}
+    for word in argv:
+        if flag := _FLAG.fullmatch(_SWITCHES.get(word, word)):
+            name, value = flag.groups()
+            wanted[name.replace("-", "_")] = value
     return [
         Setting(name, value, variables.get(name), bool(_ESSENTIAL.fullmatch(name)))
         for name, value in wanted.items()

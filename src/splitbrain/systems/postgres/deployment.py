@@ -52,7 +52,7 @@ class PostgresDeployment(ReplicatedServers, SavedStates):
             rows = (await connection.ask(_EFFECTIVE_SETTINGS)).rows
         reported = {name: (value, _UNITS.get(unit, 1)) for name, value, unit in rows}
         wanted = dict(
-            each.split("=", 1) for each in self.system.server_arguments(self.spec, node)
+            argument.split("=", 1) for argument in self.system.server_arguments(self.spec, node)
         )
         settings = []
         for name, value in wanted.items():

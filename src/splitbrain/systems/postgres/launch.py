@@ -96,7 +96,8 @@ def main() -> None:
     if managed:  # create the file before ``give_to_nobody`` changes its owner
         os.close(os.open("order", _APPEND, 0o644, dir_fd=data_fd))
     data_path = f"/proc/self/fd/{data_fd}"
-    user = give_to_nobody(data_fd, *["order"] * managed) if os.geteuid() == 0 else None
+    own_files = ["order"] if managed else []
+    user = give_to_nobody(data_fd, *own_files) if os.geteuid() == 0 else None
     is_new = not os.path.exists(f"{data_path}/database")
     # The cache is private, so it must be read before the switch to another user.
     is_initialized = (
@@ -156,7 +157,9 @@ def find_binaries(*, several: bool = False, selected: str | None = None) -> str:
     directories += sorted(
         numbered, key=lambda directory: int(directory.split("/")[-2]), reverse=True
     )
-    names = ["postgres", "initdb", *["pg_basebackup"] * several]
+    names = ["postgres", "initdb"]
+    if several:
+        names.append("pg_basebackup")
     for directory in directories:
         if all(shutil.which(name, path=directory) for name in names):
             if several:
@@ -255,11 +258,12 @@ def loses_power() -> bool:
 
 def sync_files(data_path: str) -> None:
     """Sync every new file if the test may lose power, so that the fault hits a complete database."""
-    for folder, _, names in os.walk(data_path) if loses_power() else ():
-        for name in (*names, "."):
-            file = os.open(f"{folder}/{name}", os.O_RDONLY)
-            os.fsync(file)
-            os.close(file)
+    if loses_power():
+        for folder, _, names in os.walk(data_path):
+            for name in (*names, "."):
+                file = os.open(f"{folder}/{name}", os.O_RDONLY)
+                os.fsync(file)
+                os.close(file)
 
 
 def server(binaries: str, data_path: str, address: str, settings: Sequence[str]) -> list[str]:

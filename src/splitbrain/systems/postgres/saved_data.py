@@ -99,7 +99,8 @@ class SavedDatabases:
     """One saved state of the server with this connection string. All methods block."""
 
     def __init__(self, server: str, previous: SavedDatabases | None) -> None:
-        self._server, self._previous = server, previous
+        self._server = server
+        self._previous = previous
         self._number: int = previous._number + 1 if previous else 1
         self._admin = f"{_PREFIX}_{self._number}"
         self._tablespaces: list[tuple[int]] = []
@@ -203,7 +204,7 @@ class SavedDatabases:
     def _drop_changed(self, admin: _Connection) -> set[str]:
         """Drop the databases that are new or may have changed, and return the others."""
         last_recovery = admin.execute(_LAST_RECOVERY).fetchone()
-        expected = {(name, each.oid, *each.usage) for name, each in self._databases.items()}
+        expected = {(name, saved.oid, *saved.usage) for name, saved in self._databases.items()}
         moved = {name for (name,) in admin.execute(_MOVED)}
         unchanged = set()
         for name, is_template, *usage in admin.execute(_USAGE).fetchall():
@@ -252,4 +253,5 @@ def _recreate(admin: _Connection, name: str, database: _Database) -> None:
     # database.oid is not the saved one if the server has been restored from its files.
     ((old,),) = admin.execute("SELECT oid FROM saved_pg_database WHERE datname = %s", [name])
     admin.execute(_RENUMBER.format(old=old, new=oid))
-    database.oid, database.usage = oid, (0, None)
+    database.oid = oid
+    database.usage = (0, None)  # no sessions, and no reset of the statistics

@@ -166,7 +166,10 @@ class PostgresSystem(SqlDatabase):
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         has_failover = len(spec.nodes) > 1 and not spec.has_endpoints
-        election_s = self.election_s + has_failover * self.group(spec).patience_s
+        failover_s = self.group(spec).patience_s
+        election_s = self.election_s
+        if has_failover:
+            election_s += failover_s
         return replace(super().timeouts(spec), election_s=election_s)
 
     def faults(self, spec: TestSpec) -> FaultModel:

@@ -63,9 +63,11 @@ class RabbitMQDeployment(Deployment, SavedStates):
             arguments={"x-queue-type": options.queue_type},
         )
         self._ledger = Ledger(2 * max(HEARTBEAT_S, options.net_ticktime_s) + _MARGIN_S)
-        self._endpoints = {each.url: each for each in Endpoint.parse_all(self.spec, SCHEMES)}
+        self._endpoints = {
+            endpoint.url: endpoint for endpoint in Endpoint.parse_all(self.spec, SCHEMES)
+        }
         self._brokers = {
-            url: _broker_of(each, self._broker) for url, each in self._endpoints.items()
+            url: _broker_of(endpoint, self._broker) for url, endpoint in self._endpoints.items()
         }
         handling = options.partition_handling
         self._heals = handling == "autoheal" or (
@@ -192,7 +194,8 @@ class RabbitMQDeployment(Deployment, SavedStates):
         """Query only the first node, because each query starts an Erlang VM."""
         if node != self.spec.nodes[0]:
             return ()
-        first, essential = self.testbed.node(node), initial_settings(self.spec)
+        first = self.testbed.node(node)
+        essential = initial_settings(self.spec)
         port = str(split_address(first.ports["dist"])[1])
         reported = await settings_of(
             first, name=member_name(node, first.address, self.spec), port=port
@@ -202,10 +205,8 @@ class RabbitMQDeployment(Deployment, SavedStates):
             **self.system.variations.settings_for(self.spec),
         }
         wanted["net_ticktime"] = RabbitOptions.of(self.spec).net_ticktime_s
-        if (wanted["partition-handling"], reported["partition-handling"]) == (
-            "pause_minority",
-            "none",
-        ):
+        wants_pause = wanted["partition-handling"] == "pause_minority"
+        if reported["partition-handling"] == "none" and wants_pause:
             del wanted["partition-handling"]  # Khepri always requires a majority
         return [
             Setting(name, wanted[name], reported.get(name), name in essential)
@@ -220,8 +221,8 @@ class RabbitMQDeployment(Deployment, SavedStates):
         Raises:
             HostError: a broker does not respond, rejects the login, or has different queues.
         """
-        first, *_ = servers = self._endpoints.values()
-        for endpoint in servers:
+        first, *_ = self._endpoints.values()
+        for endpoint in self._endpoints.values():
             session = await self._open(endpoint)
             try:
                 reject_unsupported_version(

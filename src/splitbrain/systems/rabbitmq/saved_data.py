@@ -33,7 +33,8 @@ class SavedBroker:
     """The saved states of the broker that accepts Erlang connections at ``address``."""
 
     def __init__(self, node: Node, address: str) -> None:
-        self._node, self._address = node, address
+        self._node = node
+        self._address = address
         self._module = f"{node.config_dir}/{_MODULE}"
         self._count = 0
 

@@ -45,7 +45,7 @@ class RedisDeployment(Deployment):
         self._reads_replicas = reads_own_node(self.spec)
         self._spares_primary = self._options.targets == ("follower",)
         self._nodes = {node.address: name for name, node in self.testbed.nodes.items()}
-        self._endpoints = {each.url: each for each in servers_of(self.spec)}
+        self._endpoints = {endpoint.url: endpoint for endpoint in servers_of(self.spec)}
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         from splitbrain.systems.redis.session import KvSession, LockSession, TxnSession
@@ -100,7 +100,10 @@ class RedisDeployment(Deployment):
 
     async def server_time(self, node: str) -> float | None:
         reply = await self._query(node, "TIME")
-        return int(reply[0]) + int(reply[1]) / 1e6 if reply else None
+        if not reply:
+            return None
+        seconds, microseconds = reply
+        return int(seconds) + int(microseconds) / 1e6
 
     def _direct(self, node: str, timeout_s: float = 0) -> ReconnectingConnection:
         from splitbrain.systems.redis.connection import ReconnectingConnection
@@ -129,7 +132,8 @@ class RedisDeployment(Deployment):
         if self._endpoints:
             connection = self._connection_to(self._first_endpoint())
         else:
-            connection = self._direct(next(iter(await self.leaders() or self.testbed.nodes)))
+            candidates = await self.leaders() or list(self.testbed.nodes)
+            connection = self._direct(candidates[0])
         async with closing(connection):
             return await settings_of(connection)
 
@@ -162,7 +166,8 @@ class RedisDeployment(Deployment):
         is_unfinished = (
             info["aof_rewrite_in_progress"] == "1" or info["aof_last_bgrewrite_status"] != "ok"
         )
-        return int(info["aof_rewrites"]) - is_unfinished
+        started_count = int(info["aof_rewrites"])
+        return started_count - 1 if is_unfinished else started_count
 
     @maintenance(probe=_completed_rewrites, keeps_data=True, unless=unless_older_than(7, 0))
     async def rewrite_aof(self, node: str) -> None:
@@ -183,13 +188,17 @@ class RedisDeployment(Deployment):
             with explaining(first):
                 for address in await self._primary_addresses(first):
                     await reject_full_server(first, address, self._admin_timeout_s)
-        one, two = (f"{self.namespace}{self._txn_prefix}ready-{number}" for number in (1, 2))
+        key, other_key = (
+            f"{self.namespace}{self._txn_prefix}ready-{number}" for number in (1, 2)
+        )
         for endpoint in self._endpoints.values():
             with explaining(endpoint):
                 async with closing(self._admin_connection(endpoint)) as connection:
-                    await connection.ask("MSET", one, endpoint.address, two, endpoint.address)
+                    await connection.ask(
+                        "MSET", key, endpoint.address, other_key, endpoint.address
+                    )
                 async with closing(self._admin_connection(first)) as connection:
-                    value = await connection.ask("GET", one)
+                    value = await connection.ask("GET", key)
             if value != endpoint.address.encode():
                 raise HostError(
                     f"a value written to {endpoint.address} is not visible at "

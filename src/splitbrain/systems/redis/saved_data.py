@@ -12,6 +12,8 @@ from splitbrain import HostError
 from splitbrain.systems.redis.connection import Command, ReconnectingConnection, info_of, scan
 
 _BATCH: Final = 1000
+_EXPIRED_TTLS: Final = (0, -2)
+"""What PTTL returns for a key that has just expired. It returns -1 for a key that never expires."""
 _INTERRUPT: Final[Sequence[Command]] = (
     ("SCRIPT", "KILL"),
     ("FUNCTION", "KILL"),
@@ -74,13 +76,14 @@ async def save_keys(connection: ReconnectingConnection) -> SavedKeys:
             replies = await _execute(
                 connection, [(command, key) for key in keys for command in ("PTTL", "DUMP")]
             )
-            commands += [
-                ("RESTORE", key, str(max(ttl_ms, 0)), value, "REPLACE")  # SCAN may repeat keys
-                for key, ttl_ms, value in zip(keys, replies[::2], replies[1::2], strict=True)
-                if value is not None and ttl_ms not in (0, -2)  # or else it has just expired
-            ]
+            ttls_ms, values = replies[::2], replies[1::2]
+            for key, ttl_ms, value in zip(keys, ttls_ms, values, strict=True):
+                if value is not None and ttl_ms not in _EXPIRED_TTLS:
+                    # REPLACE is needed because SCAN may repeat keys.
+                    commands.append(("RESTORE", key, str(max(ttl_ms, 0)), value, "REPLACE"))
     was_configured = await _was_configured(connection)
-    configuration, users = await _configuration(connection), await _users(connection)
+    configuration = await _configuration(connection)
+    users = await _users(connection)
     return SavedKeys(configuration, users, commands, was_configured)
 
 

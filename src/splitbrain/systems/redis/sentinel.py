@@ -35,11 +35,9 @@ class SentinelDeployment(RedisDeployment, SavedStates):
         from splitbrain.systems.redis.connection import SentinelClient
 
         client_address = self.testbed.client_address
+        own_node_first = sorted(self.testbed.nodes, key=lambda name: name != node)
         return SentinelClient(
-            [
-                client_address(name, port="sentinel")
-                for name in sorted(self.testbed.nodes, key=node.__ne__)
-            ],
+            [client_address(name, port="sentinel") for name in own_node_first],
             {address: client_address(name) for address, name in self._nodes.items()},
             self.system.password,
         )
@@ -109,7 +107,7 @@ class SentinelDeployment(RedisDeployment, SavedStates):
             raise Definite("busy", "an earlier planned failover has not finished")
         switchover = Switchover(self.testbed.nodes, self._query, old=old, new=new)
         task = self._switchover = asyncio.create_task(switchover.run())
-        task.add_done_callback(lambda _: task.cancelled() or task.exception())  # not logged
+        task.add_done_callback(_retrieve_exception)
         # The fault that interrupts a failover may be healed only after this call has returned.
         await asyncio.wait([task], timeout=_SWITCHOVER_TIMEOUT_S)
         if not task.done():
@@ -135,7 +133,16 @@ class SentinelDeployment(RedisDeployment, SavedStates):
         return primary_connection, node_connection if self._reads_replicas else None
 
     async def close(self) -> None:
-        await end_tasks([*self._listeners, *filter(None, [self._switchover])])
+        tasks = list(self._listeners)
+        if self._switchover is not None:
+            tasks.append(self._switchover)
+        await end_tasks(tasks)
+
+
+def _retrieve_exception(task: asyncio.Task[None]) -> None:
+    """Keep asyncio from logging the error of a task that may never be awaited."""
+    if not task.cancelled():
+        task.exception()
 
 
 def latest_first(replications: Mapping[str, Mapping[str, str]]) -> Sequence[str]:
@@ -155,12 +162,11 @@ def latest_first(replications: Mapping[str, Mapping[str, str]]) -> Sequence[str]
     names_by_id = {fields["master_replid"]: name for name, fields in primaries.items()}
 
     def rank(name: str) -> tuple[int, int]:
-        predecessor, generation = primaries[name], 0
+        predecessor = primaries[name]
+        generation = 0
         while generation < len(names_by_id) and predecessor["master_replid2"] in names_by_id:
-            predecessor, generation = (
-                primaries[names_by_id[predecessor["master_replid2"]]],
-                generation + 1,
-            )
+            predecessor = primaries[names_by_id[predecessor["master_replid2"]]]
+            generation += 1
         return generation, int(primaries[name]["connected_slaves"])
 
     return sorted(primaries, key=rank, reverse=True)

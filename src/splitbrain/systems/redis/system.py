@@ -106,7 +106,10 @@ class RedisSystem(SystemUnderTest):
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         has_failover = len(spec.nodes) > 1 and not spec.has_endpoints
-        election_s = self.election_s + has_failover * RedisOptions.of(spec).failover_after_s
+        failover_s = RedisOptions.of(spec).failover_after_s
+        election_s = self.election_s
+        if has_failover:
+            election_s += failover_s
         return replace(super().timeouts(spec), election_s=election_s)
 
     def connection_url(self, addresses: Sequence[str]) -> str:

@@ -84,7 +84,7 @@ class ClusterDeployment(RedisDeployment):
             members = [(name, view[name]) for name, view in views.items()]
             if not any(member.owns(TXN_SLOT) for _, member in members):
                 return ()  # another shard's primary must not count as a new leader
-        members.sort(key=lambda each: (each[1].owns(TXN_SLOT), each[1].epoch), reverse=True)
+        members.sort(key=lambda pair: (pair[1].owns(TXN_SLOT), pair[1].epoch), reverse=True)
         return list(dict.fromkeys(name for name, member in members if member.slots))
 
     async def _connections(
@@ -99,7 +99,9 @@ class ClusterDeployment(RedisDeployment):
             self.timeout_s,
             retries=self._options.driver_retries,
         )
-        return create(), create(replicas=True) if self._reads_replicas else None
+        for_writes = create()
+        for_reads = create(replicas=True) if self._reads_replicas else None
+        return for_writes, for_reads
 
     async def _open_announced(self, address: str) -> Connection:
         """Connect to an announced address, which clients may reach through a published port."""

@@ -22,7 +22,8 @@ def installed_version(spec: TestSpec, server: str) -> tuple[str, tuple[int, ...]
 
 
 def why_no_failover(spec: TestSpec) -> str | None:
-    if len(spec.nodes) < (needed := 2 * ClusterOptions.of(spec).primaries):
+    needed = 2 * ClusterOptions.of(spec).primaries
+    if len(spec.nodes) < needed:
         return f"needs a replica for every primary. Use --nodes {needed} or more"
     return None
 

@@ -131,8 +131,8 @@ class RedisClusterSystem(RedisSystem):
         for needed, setting in (
             (primaries, f"primaries={primaries}"),
             (primaries * (1 + min_replicas), f"min-replicas-to-write={min_replicas}"),
-            (primaries + uses_replicas, "targets=follower"),
-            (primaries + reads_own_node(spec), "read-from=eventual"),
+            (primaries + 1 if uses_replicas else primaries, "targets=follower"),
+            (primaries + 1 if reads_own_node(spec) else primaries, "read-from=eventual"),
         ):
             if len(spec.nodes) < needed:
                 raise RequestError(

@@ -118,7 +118,10 @@ class ClientProcess:
         testbed: PythonTestbed,
     ) -> None:
         view = TestbedView(
-            {name: NodeView(name, it.address, it.ports) for name, it in testbed.nodes.items()}
+            {
+                name: NodeView(name, node.address, node.ports)
+                for name, node in testbed.nodes.items()
+            }
         )
         for node in testbed.nodes.values():
             node.sources.directories = plugin_directories(classes[0])
@@ -193,7 +196,9 @@ class _Session:
         )
         for revision in revisions:
             report_revision(revision)
-        for footprint in (it for it in arguments if isinstance(it, Footprint)):
+        for footprint in (
+            argument for argument in arguments if isinstance(argument, Footprint)
+        ):
             for name, value in fields.items():
                 setattr(footprint, name, value)
         if error is not None:

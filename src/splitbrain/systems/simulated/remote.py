@@ -109,9 +109,9 @@ class _Pickler(pickle.Pickler):
         state = {"remote_mistake": mistake_in(value)}
         if kind.__module__ == "builtins" or _is_ours(kind):
             arguments = value.args if _is_portable(value.args) else (str(value),)
-            state |= {name: it for name, it in vars(value).items() if _is_portable(it)}
+            state |= {name: field for name, field in vars(value).items() if _is_portable(field)}
             return _rebuild_error, (kind, arguments, state)
-        base = next(it for it in kind.__mro__ if it.__module__ == "builtins")
+        base = next(parent for parent in kind.__mro__ if parent.__module__ == "builtins")
         base = Exception if issubclass(base, BaseExceptionGroup) else base
         return _rebuild_error, (base, (str(value),), state, kind.__name__)
 
@@ -120,7 +120,7 @@ def _is_ours(kind: type) -> bool:
     """Whether an exception class comes from splitbrain or a plugin, or extends one that does."""
     if kind.__module__ == __name__:  # a stand-in, on its way back to the other process
         return False
-    return any(it.__module__.startswith("splitbrain") for it in kind.__mro__)
+    return any(base.__module__.startswith("splitbrain") for base in kind.__mro__)
 
 
 class _Unpickler(pickle.Unpickler):

@@ -1,4 +1,9 @@
-"""Adapts a blocking PEP 249 connection to the interface of the SQL sessions."""
+"""Adapts a blocking PEP 249 connection to the interface of the SQL sessions.
+
+A statement that was sent fails definitely only if the system's ``classify_error`` recognizes the
+error. After a timeout or any other error, its outcome is unknown, and the connection is not used
+again. A driver that reconnected silently would run the rest of a transaction outside of it.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +41,10 @@ class _BlockingConnection:
             f"{self._placeholder(position)}{part}" for position, part in enumerate(parts, 1)
         )
         cursor = self._inner.cursor()
-        cursor.execute(text, values) if values else cursor.execute(text)
+        if values:
+            cursor.execute(text, values)
+        else:
+            cursor.execute(text)
         return Answer(cursor.fetchall() if cursor.description else (), cursor.rowcount)
 
     def close(self) -> None:

@@ -72,7 +72,8 @@ class SqlDeployment(Deployment[S]):
     reads_replicas = False
     # Private names are mangled, so that they cannot clash with those of a plugin.
     __lock_waits: LockWaits | None = None
-    __namespace_and_layout: tuple[str, Layout] | None = None
+    __cached_layout: Layout | None = None
+    __cached_namespace = ""
 
     async def connect(self, node: str) -> Connection:
         """Connect to the node's own server, or raise ``Definite``."""
@@ -105,13 +106,15 @@ class SqlDeployment(Deployment[S]):
     @property
     def __layout(self) -> Layout:
         """The tables of the current namespace, which changes if several tests share the servers."""
-        if not self.__namespace_and_layout or self.__namespace_and_layout[0] != self.namespace:
-            self.__namespace_and_layout = self.namespace, self.__new_layout()
-        return self.__namespace_and_layout[1]
+        if self.__cached_layout is None or self.__cached_namespace != self.namespace:
+            self.__cached_layout = self.__new_layout()
+            self.__cached_namespace = self.namespace
+        return self.__cached_layout
 
     def __new_layout(self) -> Layout:
         options = {**self.spec.options, **ConsistencyOptions.named(isolation=self.__isolation)}
-        variant = variant_of(replace(self.spec, options=options), dialect := self.dialect())
+        dialect = self.dialect()
+        variant = variant_of(replace(self.spec, options=options), dialect)
         return Layout(dialect, self.namespace, variant, self.spec.seed)
 
     @overridable_with_def
@@ -122,10 +125,10 @@ class SqlDeployment(Deployment[S]):
 
     async def table_node(self) -> str:
         """Return the node on which to create the tables: the leader, if the class reports any."""
-        reports = (
+        reports_leaders = (
             isinstance(self, LeaderCheck) or type(self).leaders is not SqlDeployment.leaders
         )
-        if self.spec.has_endpoints or not reports:
+        if self.spec.has_endpoints or not reports_leaders:
             return self.spec.nodes[0]
         for node in await call_plugin(self.leaders):
             return str(node)
@@ -284,13 +287,12 @@ class SqlDeployment(Deployment[S]):
         """Return the servers' settings. Values that differ between servers are joined with ``|``."""
         statement = self.__layout.first.dialect.settings
         values: dict[str, dict[str, None]] = {}
-        nodes = (
-            {address: node for node, address in self.__addresses.items()} if statement else {}
-        )
-        for node in nodes.values():
-            async with closing(await self.connect(node)) as connection:
-                for name, value in (await connection.ask(statement)).rows:
-                    values.setdefault(str(name), {})[str(value)] = None
+        if statement:
+            node_by_address = {address: node for node, address in self.__addresses.items()}
+            for node in node_by_address.values():
+                async with closing(await self.connect(node)) as connection:
+                    for name, value in (await connection.ask(statement)).rows:
+                        values.setdefault(str(name), {})[str(value)] = None
         settings = {name: "|".join(node_values) for name, node_values in values.items()}
         if self.__layout.variant != Variant():
             settings["sql-variant"] = self.__layout.variant.describe()
@@ -315,7 +317,9 @@ class SqlDeployment(Deployment[S]):
             return float((await connection.ask(self.__layout.first.dialect.time)).rows[0][0])
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
-        return await (self.__transactions if vocabulary == "txn" else self.__single_keys)(node)
+        if vocabulary == "txn":
+            return await self.__transactions(node)
+        return await self.__single_keys(node)
 
     async def __single_keys(self, node: str) -> Kv:
         """Open a session with the primary. With read-from=eventual, reads go to the node's server."""

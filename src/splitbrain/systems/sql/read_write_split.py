@@ -36,9 +36,8 @@ class TxnReadWriteSplit:
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
         on_replica = options.reads_only and options.read_from == "eventual"
-        return await (self._replica if on_replica else self._primary).transact(
-            body, options, footprint
-        )
+        session = self._replica if on_replica else self._primary
+        return await session.transact(body, options, footprint)
 
     async def close(self) -> None:
         await self._replica.close()

@@ -1,4 +1,10 @@
-"""Finds the ways in which a test could stop the replication of an existing SQL server."""
+"""Finds the ways in which a test could stop the replication of an existing SQL server.
+
+A test creates a table and writes to it. That is unsafe if a PostgreSQL publication includes all
+tables, if a MySQL replica accepts the writes, or if a multi-primary group receives savepoints.
+Dropping the table afterwards does not repair the replication. A query that the server rejects is
+taken as no evidence of a risk, because each product supports only some of the queries.
+"""
 
 from __future__ import annotations
 
@@ -56,11 +62,14 @@ async def risk_of(connect: Callable[[], Awaitable[Connection]], variant: Variant
     version = "".join(str(row[0]) for row in await query("SELECT version()"))
     if version.startswith("PostgreSQL"):
         return await _postgres_risk(query)
-    return await _mysql_risk(query, variant) if version[:1].isdigit() else ""
+    if version[:1].isdigit():  # MySQL and MariaDB start with the number
+        return await _mysql_risk(query, variant)
+    return ""
 
 
 async def _postgres_risk(query: _Query) -> str:
-    for (name,) in await query(_PUBLICATIONS):
+    if publications := await query(_PUBLICATIONS):
+        (name,) = publications[0]
         return (
             f"the publication {name} is FOR ALL TABLES, so it would include the test's table. A "
             "subscriber without that table stops replicating, even after the table is dropped. "
@@ -79,10 +88,10 @@ async def _mysql_risk(query: _Query, variant: Variant) -> str:
         )
     if "read_only" not in variables or variables.get("super_read_only") == "ON":
         return ""
-    if variables["read_only"] != "OFF" and not any(
-        _IGNORES_READ_ONLY.search(str(row[0])) for row in await query("SHOW GRANTS")
-    ):
-        return ""
+    if variables["read_only"] != "OFF":
+        grants = await query("SHOW GRANTS")
+        if not any(_IGNORES_READ_ONLY.search(str(row[0])) for row in grants):
+            return ""
     for statement in _CHANNELS:
         if await query(statement):
             return (
