@@ -8,63 +8,36 @@ theme:
 
 markdown_extensions:
   - toc: {permalink: true}
-  - pymdownx.superfences:
-      custom_fences:
-        - name: mermaid
-          class: mermaid
-          format: !!python/name:pymdownx.superfences.fence_code_format
+  - pymdownx.superfences
 
 nav:
   - Home: README.md
-  - Getting started:
-      - getting-started/first-test.md
-      - getting-started/sweep-your-application.md
-      - getting-started/own-service.md
-      - getting-started/simulate-your-service.md
-  - Guides:
-      - Run tests:
+  - Manual:
+      - Start:
+          - getting-started/first-test.md
+      - Test an application:
+          - getting-started/sweep-your-application.md
+          - guides/sweeps.md
+          - guides/stacks.md
+      - Test a database or service:
+          - guides/hunting.md
           - guides/running.md
           - guides/faults.md
-          - guides/schedules.md
-          - guides/triggers.md
-          - guides/long-runs.md
-          - guides/containers.md
-          - guides/ssh.md
-      - Faults:
-          - guides/clocks.md
-          - guides/fault-sequences.md
-          - guides/client-faults.md
-          - guides/power-loss.md
-          - guides/disk-faults.md
-          - guides/routine-operations.md
-          - guides/versions.md
-      - Test particular features:
-          - guides/sql-variants.md
-          - guides/predicates.md
-          - guides/watches.md
-      - Test another system:
+          - guides/where-nodes-run.md
+      - Add your own system:
+          - getting-started/own-service.md
           - guides/add-a-database.md
-          - guides/stacks.md
-          - guides/client-programs.md
-          - guides/maelstrom.md
+          - getting-started/simulate-your-service.md
           - guides/plugins.md
-          - guides/custom-faults.md
-      - Automate tests:
-          - guides/pytest.md
-          - guides/python.md
-          - guides/drills.md
+      - Automate and analyze:
           - guides/ci.md
-      - Search for bugs:
-          - guides/sweeps.md
-          - guides/python-simulation.md
-          - guides/hunting.md
-          - guides/dask.md
-          - guides/shrinking.md
-      - Analyze results:
+          - guides/pytest.md
+          - guides/results.md
           - guides/checking-histories.md
-          - guides/serve.md
-          - guides/comparing.md
-          - guides/experiments.md
+      - Concepts:
+          - concepts/histories.md
+          - concepts/isolation.md
+          - concepts/verdicts.md
   - Databases:
       - databases/README.md
       - databases/published-findings.md
@@ -79,32 +52,58 @@ nav:
       - databases/zookeeper.md
       - databases/nats.md
       - databases/tikv.md
-  - Concepts:
-      - concepts/histories.md
-      - concepts/linearizability.md
-      - concepts/isolation.md
-      - concepts/fault-models.md
-      - concepts/verdicts.md
-      - concepts/simulation.md
-      - concepts/glossary.md
   - Reference:
-      - reference/cli.md
-      - reference/options.md
-      - reference/exit-codes.md
-      - reference/platforms.md
-      - reference/workloads.md
-      - reference/faults.md
-      - reference/sequences.md
-      - reference/sweeps.md
-      - reference/anomalies.md
-      - reference/models.md
-      - reference/workload-models.md
-      - reference/systems.md
-      - reference/api.md
-      - reference/generators.md
-      - reference/history-formats.md
-      - reference/json.md
-      - performance.md
+      - General:
+          - reference/cli.md
+          - reference/options.md
+          - reference/exit-codes.md
+          - reference/json.md
+          - reference/installation.md
+          - reference/platforms.md
+          - reference/glossary.md
+          - performance.md
+      - Applications:
+          - reference/sweeps.md
+          - reference/stacks.md
+      - Runs and hunts:
+          - reference/runs.md
+          - reference/hunts.md
+          - reference/shrinking.md
+          - reference/simulation.md
+          - reference/substrates.md
+          - reference/workloads.md
+          - reference/workload-details.md
+      - Faults:
+          - reference/faults.md
+          - reference/fault-models.md
+          - reference/fault-timing.md
+          - reference/sequences.md
+          - reference/sequence-details.md
+          - reference/client-faults.md
+          - reference/clock-faults.md
+          - reference/disk-faults.md
+          - reference/routine-operations.md
+          - reference/versions.md
+      - Checking:
+          - reference/verdicts.md
+          - reference/anomalies.md
+          - reference/isolation.md
+          - reference/models.md
+          - reference/workload-models.md
+          - reference/checking.md
+          - reference/history-formats.md
+      - Extending:
+          - reference/systems.md
+          - reference/plugins.md
+          - reference/client-programs.md
+          - reference/api.md
+          - reference/generators.md
+      - Automation:
+          - reference/python.md
+          - reference/drills.md
+          - reference/experiments.md
+          - reference/ci.md
+          - reference/results.md
   - minitikv:
       - minitikv/README.md
       - minitikv/reads.md

@@ -3,7 +3,7 @@
     pip install pysyncobj==0.3.17 msgpack && pip install --no-deps raftos==0.2.6
     splitbrain hunt register --on sim --load raft_libraries.py --system pysyncobj
 
-See docs/guides/python-simulation.md for what the hunts find.
+See docs/reference/simulation.md for what the hunts find.
 """
 
 import json

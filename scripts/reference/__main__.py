@@ -27,8 +27,8 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--check", action="store_true", help="only report stale pages")
     check = parser.parse_args().check
-    readme = support.ROOT / "README.md"
-    texts = {readme: support.with_table(readme.read_text(encoding="utf-8"))}
+    databases = DOCS / "databases" / "README.md"
+    texts = {databases: support.with_table(databases.read_text(encoding="utf-8"))}
     for name, page in PAGES.items():
         title, *blocks = (block.strip("\n") for block in page() if block)
         texts[DOCS / name] = "\n\n".join([title, NOTICE, *blocks]) + "\n"

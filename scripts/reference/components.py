@@ -24,14 +24,15 @@ option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`,
 `default` and `systems`.
 """
 FAULTS_INTRODUCTION = """
-Pass these names to `--nemesis`, or use them in a [schedule](../guides/schedules.md). See
-[Choosing faults](../guides/faults.md) for targets and timing, and
-[Fault models](../concepts/fault-models.md) for how a fault is proven. If your system or substrate
+Pass these names to `--nemesis`, or use them in a [schedule](../reference/fault-timing.md#schedules).
+See [Choosing faults](../guides/faults.md) for targets and timing, and
+[Fault models](../reference/fault-models.md#proof-of-effect) for how a fault is proven.
+If your system or substrate
 does not support a fault, the run is rejected with the reason before it starts.
 """
 SEQUENCES_INTRODUCTION = """
 Pass these names to `--sequence`, or to `sequences` in a drill or in Python. See
-[Fault sequences](../guides/fault-sequences.md) for how they are played, and how to write one. A
+[Fault sequences](../reference/sequence-details.md) for how they are played, and how to write one. A
 sequence injects its optional faults only if the test supports them, and a hunt supplies its presets.
 
 `splitbrain list sequences --load FILE` also lists a plugin's sequences. With `--json`, each has the
@@ -46,12 +47,12 @@ for a short list, and [Options](options.md) for the settings of each workload.
 ANOMALIES_INTRODUCTION = """
 Each anomaly in an [invalid verdict](../concepts/verdicts.md#invalid) has one of these kinds. The kind
 is the `kind` field in JSON output, and the value for `kinds` in a drill. Plugins and simulated
-[invariants](../concepts/simulation.md#invariants) can report additional kinds.
+[invariants](../reference/simulation.md#invariants) can report additional kinds.
 """
 BUGS_INTRODUCTION = """
 These deliberate bugs show that splitbrain detects what it claims to detect. `--bug NAME` enables one.
 Each is a subclass that overrides a single method of the correct code, so the correct code contains no
-switches for them. `splitbrain selftest` [hunts for all of them](../guides/hunting.md#testing-the-hunt).
+switches for them. `splitbrain selftest` [hunts for all of them](../reference/hunts.md#testing-the-hunt).
 """
 
 

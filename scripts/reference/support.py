@@ -1,4 +1,4 @@
-"""The README's table of databases and faults, derived from what the systems declare.
+"""The table of databases and faults in docs/databases, derived from what the systems declare.
 
 tests/databases/test_support_table.py runs every cell that contains "Yes".
 """
@@ -70,16 +70,16 @@ ROWS = (
 _CELLS: Mapping[str | None, str] = {"local": "Yes", "netns": "Yes ¹", None: "No"}
 
 
-def with_table(readme: str) -> str:
-    """Return the README with an up-to-date table."""
+def with_table(page: str) -> str:
+    """Return the page with an up-to-date table."""
     header = ["System", *COLUMNS, "Existing server"]
     lines = [f"| {' | '.join(header)} |", "|---" * len(header) + "|"]
     for row in ROWS:
         cells = [
-            f"[{row.title}](docs/{row.page}.md)",
+            f"[{row.title}](../{row.page}.md)",
             *(_CELLS[row.substrate_for(faults)] for faults in COLUMNS.values()),
             "Yes" if row.takes_endpoints else "No",
         ]
         lines.append(f"| {' | '.join(cells)} |")
-    before, after = re.split(r"^\| System \|.*(?:\n\|.*)*", readme, flags=re.MULTILINE)
+    before, after = re.split(r"^\| System \|.*(?:\n\|.*)*", page, flags=re.MULTILINE)
     return before + "\n".join(lines) + after

@@ -1,4 +1,4 @@
-"""One short run for each "Yes" in the README's table of databases and faults."""
+"""One short run for each "Yes" in the documented table of databases and faults."""
 
 import asyncio
 import os
