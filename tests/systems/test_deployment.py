@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+import inspect
 import re
 import sys
 from collections import ChainMap
 from pathlib import Path
 from types import MappingProxyType, SimpleNamespace
+from typing import Generic, TypeVar
 
 import pytest
 from msgspec.structs import replace
 
 import splitbrain as sb
+from splitbrain.contracts.deployment import PROTOCOLS
+from splitbrain.contracts.routine import PARAMETERS
 from splitbrain.runner.catalog import builtin, with_system_options
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.specify import make_spec
@@ -308,3 +312,33 @@ def test_a_declaration_that_would_be_ignored_is_rejected(system, deployment, adv
     }
     with pytest.raises(sb.RequestError, match=advice):
         with_system_options(builtin(), [type("Store", (sb.SystemUnderTest,), body)])
+
+
+def test_a_protocol_whose_method_is_missing_is_rejected():
+    class Store(Plain):
+        class Deployment(sb.Deployment["Store"], sb.protocols.SavedData):
+            def save_data(self):
+                pass
+
+    with pytest.raises(sb.RequestError, match="SavedData, but does not define restore_data"):
+        resolved(Store)
+
+
+def test_the_protocols_cover_the_routine_operations():
+    for name, parameters in PARAMETERS.items():
+        (method,) = (vars(protocol)[name] for protocol in PROTOCOLS if name in vars(protocol))
+        assert tuple(inspect.signature(method).parameters) == ("self", *parameters)
+    assert {protocol.__name__ for protocol in PROTOCOLS} == set(sb.protocols.__all__)
+
+
+def test_a_deployment_can_have_its_own_type_parameters():
+    T = TypeVar("T")
+
+    class Pooled(Generic[T], sb.Deployment):
+        pass
+
+    class Store(Plain):
+        class Deployment(Pooled[int]):
+            pass
+
+    resolved(Store)
