@@ -11,29 +11,15 @@ class AuctionOptions(sb.Options, owner="auction"):
     last_bid_wins: bool = sb.option(False, "Seed a bug: a lower bid replaces a higher one.")
 
 
-class Auction(sb.System):
-    """Stores the highest bid in memory, and acts as its own running system and session."""
+class AuctionHouse(sb.Deployment):
+    """Stores the highest bid in memory, and acts as its own session."""
 
-    name = "auction"
-    vocabularies = frozenset({"bids"})
+    async def launch(self, start):
+        self.options = AuctionOptions.of(self.spec)
+        self.highest = 0
+        self.closed = False
 
-    async def start(self, spec, testbed, random, pacer):
-        self.options, self.highest, self.closed = AuctionOptions.of(spec), 0, False
-        return self
-
-    async def ready(self):
-        pass
-
-    async def primaries(self):
-        return []
-
-    async def probes(self):
-        return {}
-
-    async def stop(self):
-        pass
-
-    async def bids(self, node):
+    async def open_session(self, node, vocabulary):
         return self
 
     async def call(self, bid):
@@ -43,6 +29,11 @@ class Auction(sb.System):
         if bid is not None:
             self.highest = bid if self.options.last_bid_wins else max(bid, self.highest)
         return self.highest
+
+
+class Auction(sb.SystemUnderTest):
+    vocabularies = frozenset({"bids"})
+    Deployment = AuctionHouse
 
 
 class Bidder:
@@ -114,7 +105,7 @@ class Recess(sb.FaultInjector):
         return sb.Injection(self.name, ("n1",))
 
     async def start(self, injection):
-        auction = self.run.running
+        auction = await self.run.running.bids("n1")
 
         async def reopen():
             auction.closed = False

@@ -66,8 +66,8 @@ def words(command: str) -> list[str]:
 
 
 def program_in(system: str, directory: str, options=None) -> sb.Program:
-    instance = sb.bundled("system", system)()
-    ports = {name: f"127.0.0.1:{7001 + n}" for n, name in enumerate(instance.ports)}
+    instance = sb.bundled("database", system)()
+    ports = {name: f"127.0.0.1:{7001 + n}" for n, name in enumerate(instance.server.ports)}
     node = SimpleNamespace(
         name="n1",
         address="127.0.0.1:7000",
@@ -91,7 +91,7 @@ def test_a_shrunk_test_contains_only_its_own_statements(substrate, text, value):
         )
         verdict = f"INVALID: x{text}\n  log {text}"
         return ast.parse(
-            python_test(spec, sb.System(), text, verdict, is_invalid=False).encode()
+            python_test(spec, sb.SystemUnderTest(), text, verdict, is_invalid=False).encode()
         )
 
     def statements(tree):
@@ -128,7 +128,9 @@ def test_a_new_plugin_loads_or_its_name_is_rejected(name, sql):
 @given(NAME)
 def test_commands_keep_their_arguments(text):
     spec = sb.TestSpec(workload="own", options={"own": text}, load=(text,))
-    assert {text, f"own={text}"} <= {*words(rerun_command(spec, sb.System(), Path(text)))}
+    assert {text, f"own={text}"} <= {
+        *words(rerun_command(spec, sb.SystemUnderTest(), Path(text)))
+    }
     assert words(shell_command(Path(text)))[-1] == text
     with pytest.raises(sb.RequestError) as error:
         parts_of(spec, builtin())

@@ -299,7 +299,7 @@ def test_unsupported_test_is_skipped(pytester, bad):
 def test_skipped_program_system_is_advised_in_pytest_terms(pytester, more, arguments, advice):
     pytester.makepyfile(f"""
 import pytest, splitbrain
-class Own(splitbrain.ProgramSystem):
+class Own(splitbrain.SystemUnderTest):
     name = "own"
     class client:
         get = put = cas = delete = lambda *arguments: None
@@ -318,7 +318,7 @@ def test_own():
 @pytest.mark.parametrize("more", ["", ', system="minitikv"'])
 def test_unselected_plugin_system_is_noted_in_the_summary(pytester, more):
     pytester.makepyfile(
-        plug="import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('system', 'minitikv')}",
+        plug="import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('database', 'minitikv')}",
         test_it=GOOD.replace("nodes=1", f'nodes=1, load="plug.py"{more}'),
     )
     result = run(pytester)

@@ -8,11 +8,12 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from splitbrain import FaultModel, Program, SystemUnderTest
 from splitbrain.campaigns.shrink import configuration
 from splitbrain.campaigns.shrink.flaky_search import FlakySearch, Reduction
 from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.checkers.verdict import Anomaly, Result
-from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
@@ -23,7 +24,6 @@ from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
-from splitbrain.systems.program import ProgramSystem
 
 
 class Subsets:
@@ -75,27 +75,30 @@ def test_search_does_not_shorten_a_run_until_it_hardly_ever_fails():
     assert 0.6 < sum(rates) / len(rates) < 1
 
 
-class Store(ProgramSystem):
+class Store(SystemUnderTest):
     """Each of the options sync, quorum and acks is needed for a different kind of promise."""
 
     name = "store"
+    client = staticmethod(lambda address, timeout_s: None)
     vocabularies = frozenset({"kv", "txn"})
 
-    def withstands(self, spec):
-        faults = [Fault.PARTITION, Fault.PAUSE, *[Fault.KILL] * ("sync" in spec.options)]
-        return dict.fromkeys(faults, Limit())
+    def faults(self, spec):
+        kinds = [Fault.PARTITION, Fault.PAUSE]
+        if "sync" in spec.options:
+            kinds.append(Fault.KILL)
+        return FaultModel(kinds)
 
-    def level(self, spec):
+    def consistency(self, spec):
         return "serializable" if "quorum" in spec.options else "read-committed"
 
     def explain(self, spec, kind, settings=None):
         return "" if "acks" in spec.options else "writes are not replicated"
 
-    def world_options(self, spec, choices):
+    def draw_options(self, spec, choices):
         return dict.fromkeys(("sync", "quorum", "acks", "cache", "segment"), 1)
 
-    def validate(self, spec):
-        pass
+    def program(self, spec, node, links):
+        return Program(name="store", argv=("true",))
 
 
 OWN_OPTIONS = ("sync", "quorum", "acks", "cache", "segment", "undeclared")

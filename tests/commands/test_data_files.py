@@ -32,8 +32,9 @@ class Client:
         self.kept[key] = value
 
 
-class Logs(sb.ProgramSystem):
-    name, client, data_files = "logs", Client, (PATTERN,)
+class Logs(sb.SystemUnderTest):
+    client = Client
+    server = sb.Server(data_files=(PATTERN,))
 
     def program(self, spec, node, links):
         argv = (sys.executable, "-c", SERVER, node.address, node.data_dir, FAR)

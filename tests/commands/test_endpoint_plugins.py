@@ -26,8 +26,10 @@ class Client:
         return results
 
     def delete(self, key):
-        del KEYS[key]
-        Path("left").write_text(str(len(KEYS)))
+        if key in KEYS:
+            del KEYS[key]
+        QUEUES.pop(key, None)
+        Path("left").write_text(str(len(KEYS) + len(QUEUES)))
 
     def enqueue(self, queue, element):
         with TURN:
@@ -43,8 +45,8 @@ class Client:
         with TURN:
             return QUEUES.pop(queue, [])
 
-class Shop(sb.EndpointSystem):
-    name, client, timestamps = "shop", Client, False
+class Shop(sb.SystemUnderTest):
+    client = Client
     vocabularies = frozenset({"txn", "queue"})
 
 SYSTEMS = {"shop": Shop}
@@ -58,19 +60,19 @@ def test_existing_system_is_tested_and_its_keys_are_cleaned_up(workload, invoke,
     result = invoke("run", workload, "--system", "shop", *options)
     assert result.exit_code == 0, result.output
     assert "VALID" in result.output
-    if workload == "append":
-        assert (tmp_path / "left").read_text() == "0"
+    assert (tmp_path / "left").read_text() == "0"
 
 
 STARTED = """
-class Started(sb.ProgramSystem):
-    name, client, vocabularies, timestamps = "started", Client, frozenset({"txn"}), False
+class Started(sb.SystemUnderTest):
+    client = {"txn": Client}
 
-    def open_client(self, spec, address):
-        return Client("shop.example:1", 1.0)
+    class Deployment(sb.Deployment):
+        def open_client(self, address, vocabulary):
+            return Client("shop.example:1", 1.0)
 
-    async def server_version(self, address):
-        return "Shop <b>1.2</b>"
+        async def server_version(self, node):
+            return "Shop <b>1.2</b>"
 
     def program(self, spec, node, links):
         stand_in = (node.python, "-m", "splitbrain.skeletons.stand_in")

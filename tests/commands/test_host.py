@@ -119,9 +119,9 @@ def test_lack_of_free_ports_is_reported(last: int, message: str, tmp_path: Path)
 DYING = """
 import asyncio
 from splitbrain.contracts.testbed import Program
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
-class Dying(Minitikv):
+class Dying(MinitikvSystem):
     name = "dying"
 
     async def start(self, spec, testbed, random, pacer):

@@ -86,7 +86,7 @@ class Client:
             raise sb.Undetermined("no-answer", str(error)) from error
 
 
-class OneFile(sb.ProgramSystem):
+class OneFile(sb.SystemUnderTest):
     name, client = "one-file", Client
 
     def program(self, spec, node, links):

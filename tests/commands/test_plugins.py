@@ -199,7 +199,7 @@ class Client:
     def get(self, key): pass
     def put(self, key, value): pass
 
-class Silent(sb.ProgramSystem):
+class Silent(sb.SystemUnderTest):
     name, client = "silent", Client
 
     def program(self, spec, node, links):

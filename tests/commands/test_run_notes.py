@@ -22,7 +22,7 @@ NOTE = (
 @pytest.fixture
 def load(tmp_path: Path) -> tuple[str, ...]:
     (tmp_path / "plug.py").write_text(
-        "import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('system', 'minitikv')}\n"
+        "import splitbrain\nSYSTEMS = {'mine': splitbrain.bundled('database', 'minitikv')}\n"
     )
     return ("--load", "plug.py")
 

@@ -13,7 +13,7 @@ import splitbrain as sb
 from splitbrain.skeletons import stand_in
 
 
-class Shop(sb.SqlSystem):
+class Shop(sb.SqlDatabase):
     name = "shop"
     dialect = sb.Dialect(
         system="SQLite",
@@ -28,25 +28,26 @@ class Shop(sb.SqlSystem):
     paramstyle = "qmark"
 
     def __init__(self):
-        self.asked = {}
-        self.looks = 0
+        self.polls = {}
+        self.leader_polls = 0
 
     def program(self, spec, node, links):
-        self.asked[node.name] = 0
+        self.polls[node.name] = 0
         argv = (node.python, "-m", "splitbrain.skeletons.stand_in", node.address, node.data_dir)
         return sb.Program(name="shop", argv=argv)
 
-    async def serves(self, address):
-        self.asked[address] = self.asked.get(address, 0) + 1
-        return self.asked[address] > 2 and await super().serves(address)
+    class Deployment(sb.SqlDeployment):
+        async def is_ready(self, node):
+            self.system.polls[node] += 1
+            return self.system.polls[node] > 2 and await super().is_ready(node)
 
-    async def primaries(self, spec, testbed):
-        self.looks += 1
-        self.leader = testbed.client_address("n2")
-        return ["n2"] if self.looks > 2 else []
+        async def leaders(self):
+            self.system.leader_polls += 1
+            self.system.leader = self.address("n2")
+            return ["n2"] if self.system.leader_polls > 2 else []
 
     def connect(self, address, timeout_s):
-        assert len([times for times in self.asked.values() if times > 2]) == 3, "not all serve"
+        assert len([times for times in self.polls.values() if times > 2]) == 3, "not all serve"
         return stand_in.connect(self.leader, timeout=timeout_s)
 
 

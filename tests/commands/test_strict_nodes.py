@@ -70,13 +70,14 @@ class Client:
                 return json.loads(stream.readline())
 
 
-class Pair(sb.ProgramSystem):
+class Pair(sb.SystemUnderTest):
     """Clients use only n1, so they never notice what happens to n2."""
 
     name, client = "pair", Client
 
-    def client_nodes(self, spec):
-        return ("n1",)
+    class Deployment(sb.Deployment):
+        def open_client(self, address, vocabulary):
+            return Client(self.address("n1"), self.timeout_s)
 
     def program(self, spec, node, links):
         return sb.Program(
@@ -124,7 +125,11 @@ def test_plain_run_stays_valid_and_mentions_the_failure(run):
 
 
 def test_line_that_the_plugin_expects_is_not_a_failure(run):
-    result = run("asserts", *STRICT, declaration="Pair.expected_log_lines = ('has a gap',)")
+    result = run(
+        "asserts",
+        *STRICT,
+        declaration="Pair.server = sb.Server(expected_log_lines=('has a gap',))",
+    )
     assert result.exit_code == 0, result.output
 
 

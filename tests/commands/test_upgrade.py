@@ -32,9 +32,9 @@ class Client:
     async def get(self, key): return VALUES.get(key)
     async def put(self, key, value): VALUES[key] = value
 
-class Silent(sb.ProgramSystem):
+class Silent(sb.SystemUnderTest):
     name, client, election_s = "silent", Client, 0.3
-    needs = {"tiny-server": "tiny"}
+    server = sb.Server(requires={"tiny-server": "tiny"})
 
     def program(self, spec, node, links):
         return sb.Program(name="tiny", argv=("tiny-server", node.address))
@@ -45,11 +45,12 @@ class Tiny(Silent):
     def program(self, spec, node, links):
         return sb.Program(name="tiny", argv=("sh", "-c", f"exec tiny-server {node.address}"))
 
-    async def server_version(self, address):
-        reader, writer = await asyncio.open_connection(*address.split(":"))
-        version = await reader.read()
-        writer.close()
-        return version.decode()
+    class Deployment(sb.Deployment):
+        async def server_version(self, node):
+            reader, writer = await asyncio.open_connection(*self.address(node).split(":"))
+            version = await reader.read()
+            writer.close()
+            return version.decode()
 
 SYSTEMS = {"tiny": Tiny, "silent": Silent}
 """

@@ -201,10 +201,11 @@ def test_error_in_one_run_does_not_stop_the_others(
 
 def test_a_fault_outside_the_model_is_announced(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "frail.py").write_text(
-        "from splitbrain.systems.minitikv.system import Minitikv\n"
-        "class Frail(Minitikv):\n"
+        "from splitbrain import FaultModel\n"
+        "from splitbrain.systems.minitikv.system import MinitikvSystem\n"
+        "class Frail(MinitikvSystem):\n"
         "    name = 'frail'\n"
-        "    fault_model = {}\n"
+        "    faults = FaultModel(())\n"
         "SYSTEMS = {'frail': Frail}\n"
     )
     args = "--system frail --load frail.py --time-limit 4 --nemesis-interval 1 --seed 3"

@@ -19,14 +19,12 @@ from splitbrain.contracts.declarations import Timeouts
 from splitbrain.contracts.option import Option, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import (
-    System,
     SystemUnderTest,
     longest_op_timeout_s,
     op_timeout_of,
 )
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import builtin, builtin_options
-from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.plugins import FIRST
 
 SOURCE = Path(splitbrain.__file__).parent
@@ -140,20 +138,14 @@ def test_programming_errors_raise_exceptions() -> None:
 def test_the_harness_waits_at_least_as_long_as_the_client(
     default_s: float, options: dict[str, float], client_s: float, harness_s: float
 ) -> None:
-    class Store(System):
-        def default_op_timeout_s(self, spec: TestSpec) -> float:
-            return default_s
-
     spec = TestSpec(workload="", options=options)
 
-    class NewStore(SystemUnderTest):
+    class Store(SystemUnderTest):
         def timeouts(self, spec: TestSpec) -> Timeouts:
             return Timeouts(election_s=1.0, operation_s=default_s)
 
-    assert Store().op_timeout_s(spec) == client_s
-    for system in (current_system(Store()), NewStore()):
-        assert op_timeout_of(system, spec) == client_s
-        assert longest_op_timeout_s(system, spec) == harness_s
+    assert op_timeout_of(Store(), spec) == client_s
+    assert longest_op_timeout_s(Store(), spec) == harness_s
 
 
 def list_options(*arguments: str) -> dict[str, dict[str, Any]]:
@@ -180,7 +172,7 @@ def test_the_listing_for_a_system_omits_the_options_of_others(tmp_path: Path) ->
     plugin = tmp_path / "mine.py"
     plugin.write_text(
         "import splitbrain as sb\n"
-        "class Mine(sb.bundled('system', 'postgres')): name = 'mine'\n"
+        "class Mine(sb.bundled('database', 'postgres')): name = 'mine'\n"
         "SYSTEMS, OPTIONS = {'mine': Mine}, {'flavour': 'Of my fork.'}\n"
     )
     for arguments, expected in (

@@ -17,27 +17,28 @@ from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.env.random import Random
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.runner.catalog import Catalog, builtin, load, make_system
-from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, options_of
 
 PLUGIN = """
 import splitbrain as sb
 
-class Store(sb.ProgramSystem):
+class Store(sb.SystemUnderTest):
     name, client = "store", lambda address, timeout_s: None
-    hunt_settings = {
-        "snapshot-every": (1, 10),
-        "gc": (None, False, False, False),
-        "batch": lambda spec: (1,) if spec.options.get("engine") == "lsm" else (),
-    }
-    hunt_options = {"engine": ("lsm",)}
-    hunt_client_options = {"pipeline": (8,)}
+    variations = sb.Variations(
+        settings={
+            "snapshot-every": (1, 10),
+            "gc": (None, False, False, False),
+            "batch": lambda spec: (1,) if spec.options.get("engine") == "lsm" else (),
+        },
+        options={"engine": ("lsm",)},
+        client_options={"pipeline": (8,)},
+    )
 
     def program(self, spec, node, links): ...
 
 SYSTEMS = {"store": Store}
-OPTIONS = {"engine": "The engine.", "pipeline": "The depth.", **Store.setting_options()}
+OPTIONS = {"engine": "The engine.", "pipeline": "The depth."}
 """
 
 
@@ -86,7 +87,7 @@ def test_given_options_and_existing_servers_stay_fixed(catalog: Catalog) -> None
 def test_a_setting_is_an_option_that_reaches_the_program(catalog: Catalog) -> None:
     settings = {"workload": "register", "system": "store", "on": "local", "nemesis": "none"}
     test = resolve(make_spec({**settings, "options": ["store.gc=false"]}, catalog), catalog)
-    assert test.system.settings_for(test.spec) == {"gc": "false"}
+    assert test.system.variations.settings_for(test.spec) == {"gc": "false"}
     with pytest.raises(RequestError, match=r"store\.snapshot-every"):
         resolve(make_spec({**settings, "options": ["store.snapshot=1"]}, catalog), catalog)
 
@@ -106,12 +107,7 @@ def test_an_unusable_setting_is_rejected(settings: Mapping[str, Any], problem: s
 
 def test_the_election_timeout_follows_its_setting() -> None:
     spec = TestSpec(workload="register", options={"etcd.election-timeout": 200})
-    assert sb.bundled("system", "etcd")().election_timeout_s(spec) == 0.2
-
-
-def test_an_old_plugin_accepts_the_settings_of_a_bundled_system(catalog: Catalog) -> None:
-    settings = {"workload": "register", "system": "store", "on": "local", "nemesis": "none"}
-    resolve(make_spec({**settings, "options": ["etcd.pre-vote=true"]}, catalog), catalog)
+    assert sb.bundled("database", "etcd")().timeouts(spec).election_s == 0.2
 
 
 def test_a_requested_level_is_not_weakened() -> None:
@@ -122,14 +118,9 @@ def test_a_requested_level_is_not_weakened() -> None:
     assert {"shards", "read-concern"}.isdisjoint(set().union(*draws(mongodb, spec)))
 
 
-def test_a_plugin_does_not_inherit_the_tables_of_a_bundled_system() -> None:
-    fork = type("Fork", (sb.bundled("system", "etcd"),), {"__module__": __name__})
-    assert not any(draws(current_system(fork()), TestSpec(workload="register"), 20))
-
-
 @pytest.mark.parametrize(
     "name",
-    [name for name, make in builtin().systems.items() if getattr(make, "hunt_settings", 0)],
+    [name for name, make in builtin().systems.items() if make.variations.settings],
 )
 def test_the_draws_of_a_bundled_system_are_valid_options(name: str) -> None:
     catalog, system = builtin(), builtin().systems[name]()

@@ -57,11 +57,12 @@ class Client:
     def close(self):
         self.redis.close()
 
-class Shop(sb.EndpointSystem):
-    name, client, retried_vocabularies = "shop", Client, frozenset({"kv"})
+class Shop(sb.SystemUnderTest):
+    driver = sb.Driver(retries=("kv",))
 
-    def open_client(self, spec, address):
-        return Client(address, self.op_timeout_s(spec), sb.DriverOptions.of(spec).driver_retries)
+    class Deployment(sb.Deployment):
+        def open_client(self, address, vocabulary):
+            return Client(address, self.timeout_s, sb.DriverOptions.of(self.spec).driver_retries)
 
 SYSTEMS = {"shop": Shop}
 '''

@@ -17,9 +17,11 @@ pytestmark = pytest.mark.processes
 SHORT = ("--nodes", 1, "--time-limit", 1, "--seed", 1)
 PLUGIN = """
 import msgspec
-from splitbrain.systems.nats import Nats
+from splitbrain.systems.nats import NatsSystem
 
-class Own(Nats):
+class Own(NatsSystem):
+    server = msgspec.structs.replace(NatsSystem.server, native=False)
+
     def program(self, spec, node, links):
         program = super().program(spec, node, links)
         return msgspec.structs.replace(program, argv=("bin/nats-server", *program.argv[1:]))

@@ -29,9 +29,9 @@ from splitbrain.results.anomalies import findings
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.schedule import find_schedule
-from splitbrain.systems.mongodb import MongoDB
+from splitbrain.systems.lifecycle import validate_system
 from splitbrain.systems.mongodb.settings import PASSWORD, Settings
-from splitbrain.systems.namespaced import NamespacedSystem
+from splitbrain.systems.mongodb.system import MongoDBSystem
 from tests.certificates import certificate
 from tests.runs import run_stored
 
@@ -63,15 +63,6 @@ def spec_of(workload, options, **fields):
 
 
 # --- options --------------------------------------------------------------------------------------
-
-
-def test_existing_servers_are_rejected_if_the_system_cannot_clean_up():
-    class Careless(MongoDB):
-        drop_namespace = NamespacedSystem.drop_namespace
-
-    MongoDB().validate(spec_of("set", ELSEWHERE))
-    with pytest.raises(RequestError, match="drop_namespace"):
-        Careless().validate(spec_of("set", ELSEWHERE))
 
 
 def resolved(workload, options, **fields):
@@ -162,7 +153,9 @@ def test_unusable_options_are_rejected(workload, options, message):
     ],
 )
 def test_explanation_names_the_weak_setting(options, cause):
-    explanation = MongoDB().explain(spec_of("set", options, nemesis=("kill",)), "lost-element")
+    explanation = MongoDBSystem().explain(
+        spec_of("set", options, nemesis=("kill",)), "lost-element"
+    )
     assert cause in explanation
     assert bool(explanation) == bool(cause)
 
@@ -475,7 +468,7 @@ def test_sharded_cluster_survives_a_fault(tmp_path, fault):
 @pytest.mark.processes
 @pytest.mark.parametrize("write_concern", ["1", "majority"])
 def test_failover_loses_writes_only_without_a_majority(tmp_path, write_concern):
-    entries = find_schedule("primary-cut-off.jsonl", MongoDB()).entries
+    entries = find_schedule("primary-cut-off.jsonl", MongoDBSystem()).entries
     schedule = tuple(entry.fault for entry in entries)
     options = {"write-concern": write_concern, "read-concern": "local", "keys": 12}
     spec = spec_of("set", options, substrate="netns", schedule=schedule, time_limit_s=6.0)
@@ -516,7 +509,7 @@ def test_admin_commands_still_end_after_others_were_canceled(steps):
 def test_client_faults_are_rejected_if_an_option_implies_tls():
     def validate(query):
         options = {"endpoints": f"mongodb://127.0.0.2:1/?{query}"}
-        MongoDB().validate(spec_of("set", options, nemesis=("lost-reply",)))
+        validate_system(MongoDBSystem(), spec_of("set", options, nemesis=("lost-reply",)))
 
     validate("tls=false")
     validate("tlsCAFile=ca.pem&tlsInsecure=true")

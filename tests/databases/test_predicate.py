@@ -26,7 +26,7 @@ import sqlite3
 import splitbrain as sb
 
 
-class Lite(sb.SqlSystem):
+class Lite(sb.SqlDatabase):
     name = "lite"
     dialect = sb.Dialect(
         system="SQLite",
@@ -76,13 +76,16 @@ class Client:
         return results
 
 
-class Memory(sb.EndpointSystem):
+class Memory(sb.SystemUnderTest):
     name = "memory"
     client = Client
     vocabularies = frozenset({"txn", "predicate"})
-    timestamps = False
 
-    def level(self, spec):
+    class Deployment(sb.Deployment):
+        def drop_namespace(self):
+            pass
+
+    def consistency(self, spec):
         return "serializable"
 
 

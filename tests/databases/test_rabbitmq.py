@@ -24,9 +24,8 @@ from splitbrain.substrates.tools.procfs import find_program
 
 aiormq = pytest.importorskip("aiormq", reason="pip install aiormq")
 
-from splitbrain.systems.endpoints import Endpoint  # noqa: E402
+from splitbrain.systems.cluster import Cluster  # noqa: E402
 from splitbrain.systems.rabbitmq.deployment import PASSWORD  # noqa: E402
-from splitbrain.systems.rabbitmq.running import ExistingBrokers  # noqa: E402
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Broker,
     Ledger,
@@ -176,17 +175,18 @@ def test_existing_brokers_are_left_unchanged(
     assert not [path for path in files if broker.password.encode() in path.read_bytes()]
 
     spec = TestSpec(workload="queue", nodes=("n1", "n2"), options={"endpoints": url})
-    endpoints = Endpoint.parse_all(spec, {"amqp": 5672})
+    testbed = SimpleNamespace(nodes={})
 
     async def main() -> None:
         with pytest.raises(HostError, match=f"cannot log in.*{PASSWORD}"):
-            await ExistingBrokers(spec, endpoints, broker, Ledger(1)).ready()
+            await Cluster(RabbitMQSystem(), spec, testbed).ready()
         monkeypatch.setenv(PASSWORD, broker.password)
-        ledger = Ledger(1)
-        given_brokers = ExistingBrokers(spec, endpoints, broker, ledger)
+        given_brokers = Cluster(RabbitMQSystem(), spec, testbed)
+        ledger = given_brokers.deployment._ledger
+        prefix = given_brokers.deployment.namespace
         await given_brokers.ready()
         await (await given_brokers.queue("n2")).enqueue("left", 1)
-        assert {name.removeprefix(given_brokers.prefix) for name in ledger.queues} == {
+        assert {name.removeprefix(prefix) for name in ledger.queues} == {
             "ready",
             "left",
         }
@@ -194,7 +194,7 @@ def test_existing_brokers_are_left_unchanged(
         session = await Session([broker], Ledger(1)).open()
         assert session._channel is not None
         with pytest.raises(aiormq.exceptions.ChannelNotFoundEntity):
-            await session._channel.queue_declare(f"{given_brokers.prefix}left", passive=True)
+            await session._channel.queue_declare(f"{prefix}left", passive=True)
         await session.close()
 
     asyncio.run(main())

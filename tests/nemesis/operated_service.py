@@ -1,7 +1,4 @@
-"""The example service with a leader, members and a maintenance counter, which it stores as keys.
-
-It uses the interface of earlier releases, so it also tests their adapter in the simulator.
-"""
+"""The example service with a leader, members and a maintenance counter, which it stores as keys."""
 
 import runpy
 from pathlib import Path
@@ -11,15 +8,46 @@ import splitbrain as sb
 EXAMPLE = runpy.run_path(str(Path(__file__).parents[2] / "examples/own_service/own_service.py"))
 
 
-def client(run, node):
-    return EXAMPLE["Client"](run.testbed.client_address(node), run.election_s)
+class Operations(sb.Deployment):
+    def connect(self, node):
+        return EXAMPLE["Client"](self.address(node), self.system.election_s)
+
+    async def leaders(self):
+        try:
+            return [EXAMPLE["Client"](self.address("n1"), 0.01).get("leader") or "n1"]
+        except sb.Definite:
+            return []
+
+    def transfer_leader(self, leader, to):
+        self.connect(leader).put("leader", to)
+
+    def members(self, node):
+        return dict.fromkeys(set(self.spec.nodes) - {self.connect(node).get("removed")}).keys()
+
+    def remove_node(self, node, via):
+        self.connect(via).put("removed", node)
+
+    async def add_node(self, node, via):
+        self.connect(via).put("removed", None)
+
+    def sweeps(self, node):
+        return self.connect(node).get("sweeps") or 0
+
+    @sb.maintenance(probe=sweeps)
+    def sweep(self, node):
+        self.connect(node).put("sweeps", self.sweeps(node) + 1)
+
+    @sb.maintenance(probe=sweeps)
+    async def sweep_by_command(self, node):
+        await self.testbed.node(node).exec(["sweep"])
 
 
-class Operated(sb.ProgramSystem):
+class Operated(sb.SystemUnderTest):
     name = "operated"
     client = EXAMPLE["Client"]
     election_s = EXAMPLE["OwnService"].election_s
-    data_files = ("*.jsonl",)
+    server = sb.Server(data_files=("*.jsonl",))
+    Deployment = Operations
 
     def program(self, spec, node, links):
         program = EXAMPLE["OwnService"]().program(spec, node, links)
@@ -27,39 +55,6 @@ class Operated(sb.ProgramSystem):
         if spec.options.get("unsynced"):
             server = server.replace(b"os.fsync(self.log.fileno())", b"pass")
         return sb.Program(name="kv", argv=program.argv, files={"server.py": server})
-
-    async def primaries(self, spec, testbed):
-        try:
-            return [self.client(testbed.client_address("n1"), 0.01).get("leader") or "n1"]
-        except sb.Definite:
-            return []
-
-    @sb.operation
-    def transfer_leader(self, run, leader, to):
-        client(run, leader).put("leader", to)
-
-    @sb.operation
-    def members(self, run, node):
-        return dict.fromkeys(set(run.spec.nodes) - {client(run, node).get("removed")}).keys()
-
-    @sb.operation
-    def remove_node(self, run, node, via):
-        client(run, via).put("removed", node)
-
-    @sb.operation
-    async def add_node(self, run, node, via):
-        client(run, via).put("removed", None)
-
-    def sweeps(self, run, node):
-        return client(run, node).get("sweeps") or 0
-
-    @sb.maintenance(probe=sweeps)
-    def sweep(self, run, node):
-        client(run, node).put("sweeps", self.sweeps(run, node) + 1)
-
-    @sb.maintenance(probe=sweeps)
-    async def sweep_by_command(self, run, node):
-        await run.testbed.node(node).exec(["sweep"])
 
 
 SYSTEMS = {"operated": Operated}

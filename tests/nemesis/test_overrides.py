@@ -220,12 +220,13 @@ def test_one_way_shapes_need_a_substrate_that_supports_them() -> None:
 
 
 def test_one_way_shapes_outside_the_fault_model_are_flagged() -> None:
-    from splitbrain.systems.minitikv.system import Minitikv
+    from splitbrain import FaultModel
+    from splitbrain.systems.minitikv.system import MinitikvSystem
 
-    model = {k: v for k, v in Minitikv.fault_model.items() if k != Fault.ONE_WAY}
+    model = {k: v for k, v in MinitikvSystem.faults.kinds.items() if k != Fault.ONE_WAY}
 
-    class Modest(Minitikv):
-        fault_model = model
+    class Modest(MinitikvSystem):
+        faults = FaultModel(model)
 
     modest = msgspec.structs.replace(CATALOG, systems={**CATALOG.systems, "minitikv": Modest})
     spec = msgspec.structs.replace(SPEC, options={"shapes": "one-way-in"})

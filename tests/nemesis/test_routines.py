@@ -13,6 +13,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands, observations
+from splitbrain.contracts.instrumented import Instrumented
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.errors import HarnessError, Unsupported
 from splitbrain.nemesis.faults import ALL, members
@@ -20,9 +21,10 @@ from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import builtin, with_faults
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
-from splitbrain.runner.old_plugins import current_system
 from splitbrain.runner.resolve import inside_model
-from splitbrain.systems.etcd import Etcd
+from splitbrain.systems.etcd.deployment import EtcdDeployment
+from splitbrain.systems.etcd.system import EtcdSystem
+from splitbrain.systems.lifecycle import validate_system
 from tests.databases.etcd.server import ETCD, MISSING
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -43,23 +45,23 @@ def custom_fault(name):
     return type("Custom", (sb.FaultInjector,), {"name": name})
 
 
-class Undecorated(Etcd):
-    """A plugin that uses the names of operations for its own purposes."""
+class WithoutOperations(EtcdSystem):
+    client = object
+    faults = sb.FaultModel()
+    Deployment = sb.Deployment
 
-    def compact(self):
-        raise AssertionError
 
-    def add_node(self):
-        raise AssertionError
+def etcd_with(deployment, base=EtcdSystem):
+    return type("Etcd", (base,), {"Deployment": deployment})
 
 
 def test_all_includes_operations_only_for_the_system_that_promises_them():
     catalog = builtin()
     assert inside_model(SPEC, catalog)[-4:] == ROUTINES
     assert "change-members" not in inside_model(spec_with(nodes=NODES[:2]), catalog)
-    undecorated = current_system(Undecorated())
-    assert set(inside_model(SPEC, catalog, system=undecorated)) <= set(ALL)
-    assert possible_faults(SPEC, catalog, undecorated).keys().isdisjoint(ROUTINES)
+    plain = WithoutOperations()
+    assert set(inside_model(SPEC, catalog, system=plain)) <= set(ALL)
+    assert possible_faults(SPEC, catalog, plain).keys().isdisjoint(ROUTINES)
     with_plugin = with_faults(catalog, {"defragment": custom_fault("defragment")})
     assert "defragment" not in inside_model(SPEC, with_plugin)
 
@@ -67,49 +69,50 @@ def test_all_includes_operations_only_for_the_system_that_promises_them():
 def test_the_most_specific_fault_of_a_name_applies():
     def origin(system, name, plugins={}):  # noqa: B006
         spec = spec_with(nemesis=(name, "split"))
-        fault = faults_of(spec, current_system(system), plugins).injectors[name]
+        fault = faults_of(spec, system, plugins).injectors[name]
         return "routine" if issubclass(fault, RoutineFault) else fault.__module__
 
-    class Borrower(sb.System):
+    class Borrower(sb.SystemUnderTest, Instrumented):
         admin_actions = frozenset({"compact"})
 
-    assert "minitikv" in origin(sb.bundled("system", "minitikv")(), "transfer")
+    assert "minitikv" in origin(sb.bundled("database", "minitikv")(), "transfer")
     assert "minitikv" in origin(Borrower(), "compact")
-    assert origin(Borrower(), "transfer") == origin(Etcd(), "compact") == "routine"
+    assert origin(Borrower(), "transfer") == origin(EtcdSystem(), "compact") == "routine"
     for name in ("change-members", "defragment"):
-        assert origin(Etcd(), name, {name: custom_fault(name)}) == __name__
+        assert origin(EtcdSystem(), name, {name: custom_fault(name)}) == __name__
     with pytest.raises(HarnessError, match="two faults are named 'kill'"):
-        origin(Etcd(), "kill", {"mine": custom_fault("kill")})
+        origin(EtcdSystem(), "kill", {"mine": custom_fault("kill")})
 
 
 @pytest.mark.parametrize(
     ("system", "name", "changes", "reason"),
     [
-        (Undecorated, "compact", {}, "does not declare the operation compact"),
-        (Undecorated, "change-members", {}, "does not declare the operation add_node"),
-        (Etcd, "transfer", {"nodes": ("n1",)}, "needs at least 2 nodes"),
-        (Etcd, "compact", {"options": {"compose": "app"}}, "may discard data"),
-        (Etcd, "change-members", {"options": {"compose": "app"}}, "erases a node's data"),
+        (WithoutOperations, "compact", {}, "does not declare the operation compact"),
+        (WithoutOperations, "change-members", {}, "does not declare the operations members"),
+        (EtcdSystem, "transfer", {"nodes": ("n1",)}, "needs at least 2 nodes"),
+        (EtcdSystem, "compact", {"options": {"compose": "app"}}, "may discard data"),
+        (EtcdSystem, "change-members", {"options": {"compose": "app"}}, "erases a node's data"),
     ],
 )
 def test_impossible_operations_are_rejected(system, name, changes, reason):
     spec = spec_with(nemesis=(name,), substrate="docker", **changes)
-    made = current_system(system())
+    made = system()
     assert reason in faults_of(spec, made, {}).nemeses[name].missing(spec, made)
 
 
 def test_operations_are_rejected_on_existing_servers():
     with pytest.raises(Unsupported, match="--endpoints"):
-        Etcd().validate(
-            spec_with(nemesis=("compact",), options={"endpoints": "http://127.0.0.1:1"})
+        validate_system(
+            EtcdSystem(),
+            spec_with(nemesis=("compact",), options={"endpoints": "http://127.0.0.1:1"}),
         )
 
 
 def test_decorators_reject_other_names_and_parameters():
-    def transfer_leader(self, run):
+    def transfer_leader(self, leader):
         pass
 
-    def kill(self, run, node):
+    def kill(self, node):
         pass
 
     with pytest.raises(TypeError, match=r"\(self, leader, to\)"):
@@ -156,32 +159,30 @@ def test_etcd_withstands_each_operation(tmp_path):
     assert effects(proofs) == {name: [True] for name in ROUTINES}
 
 
-class Hasty(Etcd):
+class Hasty(EtcdSystem):
     """Shortens the time for which faults wait for their effect."""
 
     election_s = 0.2
 
-    def default_op_timeout_s(self, spec):
-        return 2.0
+    def timeouts(self, spec):
+        return sb.Timeouts(election_s=self.election_s, operation_s=2.0)
 
 
-class Idle(Hasty):
+class Idle(EtcdDeployment):
     """Acknowledges every operation without performing it."""
 
-    @sb.operation
-    async def transfer_leader(self, run, leader, to):
+    async def transfer_leader(self, leader, to):
         pass
 
-    @sb.operation
-    async def remove_node(self, run, node, via):
+    async def remove_node(self, node, via):
         pass
 
-    @sb.maintenance(probe=Etcd._oldest_readable_revision)
-    async def compact(self, run, node):
+    @sb.maintenance(probe=EtcdDeployment._oldest_readable_revision)
+    async def compact(self, node):
         pass
 
-    @sb.maintenance(probe=Etcd._defragmentation_count)
-    async def defragment(self, run, node):
+    @sb.maintenance(probe=EtcdDeployment._defragmentation_count)
+    async def defragment(self, node):
         pass
 
 
@@ -190,7 +191,7 @@ def test_operations_that_do_nothing_have_no_effect_and_erase_nothing(tmp_path, m
     monkeypatch.setattr(members, "_ERASE", f"touch {tmp_path}/erased")
     starts = [("transfer",), ("defragment", "n1"), ("compact", "n3"), ("change-members", "n2")]
     monkeypatch.setattr(members.ChangeMembers, "harm", sb.Harm.NONE)  # it would mask the others
-    result, proofs = run(Idle, tmp_path, *starts)
+    result, proofs = run(etcd_with(Idle, Hasty), tmp_path, *starts)
     assert (result.verdict, result.result.reason) == ("unknown", "no-effect")
     assert effects(proofs) == {name: [False] for name in ROUTINES}
     assert not (tmp_path / "erased").exists()
@@ -203,21 +204,19 @@ def test_the_final_heal_completes_a_replacement_or_keeps_the_node_out(
 ):
     heal, patience = members.ChangeMembers.heal, members._PATIENCE_T
 
-    class Interrupted(Etcd):
+    class Interrupted(EtcdDeployment):
         """Makes the fault give up soon after the removal, because it cannot add the node."""
 
         is_healing = False
 
-        @sb.operation
-        async def remove_node(self, run, node, via):
-            await super().remove_node(run, node, via)
+        async def remove_node(self, node, via):
+            await super().remove_node(node, via)
             monkeypatch.setattr(members, "_PATIENCE_T", 1.0)
 
-        @sb.operation
-        async def add_node(self, run, node, via):
+        async def add_node(self, node, via):
             if not (self.is_healing and accepts):
                 raise sb.Definite("refused")
-            await super().add_node(run, node, via)
+            await super().add_node(node, via)
 
     async def heal_with_patience(self):
         Interrupted.is_healing = True
@@ -226,7 +225,9 @@ def test_the_final_heal_completes_a_replacement_or_keeps_the_node_out(
 
     monkeypatch.setattr(members.ChangeMembers, "heal", heal_with_patience)
     options = {} if accepts else {"recovery-seconds": 2}
-    result, proofs = run(Interrupted, tmp_path, ("change-members", "n2"), options=options)
+    result, proofs = run(
+        etcd_with(Interrupted), tmp_path, ("change-members", "n2"), options=options
+    )
     assert effects(proofs) == {"change-members": [False]}
     assert result.verdict == "unknown"
     final = next(op.index for op in result.history if op.value == {"phase": "final"})
@@ -244,8 +245,8 @@ class Refusing:
     put = get
 
 
-class Plain(sb.ProgramSystem):
-    """Nodes that only accept connections, with a method that is not an operation."""
+class Plain(sb.SystemUnderTest):
+    """Nodes that only accept connections."""
 
     name = "plain"
     client = Refusing
@@ -255,17 +256,6 @@ class Plain(sb.ProgramSystem):
         argv = (sys.executable, "-m", "http.server", "--bind", host, port)
         return sb.Program(name="http", argv=(*argv, "--directory", node.data_dir))
 
-    def initialize(self):
-        raise AssertionError
-
-
-@pytest.mark.processes
-def test_an_undecorated_initialize_is_not_called(tmp_path):
-    options = {"recovery-seconds": 0.1}
-    sb.run(
-        "register", system=Plain, nodes=1, time_limit=0.1, options=options, results_dir=tmp_path
-    )
-
 
 @pytest.mark.processes
 def test_a_cluster_is_formed_once_and_data_is_erased_only_after_the_removal(tmp_path):
@@ -274,31 +264,31 @@ def test_a_cluster_is_formed_once_and_data_is_erased_only_after_the_removal(tmp_
     def log(call, node):
         calls.append((call, node.state().status, (Path(node.data_dir) / ".data").exists()))
 
-    class Formed(Plain):
-        @sb.operation
-        def initialize(self, spec, testbed):
-            log("initialize", testbed.node("n2"))
+    class Forming(sb.Deployment):
+        def initialize(self):
+            log("initialize", self.testbed.node("n2"))
             if len(calls) == 1:
                 raise ConnectionRefusedError
-            (Path(testbed.node("n2").data_dir) / ".data").touch()
-            cluster.update(spec.nodes)
+            (Path(self.testbed.node("n2").data_dir) / ".data").touch()
+            cluster.update(self.spec.nodes)
 
-        @sb.operation
-        def members(self, run, node):
+        def members(self, node):
             return sorted(cluster)
 
-        @sb.operation
-        def remove_node(self, run, node, via):
-            log("remove", run.testbed.node(node))
+        def remove_node(self, node, via):
+            log("remove", self.testbed.node(node))
             if len(calls) == 3:
                 return  # acknowledged, but lost
             cluster.remove(node)
             raise TimeoutError
 
         @sb.operation(start_first=True)
-        def add_node(self, run, node, via):
-            log("add", run.testbed.node(node))
+        def add_node(self, node, via):
+            log("add", self.testbed.node(node))
             cluster.add(node)
+
+    class Formed(Plain):
+        Deployment = Forming
 
     _, proofs = run(
         Formed, tmp_path, ("change-members", "n2"), options={"recovery-seconds": 0.1}
@@ -340,7 +330,7 @@ def test_the_example_plugin_gets_the_faults_and_restarts(tmp_path):
 def test_a_replacement_does_not_wait_for_a_crashed_node(tmp_path):
     polls = []
 
-    class Crashing(Etcd):
+    class Crashing(EtcdSystem):
         """n3 exits when the replacement of n2 begins, which leaves no majority."""
 
         def program(self, spec, node, links):
@@ -348,12 +338,12 @@ def test_a_replacement_does_not_wait_for_a_crashed_node(tmp_path):
             shell = ("sh", "-c", 'echo $$ > "$0"; exec "$@"', str(tmp_path / node.name))
             return msgspec.structs.replace(program, argv=(*shell, *program.argv))
 
-        @sb.operation
-        async def members(self, run, node):
-            polls.append(node)
-            if len(polls) == 1:
-                os.kill(int((tmp_path / "n3").read_text()), signal.SIGKILL)
-            return NODES if node == "n1" else None
+        class Deployment(EtcdDeployment):
+            async def members(self, node):
+                polls.append(node)
+                if len(polls) == 1:
+                    os.kill(int((tmp_path / "n3").read_text()), signal.SIGKILL)
+                return NODES if node == "n1" else None
 
     result, proofs = run(Crashing, tmp_path, ("change-members", "n2"))
     assert result.kinds == {"node-crash"}

@@ -73,12 +73,19 @@ class Session:
         return results
 
 
-class Memory(sb.NamespacedSystem):
-    name, client, timestamps = "memory", Session, False
+class Memory(sb.SystemUnderTest):
+    client = Session
     vocabularies = frozenset({"kv", "txn", "predicate"})
 
-    def drop_namespace(self, spec, address):
-        DATA.clear()
+    class Deployment(sb.Deployment):
+        def create_namespace(self):
+            pass
+
+        def open_client(self, address, vocabulary):
+            return Session(address, self.timeout_s)
+
+        def drop_namespace(self):
+            DATA.clear()
 
 
 SYSTEMS = {"memory": Memory}

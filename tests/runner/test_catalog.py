@@ -7,7 +7,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from splitbrain.contracts.fault import Fault, Limit
+from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import PluginError, RequestError, Unsupported
@@ -131,8 +131,8 @@ def test_partly_supported_nemesis_injects_its_supported_faults() -> None:
 def test_system_without_the_workload_vocabulary_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "plug.py"
     path.write_text(
-        "from splitbrain.systems.minitikv.system import Minitikv\n"
-        "class Logs(Minitikv):\n"
+        "from splitbrain.systems.minitikv.system import MinitikvSystem\n"
+        "class Logs(MinitikvSystem):\n"
         "    name = 'logs'\n"
         "    vocabularies = frozenset({'log'})\n"
         "SYSTEMS = {'logs': Logs}\n"
@@ -142,24 +142,6 @@ def test_system_without_the_workload_vocabulary_is_rejected(tmp_path: Path) -> N
         Unsupported, match="logs does not support the workload 'register', which needs 'kv'"
     ):
         resolve(spec(system="logs"), catalog)
-
-
-def test_duck_typed_system_gets_defaults_for_missing_attributes() -> None:
-    class Shop:
-        name, vocabularies, election_s, ports = "shop", frozenset({"kv"}), 2.0, ("peer",)
-
-        def withstands(self, spec: TestSpec) -> dict[Fault, Limit]:
-            return {Fault.KILL: Limit()}
-
-    catalog = msgspec.structs.replace(CATALOG, systems={**CATALOG.systems, "shop": Shop})
-    shop_spec = TestSpec(
-        workload="register", system="shop", substrate="local", nemesis=("kill",)
-    )
-    test = resolve(shop_spec, catalog)
-    assert test.system.ports == ("peer",)
-    assert test.system.op_timeout_s(shop_spec) == 4
-    assert not test.outside
-    assert not test.system.bound
 
 
 def test_plugin_option_overrides_a_newer_builtin_option(tmp_path: Path) -> None:
@@ -176,8 +158,10 @@ def test_plugin_option_overrides_a_newer_builtin_option(tmp_path: Path) -> None:
         "    ASKED.append(spec.options)\n"
         "    options = {**spec.options, 'key-skew': 0}  # register reads this one\n"
         "    return register(sb.TestSpec(workload=spec.workload, options=options))\n"
-        "class Mine(sb.ProgramSystem):\n"
+        "class Mine(sb.SystemUnderTest):\n"
         "    name = 'my-store'\n"
+        "    client = lambda address, timeout_s: None\n"
+        "    def program(self, spec, node, links): ...\n"
         "    def validate(self, spec):\n"
         "        ASKED.append(spec.options)\n"
         "WORKLOADS, SYSTEMS = {'mine': mine}, {'my-store': Mine}\n"

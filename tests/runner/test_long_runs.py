@@ -53,12 +53,14 @@ class Session:
             results.append([f, key, value])
         return results
 
-class Memory(sb.EndpointSystem):
+class Memory(sb.SystemUnderTest):
     name, vocabularies, client = "memory", frozenset({{"txn"}}), Session
 
-    timestamps = False
+    class Deployment(sb.Deployment):
+        def drop_namespace(self):
+            pass
 
-    def level(self, spec):
+    def consistency(self, spec):
         return "read-committed"
 
 SYSTEMS = {{"memory": Memory}}

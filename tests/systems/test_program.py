@@ -1,4 +1,4 @@
-"""Tests of ``ProgramSystem``: client threads, readiness and validation."""
+"""Tests of a system with a program: client threads, readiness and validation."""
 
 from __future__ import annotations
 
@@ -16,11 +16,12 @@ import pytest
 
 import splitbrain
 from splitbrain import (
+    OTHER_VERSION,
     Definite,
     KvClient,
     Op,
     Program,
-    ProgramSystem,
+    SystemUnderTest,
     TestSpec,
     Undetermined,
     kv_ops,
@@ -33,7 +34,7 @@ from splitbrain.runner import catalog
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.substrates.local import LocalSubstrate
 from splitbrain.substrates.real import testbed as real_testbed
-from splitbrain.systems.common.sessions import OTHER_VERSION
+from splitbrain.systems.lifecycle import start_system
 from splitbrain.systems.sessions import Versioned
 from tests.runs import run_info
 
@@ -63,7 +64,7 @@ class Asynchronous:
         return threading.get_ident()
 
 
-class Store(ProgramSystem):
+class Store(SystemUnderTest):
     name, client, election_s = "store", Blocking, 0.7
     command = "import http.server as h; h.test(h.SimpleHTTPRequestHandler, port={}, bind='{}')"
 
@@ -72,7 +73,7 @@ class Store(ProgramSystem):
         return Program(name="x", argv=(sys.executable, "-c", self.command.format(port, host)))
 
 
-def run(system: ProgramSystem, directory: Path, body: Any) -> None:
+def run(system: SystemUnderTest, directory: Path, body: Any) -> None:
     """Start the system on three nodes, and pass the running system to ``body``."""
     spec = TestSpec(workload="none", nodes=("n1", "n2", "n3"))
     info = run_info(spec, directory, label=f"test-{directory.parent.name}")
@@ -81,7 +82,7 @@ def run(system: ProgramSystem, directory: Path, body: Any) -> None:
     async def main() -> None:
         testbed = await substrate.open(info)
         try:
-            running = await system.start(spec, testbed, Random(1), None)  # type: ignore[arg-type]
+            running = await start_system(system, spec, testbed, Random(1), None)  # type: ignore[arg-type]
             await body(running, testbed)
             await running.stop()
         finally:
@@ -215,7 +216,9 @@ def test_client_with_a_missing_method_is_rejected_before_the_run() -> None:
     assert "'append' calls the client method whole or transact" in rejection(
         "append", client=Blocking
     )
-    assert "has no client for it" in rejection("queue", client={"kv": Everything})
+    assert "has no client for it" in rejection(
+        "queue", client={"kv": Everything}, vocabularies={"kv", "queue"}
+    )
 
 
 def test_client_is_replaced_after_an_unknown_outcome(tmp_path: Path) -> None:
@@ -309,7 +312,7 @@ def test_cas_retries_if_only_the_version_changed() -> None:
 def test_hung_client_does_not_keep_the_process_alive() -> None:
     text = """
 import asyncio, threading
-from splitbrain.systems.program import session_of
+from splitbrain.systems.clients import session_of
 
 async def main():
     async with asyncio.timeout(0.5):
@@ -378,14 +381,6 @@ def test_disk_faults_are_rejected_without_fuse_mounts(fault: str, monkeypatch) -
     monkeypatch.setattr(real_testbed, "_why_no_mounts", lambda: "no /dev/fuse")
     with pytest.raises(Unsupported, match=f"{fault!r} is not supported on local: no /dev/fuse"):
         resolve(spec, names)
-
-
-@pytest.mark.parametrize("missing", ["program", "client"])
-def test_system_without_program_or_client_is_rejected(missing: str) -> None:
-    parts = {"name": "half", "program": Store.program, "client": Blocking}
-    half = type("Half", (ProgramSystem,), {k: v for k, v in parts.items() if k != missing})
-    with pytest.raises(RequestError, match="'half' must define the method program"):
-        half().validate(TestSpec(workload="register"))
 
 
 @pytest.mark.parametrize("shares", [{}, {"read": 0}, {"read": 1, "append": 2}])

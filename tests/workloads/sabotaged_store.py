@@ -8,8 +8,8 @@ import asyncio
 import random
 from itertools import count
 
+from splitbrain import Deployment, Driver, SystemUnderTest
 from splitbrain.checkers.transactions.evidence import Step
-from splitbrain.contracts.system import System
 from splitbrain.contracts.watch import WatchBatch, WatchEvent
 from splitbrain.errors import Definite
 
@@ -17,39 +17,35 @@ SECONDS = 2.0
 _DURING = (0.5, 1.5)
 
 
-class Store(System):
+class InMemory(Deployment):
+    async def launch(self, start):
+        self.system.now = lambda: self.testbed.time_ns() / 1e9
+        self.system.random = random.Random(self.spec.seed)
+        self.system.is_counter = self.spec.workload.endswith("counter")
+
+    async def open_session(self, node, vocabulary):
+        return Session(self.system, node)
+
+
+class Store(SystemUnderTest):
     """Args:
     damage: ``twice`` repeats transactions, ``old`` serves reads from an old state, ``empty``
         erases node n2 after the main phase, ``wipe`` erases all data once in the middle of it,
         and an integer loses the commit with that timestamp.
     """
 
-    name = "store"
+    Deployment = InMemory
 
     def __init__(self, level, *, timestamps=False, native=(), damage=None):
-        self._level, self.timestamps, self.damage = level, timestamps, damage
+        self._level = level
+        self.driver = Driver(timestamps=timestamps)
+        self.damage = damage
         self.vocabularies = {"kv", "txn", "rpc", "watch", "predicate", "front-end", *native}
         self.commits, self.versions, self.clock = [], {}, count(1)
         self.has_readers = False
 
-    def level(self, spec):
+    def consistency(self, spec):
         return {"watch": "linearizable", "queue": "fifo"}.get(spec.vocabulary, self._level)
-
-    async def start(self, spec, testbed, _random, pacer):
-        self.now = lambda: testbed.time_ns() / 1e9
-        self.random = random.Random(spec.seed)
-        self.is_counter = spec.workload.endswith("counter")
-        return self
-
-    async def txn(self, node):
-        return Session(self, node)
-
-    kv = rpc = watch = queue = lock = txn
-
-    async def ready(self):
-        pass
-
-    stop = probes = ready
 
     def suffers(self, damage):
         return self.damage == damage and _DURING[0] < self.now() < _DURING[1]
@@ -172,7 +168,7 @@ class Session:
         commit_ts = store.commit(txn) if txn.writes else 0
         if txn.writes and store.suffers("twice"):
             self._repeat = asyncio.create_task(self._again(body))
-        if footprint is not None and store.timestamps:
+        if footprint is not None and store.driver.timestamps:
             footprint.start_ts, footprint.commit_ts = start_ts, commit_ts
             footprint.steps, footprint.version = txn.steps, version
         await asyncio.sleep(store.random.uniform(0.001, 0.005))

@@ -7,11 +7,11 @@ import random
 import msgspec
 import pytest
 
+from splitbrain import Deployment, SystemUnderTest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.durability import Balance, KeyHistory, Register, Write
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import System
 from splitbrain.errors import Definite
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -22,7 +22,16 @@ from tests.runs import run_in_memory
 SECONDS = 3.0
 
 
-class Store(System):
+class InMemory(Deployment):
+    async def launch(self, start):
+        self.system.now = lambda: self.testbed.time_ns() / 1e9
+        self.system.random = random.Random(self.spec.seed)
+
+    async def open_session(self, node, vocabulary):
+        return Session(self.system, node)
+
+
+class Store(SystemUnderTest):
     """A serial store whose replicas apply a shared log, and which can drop acknowledged commits.
 
     Args:
@@ -31,24 +40,18 @@ class Store(System):
         timeouts: the fraction of commits whose outcome is unknown to the client.
     """
 
-    name, vocabularies, timestamps = "store", frozenset({"kv", "txn"}), False
+    vocabularies = frozenset({"kv", "txn"})
+    Deployment = InMemory
 
     def __init__(self, *, lag_s=None, losing=(), timeouts=0.0, level="serializable"):
-        self.lag_s, self.losing, self.timeouts, self._level = (
-            lag_s or {},
-            losing,
-            timeouts,
-            level,
-        )
+        self.lag_s = lag_s or {}
+        self.losing = losing
+        self.timeout_fraction = timeouts
+        self._level = level
         self.log = []
 
-    def level(self, spec):
+    def consistency(self, spec):
         return self._level
-
-    async def start(self, spec, testbed, _random, pacer):
-        self.now = lambda: testbed.time_ns() / 1e9
-        self.random = random.Random(spec.seed)
-        return self
 
     def is_dropped(self, time_s):
         return SECONDS - 2 < time_s < SECONDS - 1 < self.now()
@@ -61,16 +64,6 @@ class Store(System):
             if time_s <= until_s and not (drops and self.is_dropped(time_s)):
                 state |= writes
         return state
-
-    async def txn(self, node):
-        return Session(self, node)
-
-    kv = txn
-
-    async def ready(self):
-        pass
-
-    stop = probes = ready
 
 
 class Session:
@@ -87,7 +80,7 @@ class Session:
         await asyncio.sleep(store.random.uniform(0.001, 0.01))
         txn = Txn(store.state(self.node, reads_only=reads_only))
         value = await body(txn)
-        times_out = txn.writes and store.random.random() < store.timeouts
+        times_out = txn.writes and store.random.random() < store.timeout_fraction
         if txn.writes and not (times_out and store.random.random() < 0.5):
             store.log.append((store.now(), txn.writes))
         await asyncio.sleep(store.random.uniform(0.001, 0.01))

@@ -48,18 +48,14 @@ class Idle:
 
 def run(session=Session, workload="register", *, plugin=None, **settings):
     class Custom(Store):
-        async def txn(self, node):
-            return session(self, node)
+        class Deployment(Store.Deployment):
+            async def launch(self, start):
+                for node in self.testbed.nodes.values():  # something for a fault to kill
+                    await node.start(sb.Program(name="idle", build=Idle))
+                await super().launch(start)
 
-        async def start(self, spec, testbed, *others):
-            for name in spec.nodes:  # something for a fault to kill
-                await testbed.node(name).start(sb.Program(name="idle", build=Idle))
-            return await super().start(spec, testbed, *others)
-
-        async def primaries(self, *_):
-            return []
-
-        kv = rpc = queue = lock = txn
+            async def open_session(self, node, vocabulary):
+                return session(self.system, node)
 
     store = Custom("strong-serializable", native=["queue", "lock"])
     catalog = replace(catalogs.builtin(), systems={"store": lambda: store})

@@ -13,11 +13,12 @@ from click.testing import Result
 Invoke = Callable[..., Result]
 
 STORE = """
-from splitbrain import ProgramSystem
+from splitbrain import SystemUnderTest
 from splitbrain.errors import NotInstalled
 
-class Store(ProgramSystem):
+class Store(SystemUnderTest):
     name = "store"
+    client = lambda address, timeout_s: None
 
     def validate(self, spec):
         raise NotInstalled("store is not installed here: apt install store-server")

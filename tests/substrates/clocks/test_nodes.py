@@ -179,13 +179,14 @@ class Client:
                 raise sb.Definite("cas-mismatch")
             values[key] = new
 
-class Clock(sb.ProgramSystem):
+class Clock(sb.SystemUnderTest):
     name, client = "clock-server", Client
     def program(self, spec, node, links):
         argv = ("python3", node.config_dir + "/server.py", node.address)
         return sb.Program(name="clock", argv=argv, files={{"server.py": SERVER}})
-    async def server_time(self, address):
-        return ask(address) if {reports_time} else None
+    class Deployment(sb.Deployment):
+        async def server_time(self, node):
+            return ask(self.address(node)) if {reports_time} else None
 
 SYSTEMS = {{"clock-server": Clock}}
 """

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 import splitbrain
-from splitbrain import Definite, Program, ProgramSystem
+from splitbrain import Definite, Deployment, Program, Server, SystemUnderTest
 from splitbrain.errors import CannotError
 from splitbrain.substrates.addresses import split_address
 
@@ -37,7 +37,7 @@ def run(directory: Path, mode: str, options: dict[str, Any], **attributes: Any) 
         return Program(name="peer", argv=argv)
 
     attributes |= {"name": "peer", "client": Client, "program": program}
-    system = type("Peer", (ProgramSystem,), attributes)
+    system = type("Peer", (SystemUnderTest,), attributes)
     return splitbrain.run(
         "register",
         system=system,
@@ -68,18 +68,19 @@ def test_an_unknown_verdict_names_the_likely_cause(
     assert ("same_addresses=True" in result.cause) == (mode in ("strict", "deaf"))
 
 
-async def has_quorum(self: Any, address: str) -> bool:
-    Client(address, 1).get("")
-    return True
+class NeedsQuorum(Deployment):
+    async def is_ready(self, node: str) -> bool:
+        Client(self.address(node), 1).get("")
+        return True
 
 
 def test_a_system_that_is_never_ready_gets_the_hint_in_its_error(tmp_path: Path) -> None:
     with pytest.raises(CannotError, match=r"not ready after 1 s.*no bytes crossed any link"):
-        run(tmp_path, "deaf", {"ready-seconds": 1}, serves=has_quorum)
+        run(tmp_path, "deaf", {"ready-seconds": 1}, Deployment=NeedsQuorum)
 
 
 @pytest.mark.parametrize("mode", ["udp", "strict"])
 def test_the_same_programs_work_with_direct_addresses(tmp_path: Path, mode: str) -> None:
-    result = run(tmp_path, mode, {}, serves=has_quorum, same_addresses=True)
+    result = run(tmp_path, mode, {}, Deployment=NeedsQuorum, server=Server(same_addresses=True))
     assert any(op.type == "ok" for op in result.history)
     assert "link-diagnosis" not in (result.directory / "events.jsonl").read_text()

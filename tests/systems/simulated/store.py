@@ -177,11 +177,11 @@ class AsyncClient:
             await asyncio.sleep(0.05)
 
 
-class Store(sb.ProgramSystem):
+class Store(sb.SystemUnderTest):
     name = "store"
     client = Client
     vocabularies = frozenset({"kv", "txn", "queue", "lock", "watch"})
-    timestamps = is_broken = False
+    is_broken = False
 
     def program(self, spec, node, links):
         argv = (node.python, f"{node.config_dir}/store.py", node.address)

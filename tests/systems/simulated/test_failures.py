@@ -39,7 +39,7 @@ class Failing(Store):
 
 
 class Strict(Store):
-    def level(self, spec):
+    def consistency(self, spec):
         return "strict-serializable"
 
 

@@ -32,9 +32,9 @@ class Client:
         self.connection.close()
 
 
-class Stores(sb.ProgramSystem):
+class Stores(sb.SystemUnderTest):
     name, client, election_s = "stores", Client, 0.2
-    fault_model = {sb.Fault.POWER: sb.Limit()}  # noqa: RUF012
+    faults = sb.FaultModel([sb.Fault.POWER])
 
     def program(self, spec, node, links):
         source = next(Path(__file__).parent.rglob("stores.py")).read_bytes()

@@ -17,7 +17,7 @@ from splitbrain.harness.generator import invocations
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.request import run_trial
 from splitbrain.runner.resolve import resolve
-from splitbrain.systems.minitikv.system import Minitikv
+from splitbrain.systems.minitikv.system import MinitikvSystem
 from splitbrain.systems.minitikv.workloads.replicas import FinalComparison
 from tests.runs import run_in_memory
 
@@ -120,7 +120,7 @@ def test_final_comparison_is_attempted_at_most_three_times() -> None:
 
 
 def test_unsupported_system_and_unknown_check_are_rejected() -> None:
-    class Other(Minitikv):
+    class Other(MinitikvSystem):
         name = "other"
         checks = frozenset[str]()
 
