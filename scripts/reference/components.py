@@ -52,7 +52,8 @@ is the `kind` field in JSON output, and the value for `kinds` in a drill. Plugin
 BUGS_INTRODUCTION = """
 These deliberate bugs show that splitbrain detects what it claims to detect. `--bug NAME` enables one.
 Each is a subclass that overrides a single method of the correct code, so the correct code contains no
-switches for them. `splitbrain selftest` [hunts for all of them](../reference/hunts.md#testing-the-hunt).
+switches for them. `splitbrain selftest`
+[hunts for all of them](../reference/hunts.md#testing-the-hunt).
 """
 
 

@@ -81,5 +81,5 @@ def with_table(page: str) -> str:
             "Yes" if row.takes_endpoints else "No",
         ]
         lines.append(f"| {' | '.join(cells)} |")
-    before, after = re.split(r"^\| System \|.*(?:\n\|.*)*", page, flags=re.MULTILINE)
+    before, after = re.split(r"^\| System \| Kill.*(?:\n\|.*)*", page, flags=re.MULTILINE)
     return before + "\n".join(lines) + after
