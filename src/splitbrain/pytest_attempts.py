@@ -76,7 +76,10 @@ def expected_failure_as_xfail(item: pytest.Item) -> Iterator[None]:
 
 def decisive(failures: Sequence[BaseException]) -> BaseException | None:
     """Return the first failed assertion, or else the first other exception."""
-    return next(filter(is_assertion, failures), failures[0] if failures else None)
+    for failure in failures:
+        if is_assertion(failure):
+            return failure
+    return failures[0] if failures else None
 
 
 class ItemRun:
@@ -91,7 +94,8 @@ class ItemRun:
     """
 
     def __init__(self, item: pytest.Item, before_teardown: Callable[[ItemRun], None]) -> None:
-        self._item, self._before_teardown = item, before_teardown
+        self._item = item
+        self._before_teardown = before_teardown
         self._error: BaseException | None = None
         self._soft_failures: list[BaseException] = []
         self._teardown_index = 0
@@ -116,7 +120,7 @@ class ItemRun:
     def subtests(self) -> list[pytest.TestReport]:
         """The reports that plugins have logged in addition to those of the phases."""
         phases = {id(report) for report in self.phases}
-        return [each.report for each in self.reported if id(each.report) not in phases]
+        return [entry.report for entry in self.reported if id(entry.report) not in phases]
 
     def run(self) -> None:
         item, config = self._item, self._item.config
@@ -181,16 +185,23 @@ class ItemRun:
 
 
 def _failures(reported: Sequence[Reported]) -> Iterator[BaseException]:
-    for each in reported:
-        if each.report.failed:
+    for entry in reported:
+        if not entry.report.failed:
+            continue
+        if entry.error is None:
             # A plugin that fails a report without an exception has checked something itself.
-            yield AssertionError(each.report.longreprtext) if each.error is None else each.error
+            yield AssertionError(entry.report.longreprtext)
+        else:
+            yield entry.error
 
 
 def _take_failed_checks() -> list[BaseException]:
     """Remove the failures that pytest-check has collected for the next report."""
     log = sys.modules.get("pytest_check.check_log")
-    if log is None or not (texts := list(log.get_failures())):
+    if log is None:
+        return []
+    texts = list(log.get_failures())
+    if not texts:
         return []
     log.clear_failures()
     return [AssertionError("\n".join(texts))]
@@ -225,16 +236,16 @@ class TimeLimit:
 
     def __init__(self, item: pytest.Item) -> None:
         self._item = item
-        self._is_started = self._is_deferred = False
+        self._is_started = False
+        self._is_deferred = False
         self._handler: Callable[[int, FrameType | None], Any] | None = None
         self.expired: OutOfTime | None = None
 
     @contextmanager
     def applied(self) -> Iterator[None]:
         config = self._item.config
-        if not (
-            hasattr(config.hook, "pytest_timeout_set_timer") and hasattr(signal, "SIGALRM")
-        ):
+        has_plugin = hasattr(config.hook, "pytest_timeout_set_timer")
+        if not has_plugin or not hasattr(signal, "SIGALRM"):
             yield
             return
         self._wrap_handler()

@@ -73,7 +73,7 @@ def _identity_of(item: pytest.Item) -> str:
     return hashlib.sha256(text.encode(errors="backslashreplace")).hexdigest()
 
 
-def _describe(value: object, seen: set[int]) -> str:
+def _describe(value: object, visited_ids: set[int]) -> str:
     """Return a text that depends neither on addresses nor on the order of sets.
 
     >>> _describe({"b": {2, 1}, "a": object()}, set())
@@ -81,13 +81,14 @@ def _describe(value: object, seen: set[int]) -> str:
     """
     if isinstance(value, Mapping | set | frozenset):
         members = value.items() if isinstance(value, Mapping) else value
-        return "{" + ", ".join(sorted(_describe(each, seen) for each in members)) + "}"
+        texts = sorted(_describe(member, visited_ids) for member in members)
+        return "{" + ", ".join(texts) + "}"
     if isinstance(value, list | tuple):
-        return "[" + ", ".join(_describe(each, seen) for each in value) + "]"
+        return "[" + ", ".join(_describe(member, visited_ids) for member in value) + "]"
     text = repr(value)
-    if not (_ADDRESS.search(text) and hasattr(value, "__dict__")) or id(value) in seen:
+    if not (_ADDRESS.search(text) and hasattr(value, "__dict__")) or id(value) in visited_ids:
         return _ADDRESS.sub("", text)
-    seen.add(id(value))
+    visited_ids.add(id(value))
     if isinstance(value, FunctionType):
         captured = inspect.getclosurevars(value).nonlocals
         parts = [
@@ -96,8 +97,8 @@ def _describe(value: object, seen: set[int]) -> str:
             value.__defaults__,
             captured,
         ]
-        return _describe(parts, seen)
-    return _ADDRESS.sub("", text) + _describe(vars(value), seen)
+        return _describe(parts, visited_ids)
+    return _ADDRESS.sub("", text) + _describe(vars(value), visited_ids)
 
 
 def pytest_addoption(pluginmanager: pytest.PytestPluginManager) -> None:
@@ -111,7 +112,8 @@ class CopyPlugin:
     """Confines pytest to one test, which splitbrain's own plugin then passes to ``run``."""
 
     def __init__(self, connection: Connection, test: Mapping[str, Any]) -> None:
-        self._connection, self._test = connection, test
+        self._connection = connection
+        self._test = test
 
     @pytest.hookimpl(wrapper=True, tryfirst=True)
     def pytest_cmdline_main(self, config: pytest.Config) -> Generator[None, Any, Any]:
@@ -140,8 +142,8 @@ class CopyPlugin:
             with Copy(self._connection, application) as copy:
                 attempts.run(copy)
         except EndedByPytest:
-            for each in attempts.runs[-1].reported:
-                sys.stderr.write(each.report.longreprtext)
+            for entry in attempts.runs[-1].reported:
+                sys.stderr.write(entry.report.longreprtext)
         except EOFError:
             pass  # it was dismissed before it began
         finally:

@@ -28,7 +28,9 @@ class EndedByPytest(Exception):
 def marker_arguments(item: pytest.Item) -> tuple[Application, dict[str, Any]]:
     """Return the application and the settings. A function overrides its class and its module."""
     markers = list(item.iter_markers("sweep"))
-    settings = {k: v for marker in reversed(markers) for k, v in marker.kwargs.items()}
+    settings: dict[str, Any] = {}
+    for marker in reversed(markers):
+        settings.update(marker.kwargs)
     arguments = next((marker.args for marker in markers if marker.args), ())
     if "compose" in settings and not arguments:
         return _compose_application(item, settings), settings
@@ -36,7 +38,8 @@ def marker_arguments(item: pytest.Item) -> tuple[Application, dict[str, Any]]:
         raise RequestError(
             "the marker sweep takes one Stack or compose=FILE, followed by keyword arguments"
         )
-    if (substrate := item.config.getoption("--splitbrain-on")) not in (None, "local"):
+    substrate = item.config.getoption("--splitbrain-on")
+    if substrate not in (None, "local"):
         raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
     from splitbrain.campaigns.sweep.stack import StackApplication  # requires Linux
 
@@ -52,7 +55,8 @@ def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> Applica
         return [str(given)] if isinstance(given, str | Path) else [*map(str, given)]
 
     paths = [item.path.parent / file for file in take("compose")]
-    if not isinstance(roles := settings.pop("roles", {}), dict):
+    roles = settings.pop("roles", {})
+    if not isinstance(roles, dict):
         raise RequestError(f'roles must be a dict such as {{"db": "server"}}: {roles!r}')
     return ComposeApplication(
         paths,
@@ -71,10 +75,12 @@ class ItemAttempts:
     """
 
     def __init__(self, item: pytest.Item) -> None:
-        self.item, self.limit = item, TimeLimit(item)
+        self.item = item
+        self.limit = TimeLimit(item)
         self.runs: list[ItemRun] = []
         self._user_properties = list(item.user_properties)
-        self._has_begun = self._has_ended = False
+        self._has_begun = False
+        self._has_ended = False
         self._problem: BaseException | None = None
 
     def run(self, driven: Driven) -> None:
@@ -104,7 +110,8 @@ class ItemAttempts:
         return sweep
 
     def _attempt(self) -> None:
-        self._has_begun = self._has_ended = False
+        self._has_begun = False
+        self._has_ended = False
         self.item.user_properties[:] = self._user_properties
         run = ItemRun(self.item, self._end_attempt)
         self.runs.append(run)
@@ -120,10 +127,11 @@ class ItemAttempts:
 
     def _end_attempt(self, run: ItemRun) -> None:
         """End the attempt if the test's body has run, and has either passed or failed."""
-        failures, last = run.failures, run.reported[-1].report
+        failures = run.failures
+        last = run.reported[-1].report
         for error in failures:
-            if isinstance(error, (SplitbrainError, *ENDS_SESSION)):
-                self._problem = self._problem or error
+            if not self._problem and isinstance(error, (SplitbrainError, *ENDS_SESSION)):
+                self._problem = error
         if self._problem or self.limit.expired or not self._has_begun:
             return
         if last.when == "call" and (failures or last.passed):

@@ -64,8 +64,12 @@ class SweptTest:
     def __init__(
         self, attempts: ItemAttempts, store: Path, environment: Mapping[str, str]
     ) -> None:
-        self._attempts, self._store, self._environment = attempts, store, environment
-        self._item, self._limit, self._runs = attempts.item, attempts.limit, attempts.runs
+        self._attempts = attempts
+        self._store = store
+        self._environment = environment
+        self._item = attempts.item
+        self._limit = attempts.limit
+        self._runs = attempts.runs
         self._sweeper: Sweeper | None = None
         self._is_worker = hasattr(self._item.config, "workerinput")
         self._display = SweepDisplay(
@@ -84,8 +88,9 @@ class SweptTest:
             "teardown",
             reraise=ENDS_SESSION,
         )
-        if reports[-1].when != "teardown" or (teardown.excinfo and not reports[-1].failed):
-            reports = [each for each in reports if each.when != "teardown"]
+        has_teardown = reports[-1].when == "teardown"
+        if not has_teardown or (teardown.excinfo and not reports[-1].failed):
+            reports = [report for report in reports if report.when != "teardown"]
             reports.append(pytest.TestReport.from_item_and_call(item, teardown))
         for report in reports:
             item.ihook.pytest_runtest_logreport(report=report)
@@ -107,7 +112,7 @@ class SweptTest:
             return [pytest.TestReport.from_item_and_call(self._item, call)]
         if isinstance(call.result, _Ending):
             return self._verdict_reports(call.result, call)
-        return [each.report for each in call.result.reported]
+        return [entry.report for entry in call.result.reported]
 
     def _sweep(self) -> _Ending | ItemRun:
         """Run all attempts. If pytest ends the test in the first, return that one instead."""
@@ -133,13 +138,15 @@ class SweptTest:
             return _Ending("fail", f"splitbrain: {report_unexpected(error)}")
         else:
             ending = self._verdict(sweeper)
-        if (expired := self._limit.expired) is not None:
+        expired = self._limit.expired
+        if expired is not None:
             last = self._runs[-1] if self._runs else None
             return _Ending("fail", f"{expired}\n{self._text()}".strip(), last)
         return ending
 
     def _verdict(self, sweeper: Sweeper) -> _Ending:
-        record, runs = sweeper.record, dict(zip(sweeper.own_attempts, self._runs, strict=False))
+        record = sweeper.record
+        runs = dict(zip(sweeper.own_attempts, self._runs, strict=False))
         shown = self._runs[-1]
         if record.failure in runs:
             shown = runs[record.failure]
@@ -156,8 +163,9 @@ class SweptTest:
     def _early_ending(self) -> _Ending | ItemRun:
         """Report an attempt in which the body did not run, skipped itself or had no ``sweep``."""
         assert self._sweeper is not None
-        run, config = self._runs[-1], self._item.config
-        problems = [each.report for each in run.reported if not each.report.passed]
+        run = self._runs[-1]
+        config = self._item.config
+        problems = [entry.report for entry in run.reported if not entry.report.passed]
         if config.getoption("setuponly", False):
             return run
         if not problems:
@@ -166,7 +174,7 @@ class SweptTest:
         if len(self._runs) == 1 and not run.has_unreported_failures:
             return run
         action = "fail"
-        if not any(each.failures for each in self._runs):
+        if not any(item_run.failures for item_run in self._runs):
             action = config.getoption("--splitbrain-unknown")
         text = f"{self._text()}\n\n{problems[0].longreprtext}".strip()
         return _Ending(action, text, cause=decisive(run.failures))
@@ -177,7 +185,8 @@ class SweptTest:
         application, settings = marker_arguments(item)
         SweepSettings.of(settings)  # an option must not hide an error in the marker
         for name in ("depth", "jobs"):
-            if (value := item.config.getoption(f"--splitbrain-{name}")) is not None:
+            value = item.config.getoption(f"--splitbrain-{name}")
+            if value is not None:
                 settings[name] = value
         only = item.config.getoption("--splitbrain-attempt")
         self._sweeper = Sweeper(
@@ -234,7 +243,9 @@ class SweptTest:
         """Return a report with the verdict, and with the output of the attempt that it describes."""
         item, run = self._item, ending.run
         call = pytest.CallInfo.from_call(lambda: _conclude(ending), "call")
-        call.start, call.stop, call.duration = sweep.start, sweep.stop, sweep.duration
+        call.start = sweep.start
+        call.stop = sweep.stop
+        call.duration = sweep.duration
         is_expectable = ending.action == "pass" or ending.cause is not None
         with nullcontext() if is_expectable else without_xfail(item):
             report: pytest.TestReport = item.ihook.pytest_runtest_makereport(
@@ -248,13 +259,15 @@ class SweptTest:
             report.longrepr = pytest.TestReport.from_item_and_call(item, failure).longrepr
         if run is None or not run.phases:
             return [report]
-        report.sections = list(run.phases[-1].sections)
         title = f"attempt {self._number_of(run)}"
-        report.sections[:0] = [(title, each.longreprtext) for each in run.phases if each.failed]
+        failures = [(title, phase.longreprtext) for phase in run.phases if phase.failed]
+        report.sections = [*failures, *run.phases[-1].sections]
         # A failed subtest would fail the session, even if the test is xfailed or skipped.
-        subtests = [each for each in run.subtests if report.failed or not each.failed]
-        setup = [each for each in run.phases[:1] if each.passed]
-        return [*setup, *subtests, report]
+        subtests = [subtest for subtest in run.subtests if report.failed or not subtest.failed]
+        setup = run.phases[0]
+        if setup.passed:
+            return [setup, *subtests, report]
+        return [*subtests, report]
 
 
 def _has_failed_without_faults(record: SweepRecord, runs: Mapping[int, ItemRun]) -> bool:

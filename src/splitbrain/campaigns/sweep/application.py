@@ -166,6 +166,7 @@ def _is_active(pid: int) -> bool:
     with contextlib.suppress(OSError):
         for thread in os.listdir(f"/proc/{pid}/task"):
             with open(f"/proc/{pid}/task/{thread}/stat", "rb") as file:
-                if file.read().rpartition(b") ")[2][:1] in (b"R", b"D"):
-                    return True
+                _, _, after_name = file.read().rpartition(b") ")
+            if after_name.startswith((b"R", b"D")):  # runnable, or waiting for the disk
+                return True
     return False

@@ -75,6 +75,26 @@ class NextAttempt(NamedTuple):
 class Attempt:
     """The state of one attempt.
 
+    A check that runs too early can pass before a retry duplicates a write, or fail before a recovery
+    has finished. It therefore counts only while the application is *quiet*, which ``quiet.py``
+    defines. This class and its parts keep the invariants on which that decision rests:
+
+    1. The proxy reports calls asynchronously. ``catch_up`` precedes each beginning and end of an
+       action, and each decision about a check, so that no earlier call is still unreported.
+    2. The period of silence begins again with each request or reply that is swept and not idle, at
+       the end of each action and fault, and when a program has recovered. Idle calls, excluded
+       calls and those of checks never restart it, or else a poll would prevent quiet forever.
+    3. While a fault is active or a program is recovering, no action returns, and no check is tried
+       or decided. The deadlines of a check count from the end of that disturbance. A program in a
+       crash loop does not count as recovering, or else the attempt would never end.
+    4. A try that passes is final only if no call has restarted the silence since the try began.
+       The exception is a *late* application: a study then learns its polls, and any other attempt
+       clears ``quiet.is_settled``, which the verdict reports.
+    5. A try that fails is final only if it began after the deadline, however quiet the application
+       was, because a timer may still repair the state.
+    6. Each action clears ``quiet.is_checked``. If the test of a study passes without a later check,
+       ``finish`` waits for quiet, and keeps the unchecked work in ``trailing_calls``.
+
     Args:
         recorded: is passed to ``Quiet``.
 
@@ -101,11 +121,16 @@ class Attempt:
         *,
         recorded: Mapping[Point, Observed],
     ) -> None:
-        self._request, self._recorded = request, recorded
-        self.application, self.settings, self.schedule = application, settings, request.schedule
-        self._habits, self._study = habits, request.study
+        self._request = request
+        self._recorded = recorded
+        self.application = application
+        self.settings = settings
+        self.schedule = request.schedule
+        self._habits = habits
+        self._study = request.study
         self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
-        self.is_from_snapshot = self._may_preload = False
+        self.is_from_snapshot = False
+        self._may_preload = False
         self.saved_start: Start | None = None
         self._begin(habits.first_start)
 
@@ -150,12 +175,16 @@ class Attempt:
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
         self.gaps_s: list[float] = []
-        self.plumbing = self.launched_ns = self.ready_ns = self.ended_ns = 0
+        self.plumbing = 0
+        self.launched_ns = 0
+        self.ready_ns = 0
+        self.ended_ns = 0
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
         self._misplaced: list[Step] = []
         self._action_ended_s = 0.0
-        self._is_over = self._was_blocked = False
+        self._is_over = False
+        self._was_blocked = False
 
     def time_ns(self) -> int:
         return self.traffic.time_ns()
@@ -180,7 +209,8 @@ class Attempt:
 
     async def start(self, *, may_preload: bool) -> None:
         """Reset the application, and wait until it is ready. A repetition waits longer for that."""
-        self._may_preload, habits = may_preload, self._habits
+        self._may_preload = may_preload
+        habits = self._habits
         if self._request.allows_snapshot and habits.snapshot.state != "unused":
             await self._start_from_snapshot()
         else:
@@ -195,17 +225,17 @@ class Attempt:
 
     async def _start_from_snapshot(self) -> None:
         """Save the snapshot if necessary. If it turns out to be useless, make a first start instead."""
-        snapshot, objection = self._habits.snapshot, ""
+        snapshot = self._habits.snapshot
+        objection = ""
         try:
             if snapshot.state == "trial" or not self.application.has_snapshot:
                 await self._save_snapshot()
             await self._launch(self._habits.later_start, from_snapshot=True)
         except CannotError as error:
-            failure = (
-                "a start from its data failed"
-                if self.is_from_snapshot
-                else "it could not be saved"
-            )
+            if self.is_from_snapshot:
+                failure = "a start from its data failed"
+            else:
+                failure = "it could not be saved"
             objection = f"{failure} ({str(error).splitlines()[0]})"
         else:
             if snapshot.state == "used":
@@ -249,14 +279,15 @@ class Attempt:
         await application.proxies.catch_up()
         self._begin(usual)
         self.is_from_snapshot = from_snapshot
-        links, has_programs = list(application.links), bool(application.programs)
+        links = list(application.links)
+        has_programs = bool(application.programs)
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
         self._triggers.update(early_steps, may_act=False)
-        old_shapes = [
+        unparsed_links = [
             link for ends in self._habits.old_shapes for link in self._triggers.links(*ends)
         ]
         await application.proxies.watch(
-            links, self._on_call, connections=has_programs, old_shapes=old_shapes
+            links, self._on_call, connections=has_programs, old_shapes=unparsed_links
         )
         await self._startup.run(
             may_preload=self._may_preload,
@@ -271,7 +302,8 @@ class Attempt:
     async def _watch_idle_calls(self, duration_s: float) -> None:
         await self._collect_bypasses("startup")
         self._habits.idle.begin_attempt()
-        since_ns, self.traffic.is_watching = self.time_ns(), True
+        since_ns = self.time_ns()
+        self.traffic.is_watching = True
         await asyncio.sleep(duration_s)
         self.traffic.is_watching = False
         self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
@@ -284,7 +316,8 @@ class Attempt:
                 self.bypasses[phase].add(bypass)
 
     def _on_call(self, held: HeldCall) -> None:
-        proxies, caller = self.application.proxies, self.application.links[held.link][0]
+        proxies = self.application.proxies
+        caller, _ = self.application.links[held.link]
         if self._is_over or (held.shape == CONNECT and caller not in self.traffic.starting):
             proxies.release(held)
             return
@@ -296,7 +329,8 @@ class Attempt:
         self._triggers.compare(held, points)
         is_held = proxies.keep(held)
         if held.state == "held" and not is_held:
-            self._was_blocked, points = True, []
+            self._was_blocked = True
+            points = []
         proceed = partial(self._proceed, held, call, points)
         is_ordered = is_held or held.side == "abandoned"
         if self._race is not None and is_ordered and not call.is_observer:
@@ -308,8 +342,10 @@ class Attempt:
         if held.side == "request" and call.actor:
             call.sent_ns = self.time_ns()
         step = self.faults.step_at(points)
-        if step is None and (step := self._triggers.struck_step(held, self.faults.waiting)):
-            self._misplaced.append(step)  # a check's call in another thread can shift the count
+        if step is None:
+            step = self._triggers.struck_step(held, self.faults.waiting)
+            if step is not None:  # a check's call in another thread can shift the count
+                self._misplaced.append(step)
         if step is not None and held.state != "forwarded":
             self.traffic.has_fault = True
             self.faults.strike(step, held, call)
@@ -357,10 +393,11 @@ class Attempt:
         self._update_triggers(may_act=traffic.actions > 1)
         await self.application.proxies.catch_up()
         traffic.end_action()
-        if self._study and len(self.gaps_s) < len(self._study.pauses_s):
-            known = len(traffic.all_calls)
-            await asyncio.sleep(self._study.pauses_s[len(self.gaps_s)])
-            self.paused_calls += traffic.all_calls[known:]
+        action_index = len(self.gaps_s)
+        if self._study and action_index < len(self._study.pauses_s):
+            calls_before = len(traffic.all_calls)
+            await asyncio.sleep(self._study.pauses_s[action_index])
+            self.paused_calls += traffic.all_calls[calls_before:]
         while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
             await asyncio.sleep(POLL_S)
         self._action_ended_s = time.monotonic()
@@ -384,7 +421,11 @@ class Attempt:
                 self.record(
                     NEMESIS, "info", HUNG, {"call": str(call.name), "waited_s": limit_s}
                 )
-                links = [k for k, ends in self.application.links.items() if ends[0] == CLIENT]
+                links = [
+                    link
+                    for link, (caller, _) in self.application.links.items()
+                    if caller == CLIENT
+                ]
                 for state in (LinkState(reset=True), LinkState()):
                     await self.application.proxies.set(dict.fromkeys(links, state))
                 return
@@ -410,17 +451,20 @@ class Attempt:
             self.plumbing = await self.application.proxies.catch_up()
             self.ended_ns = self.time_ns()
             if failure is not None:
+                kind, text = failure
                 # Before the first action, a failure says nothing about the application.
-                kind = failure[0] if self.traffic.is_armed else "info"
+                if not self.traffic.is_armed:
+                    kind = "info"
                 self.record(0, "invoke", CHECK, {"name": ""})
-                self.record(0, kind, CHECK, {"name": ""}, failure[1])
+                self.record(0, kind, CHECK, {"name": ""}, text)
             elif self._study and self.traffic.is_armed and not self.quiet.is_checked:
                 await self._look_for_trailing_calls()
             await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
             self.programs.supervise()
             await asyncio.sleep(0)  # records an exit that has just been noticed
-            for node in () if self.programs.is_recovering else self.programs.starting:
-                self.record(NEMESIS, "info", UNHEALTHY, {"node": node})
+            if not self.programs.is_recovering:
+                for node in self.programs.starting:
+                    self.record(NEMESIS, "info", UNHEALTHY, {"node": node})
             for text in self._misses():
                 self.record(NEMESIS, "info", MISSED, {"text": text})
         finally:

@@ -33,7 +33,9 @@ class Suspect(NamedTuple):
 
     @property
     def result(self) -> str:
-        return (self.trace and self.trace.result) or "error"
+        if self.trace is None or self.trace.result is None:
+            return "error"
+        return self.trace.result
 
 
 class Batch:
@@ -44,7 +46,8 @@ class Batch:
     """
 
     def __init__(self, trials: Trials) -> None:
-        self._trials, self._plan = trials, trials.plan
+        self._trials = trials
+        self._plan = trials.plan
         self._depth = trials.plan.depth
         self._again = deque[Schedule]()
         self._tries = Counter[Schedule]()
@@ -79,7 +82,9 @@ class Batch:
             return
         targets = self._plan.ledger.targets_of(schedule)
         needs_load = bool(targets) and all(entry.is_parallel for entry in targets)
-        tries_max = trials.retries("missed", request) + (1 if needs_load else 0)
+        tries_max = trials.retries("missed", request)
+        if needs_load:  # it gets no last try alone
+            tries_max += 1
         for entry in targets:
             if entry.is_rare:  # its faults share the tries
                 self._misses[entry] += 1
@@ -114,7 +119,7 @@ class Batch:
         suspect = Suspect(schedule, trace, self._tries[schedule])
         self.suspects.append(suspect)
         self.suspects.sort(
-            key=lambda each: (each.result != "failed", self._plan.position(each.schedule))
+            key=lambda other: (other.result != "failed", self._plan.position(other.schedule))
         )
         self._depth = min(self._depth, self._plan.depth_of(schedule))
         if suspect.result == "failed":

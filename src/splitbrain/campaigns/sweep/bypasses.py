@@ -61,7 +61,9 @@ class BypassFinder:
         links: Mapping[str, tuple[int, int]],
         counts: Callable[[], Awaitable[Mapping[str, Counts]]],
     ) -> None:
-        self._members, self._links, self._counts = members, links, counts
+        self._members = members
+        self._links = links
+        self._counts = counts
         self._programs = {member.service for member in members if member.is_program}
         self._destinations = Destinations(members, [port for port, _ in links.values()])
         nodes = Counter(member.service for member in members if not member.is_program)
@@ -79,7 +81,7 @@ class BypassFinder:
         self._period = _Period(Counter(), Counter(), Counter(), {})
         self._is_startup = True
         self._open: set[Ends] = set()
-        self._seen: set[Ends] = set()
+        self._known_ends: set[Ends] = set()
         self._followed: dict[Ends, tuple[int, Bypass]] = {}
         """The connections that bypass the proxy, with how much they had sent."""
         self._lingering: Callable[[], set[Ends]] = set
@@ -89,23 +91,25 @@ class BypassFinder:
         """Forget the previous attempt. The programs must be down."""
         self._destinations.forget_programs()
         self._kept = set(_sockets_of(os.getpid()))
-        self._is_startup, self._seen, self._followed = True, set(self._open), {}
+        self._is_startup = True
+        self._known_ends = set(self._open)
+        self._followed = {}
 
     async def find(self) -> set[Bypass]:
         """Implement ``Application.bypasses``."""
-        found = self._destinations.read()
+        bypasses = self._destinations.read()
         if self._connections is not None and not self._problem:
             try:
-                found |= await self._read_connections(self._connections)
+                bypasses |= await self._read_connections(self._connections)
             except OSError as error:
                 self._problem = _NO_DIAGNOSTICS.format(error.strerror)
         ambiguous = {
             bypass
-            for bypass in found
+            for bypass in bypasses
             if bypass.caller in ("", CLIENT) and bypass.callee in self._monitored
         }
         self._excused.update(bypass.callee for bypass in ambiguous)
-        return found - ambiguous
+        return bypasses - ambiguous
 
     def remarks(self) -> list[tuple[str, str]]:
         texts = [
@@ -141,52 +145,64 @@ class BypassFinder:
         outgoing = [port for port, _ in destinations.connections.values()]
         connections.follow([*destinations.own_ports, *other_ports, *outgoing])
         open_now = connections.open_now()
-        found = destinations.read()
-        new = self._take_new([*open_now, *connections.take_closed()], found)
+        bypasses = destinations.read()
+        new = self._take_new([*open_now, *connections.take_closed()], bypasses)
         missing = expected - _by_port(self._anonymous(new, other_ports))
         if missing:  # the kernel announces closed connections asynchronously
             await asyncio.sleep(_ANNOUNCEMENT_S)
-            found |= destinations.read()
-            new += self._take_new(connections.take_closed(), found)
+            bypasses |= destinations.read()
+            new += self._take_new(connections.take_closed(), bypasses)
         anonymous = self._anonymous(new, other_ports)
-        if (
-            self._is_startup
-        ):  # splitbrain itself has connected, to restore data and to run setups
-            found = {bypass for bypass in found if bypass.caller != CLIENT}
-            kept = (self._callee_of(each) for each in open_now if each.inode in self._kept)
+        if self._is_startup:
+            # splitbrain itself has connected, to restore data and to run setups.
+            bypasses = {bypass for bypass in bypasses if bypass.caller != CLIENT}
+            kept = (
+                self._callee_of(connection)
+                for connection in open_now
+                if connection.inode in self._kept
+            )
             self._monitored |= {callee.service for callee in kept if callee} - self._programs
         elif _by_port(anonymous) - expected:
-            found |= await self._unexplained(anonymous)
+            bypasses |= await self._unexplained(anonymous)
         if missing or self._is_startup:
             self._lingering = connections.lingering()
         # The proxy and the recorders count a connection before they let it reach the service.
-        relays = (each for each in open_now if each.inode and each.ends not in self._followed)
-        unfinished = relayed - Counter(each.port for each in relays) + by_nodes
+        relays = (
+            connection
+            for connection in open_now
+            if connection.inode and connection.ends not in self._followed
+        )
+        unfinished = relayed - Counter(connection.port for connection in relays) + by_nodes
         pending = unfinished & (expected - _by_port(anonymous))
         self._period = _Period(explained, period.by_nodes + by_nodes, pending, other_ports)
-        self._open, self._is_startup = {each.ends for each in open_now}, False
-        return found
+        self._open = {connection.ends for connection in open_now}
+        self._is_startup = False
+        return bypasses
 
     def _take_new(
-        self, connections: Sequence[Connection], found: set[Bypass]
+        self, connections: Sequence[Connection], bypasses: set[Bypass]
     ) -> list[Connection]:
-        """Return the connections that are new. Add the bypasses that have sent data to ``found``."""
-        new = [each for each in connections if each.ends not in self._seen]
-        self._seen.update(each.ends for each in new)
+        """Return the new connections. Add each bypass that has sent more data to ``bypasses``."""
+        new = [
+            connection for connection in connections if connection.ends not in self._known_ends
+        ]
+        self._known_ends.update(connection.ends for connection in new)
         self._follow(new)
-        for each in connections:
-            sent, bypass = self._followed.get(each.ends, (0, None))
-            if bypass is not None and each.sent > sent:
-                self._followed[each.ends] = each.sent, bypass
-                found.add(bypass)
+        for connection in connections:
+            sent, bypass = self._followed.get(connection.ends, (0, None))
+            if bypass is not None and connection.sent > sent:
+                self._followed[connection.ends] = connection.sent, bypass
+                bypasses.add(bypass)
         return new
 
     async def _explained(self) -> tuple[Counter[int], Counter[int]]:
         """Return, by port, the connections of the proxy and the nodes, and the proxy's open ones."""
-        explained, relayed = self._destinations.opened.copy(), Counter[int]()
+        explained = self._destinations.opened.copy()
+        relayed = Counter[int]()
         for link, counts in (await self._counts()).items():
-            explained[self._links[link][1]] += counts.connections
-            relayed[self._links[link][1]] += counts.open
+            _, callee_port = self._links[link]
+            explained[callee_port] += counts.connections
+            relayed[callee_port] += counts.open
         return explained, relayed
 
     def _callee_of(self, connection: Connection) -> _Callee | None:
@@ -202,13 +218,15 @@ class BypassFinder:
     def _follow(self, new: Collection[Connection]) -> None:
         """Remember the open connections that bypass the proxy."""
         recorded = self._destinations.connections
-        holders = self._holders() if any(each.inode for each in new) else {}
-        for each in new:
-            callee, caller = self._callee_of(each), holders.get(each.inode)
-            if each.inode in recorded:
-                self._followed[each.ends] = 0, recorded[each.inode][1]
+        holders = self._holders() if any(connection.inode for connection in new) else {}
+        for connection in new:
+            callee = self._callee_of(connection)
+            caller = holders.get(connection.inode)
+            if connection.inode in recorded:
+                _, bypass = recorded[connection.inode]
+                self._followed[connection.ends] = 0, bypass
             elif callee and caller and caller != callee.service:
-                self._followed[each.ends] = 0, Bypass(caller, *callee)
+                self._followed[connection.ends] = 0, Bypass(caller, *callee)
 
     def _holders(self) -> dict[int, str]:
         """Return the sockets of the test's process and of the programs with gaps, by inode."""
@@ -224,19 +242,20 @@ class BypassFinder:
     ) -> dict[Ends, _Callee]:
         """Return the connections to services that the proxy or a recorder should have counted."""
         anonymous = {}
-        for each in new:
-            callee = self._callee_of(each)
-            if callee is None or not each.sent:  # a readiness probe sends nothing
+        for connection in new:
+            callee = self._callee_of(connection)
+            if callee is None or not connection.sent:  # a readiness probe sends nothing
                 continue
-            if callee.route == OTHER_PORT and each.port not in other_ports:
+            if callee.route == OTHER_PORT and connection.port not in other_ports:
                 continue  # the port may belong to another process by now
-            if (
-                callee.service in self._destinations.gaps
-                and callee.service not in self._programs
-            ):
+            is_server = callee.service not in self._programs
+            if is_server and callee.service in self._destinations.gaps:
                 continue  # the server may have called itself
-            if each.ends not in self._followed or each.inode in self._destinations.connections:
-                anonymous[each.ends] = callee
+            if (
+                connection.ends not in self._followed
+                or connection.inode in self._destinations.connections
+            ):
+                anonymous[connection.ends] = callee
         return anonymous
 
     async def _unexplained(self, anonymous: Mapping[Ends, _Callee]) -> set[Bypass]:

@@ -76,9 +76,14 @@ class Schedule(NamedTuple):
     @classmethod
     def parse(cls, texts: Sequence[str]) -> Schedule:
         """The inverse of ``texts``."""
-        orders = [match[1] for text in texts if (match := _ORDER.fullmatch(text))]
-        steps = [text for text in texts if text != "none" and not _ORDER.fullmatch(text)]
-        return cls(tuple(map(Step.parse, steps)), "".join(orders))
+        steps = []
+        order = ""
+        for text in texts:
+            if match := _ORDER.fullmatch(text):
+                order += match[1]
+            elif text != "none":
+                steps.append(Step.parse(text))
+        return cls(tuple(steps), order)
 
     @property
     def is_startup(self) -> bool:
@@ -86,8 +91,10 @@ class Schedule(NamedTuple):
 
     @property
     def texts(self) -> tuple[str, ...]:
-        order = (f"order {self.order}",) if self.order else ()
-        return (*map(str, self.steps), *order) or ("none",)
+        texts = [str(step) for step in self.steps]
+        if self.order:
+            texts.append(f"order {self.order}")
+        return tuple(texts) if texts else ("none",)
 
 
 NO_FAULTS: Final = Schedule()
@@ -155,7 +162,8 @@ class Observed:
     @property
     def signature(self) -> tuple[Name, str]:
         """The name, and the words of the request. It distinguishes the methods of one endpoint."""
-        return self.name, self.request_digests[WORDS] if self.request_digests else ""
+        words = self.request_digests[WORDS] if self.request_digests else ""
+        return self.name, words
 
     @property
     def has_effect(self) -> bool:
@@ -179,7 +187,13 @@ class Observed:
 
 
 class Choice(NamedTuple):
-    """A step of a race at which several requests could continue. ``previous`` ran before it."""
+    """A step of a race at which several requests could continue.
+
+    Attributes:
+        chosen: the letter of the request that continued.
+        enabled: the letters of all that could have.
+        previous: the letter of the one that ran before, or "" if that one could not continue.
+    """
 
     chosen: str
     enabled: str

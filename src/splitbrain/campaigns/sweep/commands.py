@@ -22,7 +22,9 @@ OUTCOME: Final = "SPLITBRAIN_ACT"
 """The variable that gives the check the outcome of each action, such as ``ok`` or ``ok,unknown``."""
 _TIMEOUT_S: Final = 120.0
 _OUTPUT_LINES: Final = 5
+_OUTPUT_BYTES: Final = 4096
 _CANNOT_RUN: Final = (126, 127)
+"""A shell's exit codes for a command that is not executable, or not found."""
 _STOP_POLLS: Final = 200
 
 
@@ -49,21 +51,24 @@ class CommandTest:
 
     def __call__(self, sweep: Sweep, label: str) -> None:
         application = sweep._attempt.application
-        for word in (word for words in (*self._actions, self._check) for word in words):
-            for name in placeholders(word):
-                application.value(name)  # rejects an unknown name
+        for words in (*self._actions, self._check):
+            for word in words:
+                for name in placeholders(word):
+                    application.value(name)  # rejects an unknown name
         environment = {**os.environ, **application.environment(), procfs.LABEL: label}
         sweep._attempt.faults.client = self
         actions = [partial(self._act, sweep, words, environment) for words in self._actions]
         outcomes = [sweep.act(*actions)] if self.has_one_action else sweep.race(*actions)
-        environment[OUTCOME] = ",".join("ok" if each.ok else "unknown" for each in outcomes)
+        environment[OUTCOME] = ",".join(
+            "ok" if outcome.ok else "unknown" for outcome in outcomes
+        )
 
         def check() -> None:
             code, text = self._run(sweep, self._check, environment)
+            if code < 0 or code in _CANNOT_RUN:
+                raise CommandFailed(text)
             if code:
-                raise (CommandFailed if code < 0 or code in _CANNOT_RUN else AssertionError)(
-                    text
-                )
+                raise AssertionError(text)
 
         check.__name__ = "the check"
         sweep.eventually(check)
@@ -97,7 +102,7 @@ class CommandTest:
             finally:
                 _signal(process, signal.SIGKILL)
                 process.wait()
-            output.seek(max(0, output.tell() - 4096))
+            output.seek(max(0, output.tell() - _OUTPUT_BYTES))
             lines = output.read().decode(errors="replace").strip().splitlines()
         return code, "\n".join(
             [f"{words[0]} ended with {describe_exit(code)}", *lines[-_OUTPUT_LINES:]]
@@ -121,7 +126,8 @@ class CommandTest:
         _signal(process, number)
         for _ in range(_STOP_POLLS):
             observed = procfs.read_process(process.pid)
-            if ("X" if observed is None else observed.state) in states:
+            state = "X" if observed is None else observed.state  # X: dead
+            if state in states:
                 return True
             await asyncio.sleep(0.01)
         return False

@@ -80,7 +80,8 @@ class ComposeApplication:
         setup: Collection[str] = (),
         roles: Mapping[str, str] | None = None,
     ) -> None:
-        self._project = project = Project(files)
+        project = Project(files)
+        self._project = project
         for name in (*protect, *passive):
             if name not in project.services:
                 raise UnknownName("service", name, project.services)
@@ -139,7 +140,8 @@ class ComposeApplication:
             journal=journal,
             events=lambda _: None,
         )
-        self._replica = replica = Replica(client, self._project, self._nodes, run)
+        replica = Replica(client, self._project, self._nodes, run)
+        self._replica = replica
         await replica.build()
         suspected: dict[str, Kind | None] = {}
         for name, service in self._project.services.items():
@@ -148,34 +150,43 @@ class ComposeApplication:
             self._ports[name] = tuple(dict.fromkeys([*service.ports, *sorted(exposed)]))
             arguments = [*(config.get("Entrypoint") or ()), *(config.get("Cmd") or ())]
             suspected[name] = suspect(service.image, self._ports[name], arguments)
-        self._roles = roles = Roles(self._project.services, self._declared, suspected)
+        roles = Roles(self._project.services, self._declared, suspected)
+        self._roles = roles
         callers = [
             node for node, name in self._nodes.items() if self._declared.get(name) != SERVER
         ]
-        pairs = {f"{a}->{b}": (a, b) for a in callers for b in self._nodes if a != b}
+        pairs = {
+            f"{caller}->{callee}": (caller, callee)
+            for caller in callers
+            for callee in self._nodes
+            if caller != callee
+        }
         await replica.open(set(pairs.values()))
         services = {node: _public(name) for node, name in self._nodes.items()}
         self._bypasses = Bypasses(replica, services, set(map(_public, roles.unswept)))
         self.proxies = await Proxies.start(run, str(directory / "logs" / "_proxy.log"))
-        await self.proxies.open([replica.router.link(k, *v) for k, v in pairs.items()], 0)
+        await self.proxies.open(
+            [replica.router.link(name, *pair) for name, pair in pairs.items()], 0
+        )
         self.links = {
-            name: pair
-            for name, pair in pairs.items()
-            if self._nodes[pair[0]] not in roles.unswept
+            name: (caller, callee)
+            for name, (caller, callee) in pairs.items()
+            if self._nodes[caller] not in roles.unswept
         }
         for node, name in self._nodes.items():
             await self._open_entrance(node, "", 0)  # until the node listens
             for port in self._ports[name]:
                 await self._open_entrance(node, str(port), port)
         await self._set_up(
-            {name: pair[1] for name, pair in pairs.items() if name not in self.links}
+            {name: callee for name, (_, callee) in pairs.items() if name not in self.links}
         )
         self.programs = self._nodes_of(roles.programs)
         self.setups = frozenset(_public(name) for name in roles.jobs if name in self._starting)
         self.volatile = frozenset(map(_public, filter(self._is_volatile, roles.servers)))
 
     async def _open_entrance(self, node: str, field: str, port: int) -> None:
-        name, host = f"{CLIENT}->{node}:{field}", self._replica.router.address(node)
+        name = f"{CLIENT}->{node}:{field}"
+        host = self._replica.router.address(node)
         link = LinkSpec(name=name, host=host, port=port, parses=True)
         self._entrances[node, field] = (await self.proxies.open([link], 0))[name]
         self.links = {**self.links, name: (CLIENT, node)}
@@ -217,9 +228,11 @@ class ComposeApplication:
         return True
 
     async def _confirm_server(self, name: str) -> None:
-        roles, image = self._roles, self._project.services[name].image
-        containers, expected = self._containers([name]), roles.servers[name]
-        probes = [await probe(each, image, expected, _SETUP_S) for each in containers]
+        roles = self._roles
+        image = self._project.services[name].image
+        containers = self._containers([name])
+        expected = roles.servers[name]
+        probes = [await probe(container, image, expected, _SETUP_S) for container in containers]
         for container, (kind, ports) in zip(containers, probes, strict=True):
             if kind is None:
                 roles.make_program(name, ports)
@@ -228,7 +241,7 @@ class ComposeApplication:
             await self._choose_main_port(container.name, ports)
 
     async def _remove_containers(self) -> None:
-        await gather_all(each.remove() for each in self._replica.containers.values())
+        await gather_all(container.remove() for container in self._replica.containers.values())
 
     def _is_volatile(self, server: str) -> bool:
         template = self._replica.templates[server]
@@ -249,17 +262,21 @@ class ComposeApplication:
         self._started = [
             name
             for name in self._starting
-            if not any(_public(each) in omitted_setups for each in self._roles.closure([name]))
+            if not any(
+                _public(needed) in omitted_setups for needed in self._roles.closure([name])
+            )
         ]
         await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
 
     async def save_snapshot(self) -> None:
         containers = self._containers(self._started)
-        programs = [each for each in containers if each.name in self.programs]
-        await gather_all(each.shut_down(_SHUTDOWN_S) for each in programs)
-        await gather_all(each.shut_down() for each in containers if each not in programs)
+        programs = [container for container in containers if container.name in self.programs]
+        await gather_all(container.shut_down(_SHUTDOWN_S) for container in programs)
+        await gather_all(
+            container.shut_down() for container in containers if container not in programs
+        )
         await self._replica.volumes.save(_SNAPSHOT)
-        images = await gather_all(each.commit() for each in containers)
+        images = await gather_all(container.commit() for container in containers)
         for container, image in zip(containers, images, strict=True):
             self._snapshot_images[container.name] = image
         self.has_snapshot = True
@@ -279,7 +296,8 @@ class ComposeApplication:
     ) -> None:
         """Start the services in their order. A job is omitted if it needs a program that is down."""
         images = self._snapshot_images if from_snapshot else {}
-        after, tasks = self._roles.after, dict[str, asyncio.Task[bool]]()
+        after = self._roles.after
+        tasks = dict[str, asyncio.Task[bool]]()
 
         async def bring_up(name: str) -> bool:
             containers = self._containers([name])
@@ -287,7 +305,9 @@ class ComposeApplication:
                 await container.create(images.get(container.name, ""))
             ready = [await asyncio.shield(tasks[other]) for other in after[name] & tasks.keys()]
             if starter and name in self._roles.programs:
-                return await starter({each.name: each.restart for each in containers})
+                return await starter(
+                    {container.name: container.restart for container in containers}
+                )
             if all(ready) or name not in self._roles.jobs:
                 await gather_all(container.restart() for container in containers)
                 if name in self._roles.unconfirmed:
@@ -307,12 +327,15 @@ class ComposeApplication:
             await end_tasks(list(tasks.values()))
 
     async def _await_ready(self, node: str) -> None:
-        container, is_job = self.node(node), self._nodes[node] in self._roles.jobs
+        container = self.node(node)
+        is_job = self._nodes[node] in self._roles.jobs
         limit_s = max(_SETUP_S, self.ready_s(node))
-        deadline_s, problem = time.monotonic() + limit_s, ""
+        deadline_s = time.monotonic() + limit_s
+        problem = ""
         while not problem:
             if container.state().status == "exited":
-                if (code := await container.exit_code()) == 0 and is_job:
+                code = await container.exit_code()
+                if code == 0 and is_job:
                     return
                 problem = f"it exited with exit code {code}"
             elif not is_job and await self.is_listening(node) is not False:
@@ -329,18 +352,17 @@ class ComposeApplication:
 
     async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
         """Also run the health check. Any port may be unused, as in a worker."""
-        container, service = self.node(node), self._nodes[node]
-        ports, is_server = (
-            sockets.listening_ports(container.pid),
-            service in self._roles.servers,
-        )
+        container = self.node(node)
+        service = self._nodes[node]
+        ports = sockets.listening_ports(container.pid)
+        is_server = service in self._roles.servers
         declared = () if node in self._portless else self._project.services[service].ports
-        if node not in self._main_ports and (
-            ports.intersection(declared) if declared else ports
-        ):
+        has_usable_port = bool(ports.intersection(declared) if declared else ports)
+        if node not in self._main_ports and has_usable_port:
             await self._choose_main_port(node, ports)
         is_listening = self._main_ports.get(node) in ports
-        if not is_listening and (node in self._main_ports or (is_server and not declared)):
+        must_listen = node in self._main_ports or (is_server and not declared)
+        if must_listen and not is_listening:
             return False
         if not is_listening and declared:
             if is_server or is_migrating or not await self._has_unused_ports(container):
@@ -356,7 +378,7 @@ class ComposeApplication:
             # It may have begun to listen during the check, so its port must be looked up again.
             is_stale = not is_listening and sockets.listening_ports(container.pid)
             return is_healthy and not is_stale
-        return is_listening or None
+        return True if is_listening else None
 
     async def _has_unused_ports(self, container: Container) -> bool:
         """Whether a program that does not listen at a declared port has finished starting."""
@@ -370,8 +392,11 @@ class ComposeApplication:
     async def _choose_main_port(self, node: str, ports: Collection[int]) -> None:
         service = self._nodes[node]
         kind = self._roles.servers.get(service)
-        preferred = (*([kind.port] if kind else []), *self._ports[service], min(ports))
-        self._main_ports[node] = port = next(each for each in preferred if each in ports)
+        preferred = [*self._ports[service], min(ports)]
+        if kind:
+            preferred.insert(0, kind.port)
+        port = next(candidate for candidate in preferred if candidate in ports)
+        self._main_ports[node] = port
         await self._open_entrance(node, "", port)
 
     async def stop(self) -> None:
@@ -387,7 +412,8 @@ class ComposeApplication:
                 problem = f"it exited with exit code {await server.exit_code()}"
                 raise NodeFailed(server.name, problem, await server.log_tail())
         for node in self.programs:
-            status, service = self.node(node).state().status, self._nodes[node]
+            status = self.node(node).state().status
+            service = self._nodes[node]
             if status == "exited" and await self.node(node).exit_code() == 0:
                 self._note(
                     f"{service} has finished. If it runs only once, add --setup {service}"
@@ -407,8 +433,12 @@ class ComposeApplication:
                 await self._replica.close()
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
-        running = (each for each in map(self.node, nodes) if each.state().status == "running")
-        return await are_busy(with_descendants(each.pid for each in running))
+        running = (
+            container
+            for container in map(self.node, nodes)
+            if container.state().status == "running"
+        )
+        return await are_busy(with_descendants(container.pid for container in running))
 
     async def bypasses(self) -> Collection[Bypass]:
         return await self._bypasses.take()
@@ -423,12 +453,15 @@ class ComposeApplication:
         return [*self._roles.remarks(ports), *self._bypasses.remarks()]
 
     def value(self, placeholder: str) -> str:
-        name, field, known = placeholder, "", {*self._project.services, *self._nodes}
+        name = placeholder
+        field = ""
+        known = {*self._project.services, *self._nodes}
         if name not in known and "." in name:  # a service's own name may contain dots
             name, _, field = placeholder.rpartition(".")
         if name not in known:
             raise UnknownName("service", name, self._project.services)
-        node = (self._nodes_of([name]) or [name])[0]
+        nodes = self._nodes_of([name])
+        node = nodes[0] if nodes else name
         service = self._nodes[node]
         if node not in self._main_ports:
             raise RequestError(
@@ -436,19 +469,23 @@ class ComposeApplication:
                 "slowly, add its port to expose, and give it a health check"
             )
         kind = self._roles.servers.get(service) or at_port([self._main_ports[node]])
-        variables = self._replica.templates[service]["Config"].get("Env") or ()
-        user, password, database = login(
-            kind, dict(each.partition("=")[::2] for each in variables)
-        )
-        prefix = user and f"{quote(user, safe='')}:{quote(password, safe='')}@"
-        port, path = self._entrances[node, ""], database and f"/{quote(database)}"
+        environment = {}
+        for assignment in self._replica.templates[service]["Config"].get("Env") or ():
+            variable, _, text = assignment.partition("=")
+            environment[variable] = text
+        user, password, database = login(kind, environment)
+        prefix = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user else ""
+        port = self._entrances[node, ""]
+        path = f"/{quote(database)}" if database else ""
         values = {
             "": f"{kind.scheme if kind else 'http'}://{prefix}{HOST}:{port}{path}",
             "host": HOST,
             "port": str(port),
             "user": user,
             "password": password,
-        } | {str(each): str(self._entrances[node, str(each)]) for each in self._ports[service]}
+        }
+        for inner_port in map(str, self._ports[service]):
+            values[inner_port] = str(self._entrances[node, inner_port])
         if field not in values:
             raise UnknownName(
                 "placeholder", placeholder, [f"{name}.{key}" for key in values if key]

@@ -10,6 +10,7 @@ import asyncio
 import posixpath
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
+from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.application import Bypass
@@ -18,7 +19,7 @@ from splitbrain.substrates.docker.compose.packet_log import LOST, Packet
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.replica import Replica
-    from splitbrain.substrates.docker.compose.volumes import SocketFile
+    from splitbrain.substrates.docker.compose.volumes import SocketFile, View
 
 _DNS_PORT: Final = 53
 _NAMED_MAX: Final = 10
@@ -29,6 +30,18 @@ class _Finding(NamedTuple):
 
     bypass: Bypass
     nodes: frozenset[str] = frozenset()
+
+
+def _shared_paths(views: Collection[View]) -> Iterator[tuple[str, PurePosixPath]]:
+    """Yield each node, with a path at which it could offer a socket to another."""
+    for view in views:
+        for other in views:
+            if view.node == other.node or view.mount.is_read_only:
+                continue
+            if view.path.is_relative_to(other.path):
+                yield view.node, view.path
+            elif other.path.is_relative_to(view.path):
+                yield view.node, other.path
 
 
 class Bypasses:
@@ -42,54 +55,50 @@ class Bypasses:
     def __init__(
         self, replica: Replica, services: Mapping[str, str], unswept: Collection[str]
     ) -> None:
-        self._replica, self._services, self._unswept = replica, services, unswept
-        self._found: set[Bypass] = set()
+        self._replica = replica
+        self._services = services
+        self._unswept = unswept
+        self._untaken: set[Bypass] = set()
         self._during_check: dict[str, set[Bypass]] = {}
         """What each node that is running its health check has caused so far."""
         self._doubtful: defaultdict[str, set[Bypass]] = defaultdict(set)
         self._lookups: set[tuple[str, str]] = set()
         self._blocked: set[Bypass] = set()
         self._lock = asyncio.Lock()
-        views = replica.volumes.views
-        self._shared = [
-            (view.node, max(view.path, other.path, key=lambda path: len(path.parts)))
-            for view in views
-            for other in views
-            if view.node != other.node and not view.mount.is_read_only
-            if view.path.is_relative_to(other.path) or other.path.is_relative_to(view.path)
-        ]
-        """Each node, with a path at which it could offer a socket to another."""
+        self._shared = list(_shared_paths(replica.volumes.views))
 
     async def take(self) -> set[Bypass]:
         """Return the bypasses since the previous call."""
         await self._collect()
-        found, self._found = self._found, set()
-        return found
+        bypasses, self._untaken = self._untaken, set()
+        return bypasses
 
     async def reset(self) -> None:
         """Discard the bypasses that were not taken, but keep the blocked ones for the remarks."""
         services = set(self._services.values())
-        self._blocked |= {each for each in await self.take() if each.callee not in services}
+        self._blocked |= {
+            bypass for bypass in await self.take() if bypass.callee not in services
+        }
         self._doubtful.clear()
 
     async def check_health(self, node: str) -> bool:
         """Run a health check. What occurs during it is a bypass, unless a second run repeats it."""
-        is_healthy, found = await self._run_check(node)
-        self._doubtful[node] |= found
+        is_healthy, bypasses = await self._run_check(node)
+        self._doubtful[node] |= bypasses
         if is_healthy and self._doubtful[node]:
             _, repeated = await self._run_check(node)
-            self._found |= self._doubtful.pop(node, set()) - (found & repeated)
+            self._untaken |= self._doubtful.pop(node, set()) - (bypasses & repeated)
         return is_healthy
 
     async def _run_check(self, node: str) -> tuple[bool, set[Bypass]]:
         await self._collect()
-        found = self._during_check[node] = set()
+        bypasses = self._during_check[node] = set()
         try:
             is_healthy = await self._replica.containers[node].is_healthy()
             await self._collect()
         finally:
             self._during_check.pop(node, None)
-        return is_healthy, found
+        return is_healthy, bypasses
 
     def remarks(self) -> Iterator[tuple[str, str]]:
         """Describe what the isolation has blocked, other than the bypasses of an attempt."""
@@ -99,7 +108,7 @@ class Bypasses:
                 f"{name} by {service}" for service, name in sorted(self._lookups)
             ],
             "connections outside the test": [
-                f"{each.caller} -> {each.callee}" for each in sorted(self._blocked)
+                f"{bypass.caller} -> {bypass.callee}" for bypass in sorted(self._blocked)
             ],
             "sockets and FIFOs of this machine in bind mounts": endpoints,
         }
@@ -127,19 +136,21 @@ class Bypasses:
                 for node in checking:
                     self._during_check[node].add(bypass)
                 if not checking:
-                    self._found.add(bypass)
+                    self._untaken.add(bypass)
 
     def _note_lookup(self, node: str, name: str) -> None:
         """Resolvers also query DNS for the IPv6 addresses and the SRV records of known names."""
         labels = [label for label in name.split(".") if not label.startswith("_")]
+        is_reverse_lookup = bool(labels) and labels[-1] == "arpa"
         if (
-            labels[-1:] != ["arpa"]
+            not is_reverse_lookup
             and ".".join(labels) not in self._replica.firewalls[node].names
         ):
             self._lookups.add((self._services[node], name))
 
     def _describe(self, node: str, packet: Packet) -> Bypass:
-        caller, router = self._services[node], self._replica.router
+        caller = self._services[node]
+        router = self._replica.router
         if packet == LOST:
             return Bypass(
                 caller, "an unknown address", "with more packets than could be logged"
@@ -147,16 +158,13 @@ class Bypasses:
         port = f" (port {packet.port})" if packet.port else ""
         for other, callee in self._services.items():
             if router.address(other) == packet.host:
-                route = (
-                    "at its IP address"
-                    if packet.protocol == "TCP"
-                    else f"over {packet.protocol}"
-                )
-                return Bypass(caller, callee, route + port)
+                if packet.protocol == "TCP":
+                    return Bypass(caller, callee, f"at its IP address{port}")
+                return Bypass(caller, callee, f"over {packet.protocol}{port}")
         names = {address: name for name, address in self._replica.firewalls[node].hosts.items()}
-        host = names.get(packet.host) or (
-            f"[{packet.host}]" if ":" in packet.host else packet.host
-        )
+        host = names.get(packet.host)
+        if not host:
+            host = f"[{packet.host}]" if ":" in packet.host else packet.host
         address = f"{host}:{packet.port}" if packet.port else host
         return Bypass(caller, address, f"over {packet.protocol}, which the copy blocked")
 
@@ -169,7 +177,8 @@ class Bypasses:
             own, others = sockets.unix_sockets(container.pid) if is_alive else ((), ())
             bound[node] = set(map(posixpath.basename, own))
             connected[node] = set(map(posixpath.basename, others))
-        if not (paths := [path for node, path in self._shared if bound[node]]):
+        paths = [path for node, path in self._shared if bound[node]]
+        if not paths:
             return []
         files = await self._replica.volumes.take_sockets(paths)
         return [finding for file in files for finding in self._uses(file, bound, connected)]
@@ -193,17 +202,16 @@ class Bypasses:
             known = [view for view in callers if name in connected[view.node]]
             for view in known or callers:
                 path = view.mount.target / file.path.relative_to(view.path)
-                route, nodes = f"through the socket {path}", frozenset([owner, view.node])
+                route = f"through the socket {path}"
+                nodes = frozenset([owner, view.node])
                 caller = services[view.node]
                 if known:
                     nodes = frozenset([view.node])
                 elif view.mount.is_read_only or file.was_used is None:
-                    route, nodes = (
-                        f"possibly {route}, whose use cannot be observed",
-                        frozenset(),
-                    )
+                    route = f"possibly {route}, whose use cannot be observed"
+                    nodes = frozenset()
                 elif not file.was_used:
                     continue
-                elif len({services[each.node] for each in callers}) > 1:
+                elif len({services[other.node] for other in callers}) > 1:
                     caller = ""
                 yield _Finding(Bypass(caller, services[owner], route), nodes)

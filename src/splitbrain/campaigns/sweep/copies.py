@@ -144,7 +144,8 @@ class Copy:
     """Takes the place of ``Sweeper`` in a copy's process. Dismissal raises KeyboardInterrupt."""
 
     def __init__(self, connection: Connection, application: Application) -> None:
-        self._connection, self._application = connection, application
+        self._connection = connection
+        self._application = application
         self._setup: Setup = connection.recv()
         self._executor = Executor(application, self._setup.settings)
         self._assignments = queue.SimpleQueue[Assignment]()

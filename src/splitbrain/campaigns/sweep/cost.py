@@ -49,9 +49,12 @@ class Meter:
     def __init__(self, settings: SweepSettings) -> None:
         self._settings = settings
         self._free_bytes = free_memory()
-        self._began_s, self._usage = time.monotonic(), cpu_usage()
+        self._began_s = time.monotonic()
+        self._usage = cpu_usage()
         self.phases = Phases()
-        self.cpu_share = self.first_start_s = self.copy_start_s = 0.0
+        self.cpu_share = 0.0
+        self.first_start_s = 0.0
+        self.copy_start_s = 0.0
         self.used_bytes = 0
 
     def note_memory(self) -> None:
@@ -60,13 +63,13 @@ class Meter:
 
     def add(self, attempt: Attempt) -> None:
         """Measure the time since the previous call. The attempt's programs must have stopped."""
-        now_s, (busy_s, total_s) = time.monotonic(), cpu_usage()
+        now_s = time.monotonic()
+        busy_s, total_s = cpu_usage()
         seconds = now_s - self._began_s
-        check_ns = sum(
-            op.time_ns if op.type != "invoke" else -op.time_ns
-            for op in attempt.ops
-            if op.f == CHECK
-        )
+        checks = [op for op in attempt.ops if op.f == CHECK]
+        invoked_ns = sum(op.time_ns for op in checks if op.type == "invoke")
+        completed_ns = sum(op.time_ns for op in checks if op.type != "invoke")
+        check_ns = completed_ns - invoked_ns
         if not self.copy_start_s:
             self.copy_start_s = _PROCESS_START_S + seconds
         if attempt.saved_start is not None:
@@ -79,13 +82,15 @@ class Meter:
                 checks=check_ns / 1e9,
                 teardown=seconds - attempt.ended_ns / 1e9,
             )
-            self.cpu_share = (busy_s - self._usage[0]) / max(total_s - self._usage[1], 1e-3)
-        self._began_s, self._usage = now_s, (busy_s, total_s)
+            busy_before_s, total_before_s = self._usage
+            self.cpu_share = (busy_s - busy_before_s) / max(total_s - total_before_s, 1e-3)
+        self._began_s = now_s
+        self._usage = (busy_s, total_s)
 
     def serial_s(self, schedules: Iterable[Schedule]) -> float:
         """Estimate the time of these attempts with one job."""
         usual_s = sum(self.phases)
-        return sum(usual_s + sum(map(self._fault_s, each.steps)) for each in schedules)
+        return sum(usual_s + sum(map(self._fault_s, schedule.steps)) for schedule in schedules)
 
     def _fault_s(self, step: Step) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
@@ -116,7 +121,9 @@ class Estimate:
     """The cost of a plan that has not begun."""
 
     def __init__(self, trials: Trials, meter: Meter, neighbors: Neighbors) -> None:
-        self._trials, self._plan, self._meter = trials, trials.plan, meter
+        self._trials = trials
+        self._plan = trials.plan
+        self._meter = meter
         self._automatic = automatic_jobs(meter.used_bytes, neighbors)
         jobs = trials.settings.jobs
         self._jobs = jobs if isinstance(jobs, int) else self._automatic
@@ -126,15 +133,16 @@ class Estimate:
         plan, phases = self._plan, self._meter.phases
         for depth, name in enumerate(DEPTHS):
             attempts = plural(plan.count(depth), "attempt")
-            text = (
-                f"{attempts}, about {duration(elapsed_s + self._time_s(self._within(depth)))}"
-            )
+            total_s = elapsed_s + self._time_s(self._within(depth))
+            text = f"{attempts}, about {duration(total_s)}"
             unknown = ["further orders of the race"] if self._trials.findings.has_race else []
             if name == "full" and self._trials.settings.max_faults > 1:
                 unknown.append("second faults")
             if unknown:
                 text += f", and more for {and_list(unknown)}"
-            yield name, text + (" (selected)" if depth == plan.depth else "")
+            if depth == plan.depth:
+                text += " (selected)"
+            yield name, text
         parts = [f"{name} {seconds:.1f} s" for name, seconds in phases._asdict().items()]
         yield "attempt", f"{sum(phases):.1f} s without a fault: {and_list(parts)}"
         time_s = self._time_s(self._within(plan.depth))
@@ -164,7 +172,7 @@ class Estimate:
                 shallow_s = self._time_s(self._within(depth))
                 yield _Saving(time_s - shallow_s, f'depth="{DEPTHS[depth]}"')
         for link, idle in self._at_idle_calls(schedules).items():
-            rest_s = self._time_s([each for each in schedules if each not in idle])
+            rest_s = self._time_s([schedule for schedule in schedules if schedule not in idle])
             yield _Saving(time_s - rest_s, f'exclude=["{visible(link)}"], for idle calls,')
         callers = {entry.call.name.caller for entry in plan.ledger.entries}
         active = [
@@ -181,15 +189,19 @@ class Estimate:
         """Return the attempts on each link that has only idle calls."""
         ledger = self._plan.ledger
         needed = {
-            entry.call.name[:2]
+            (entry.call.name.caller, entry.call.name.callee)
             for entry in ledger.entries
             if not (entry.call.is_idle or entry.call.is_startup or entry.skipped)
         }
         by_link = defaultdict(set)
         for schedule in schedules:
-            for caller, callee in {step.point.name[:2] for step in schedule.steps} - needed:
-                if not schedule.is_startup:
-                    by_link[f"{caller}->{callee}"].add(schedule)
+            if schedule.is_startup:
+                continue
+            links = {
+                (step.point.name.caller, step.point.name.callee) for step in schedule.steps
+            }
+            for caller, callee in links - needed:
+                by_link[f"{caller}->{callee}"].add(schedule)
         return by_link
 
 

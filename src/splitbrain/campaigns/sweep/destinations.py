@@ -1,4 +1,8 @@
-"""Runs the nodes of a stack under recorders, and finds the bypasses among their destinations."""
+"""Runs the nodes of a stack under recorders, and finds the bypasses among their destinations.
+
+Every destination of a program other than the proxy is a bypass, because calls to it get no faults.
+The exceptions are its own service, DNS, and the sockets of the C library and of the preloader.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,7 @@ class _Log:
         with self._path.open("rb", buffering=0) as file:
             file.seek(self._position)
             text = file.readall()
-        text = text[: text.rfind(b"\n") + 1]
+        text = text[: text.rfind(b"\n") + 1]  # the last line may be incomplete
         self._position += len(text)
         lines = dict.fromkeys(text.splitlines())
         return [msgspec.json.decode(line, type=_Record) for line in lines]
@@ -96,7 +100,7 @@ class Destinations:
         self._owners: dict[int | str, str] = {}
         """The service of each socket, by inode or path."""
         self._listening: set[int] = set()
-        self.own_ports = {port: each.service for each in members for port in each.ports}
+        self.own_ports = {port: member.service for member in members for port in member.ports}
         self.gaps: dict[str, str] = {}
         self.unrecorded: set[str] = set()
         self.connections: dict[int, tuple[int, Bypass]] = {}
@@ -113,26 +117,25 @@ class Destinations:
         records = [(log.member, record) for log in self._logs for record in log.read()]
         for member, record in records:
             self._learn(member, record)
-        found = set()
+        bypasses = set()
         for member, record in records:
             if not (member.is_program and record.protocol) or self._is_plumbing(record):
                 continue
             bypass = self._bypass_of(member.service, record)
             if bypass.callee == member.service:
                 continue
-            found.add(bypass)
+            bypasses.add(bypass)
             if record.kind == "unwatched":
                 self.gaps.setdefault(member.service, record.reason)
             if record.protocol == "tcp":
                 self.connections[record.socket] = record.port, bypass
-        return found
+        return bypasses
 
     def other_ports(self) -> dict[int, tuple[str, str]]:
         """Return the host and service of each further port at which a program listens now."""
         ports = {}
-        if (
-            self._listening
-        ):  # the table is expensive, so each inode is kept only while it matters
+        # The table is expensive, so each inode is kept only while it matters.
+        if self._listening:
             for host, port, inode in listeners.listeners("tcp"):
                 if inode in self._listening and port in self.own_ports:
                     self._listening.remove(inode)

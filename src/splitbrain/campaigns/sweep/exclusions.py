@@ -11,7 +11,7 @@ from splitbrain.nemesis.triggers.call_points import Name
 
 
 class Exclusions:
-    """The links and shapes that the user has excluded.
+    """The links and calls that the user has excluded.
 
     >>> exclusions = Exclusions(["*->metrics", "web->db INSERT audit*"])
     >>> exclusions.includes(Name("web", "metrics", "POST /v1/traces"))
@@ -25,7 +25,7 @@ class Exclusions:
 
     def __init__(self, patterns: Sequence[str]) -> None:
         self.unused = list(dict.fromkeys(patterns))
-        self._patterns = {text: CallPattern.parse(_with_shape(text)) for text in patterns}
+        self._patterns = {text: CallPattern.parse(_with_wildcard(text)) for text in patterns}
 
     def includes(self, name: Name) -> bool:
         return self._use(
@@ -37,13 +37,14 @@ class Exclusions:
         )
 
     def includes_bypass(self, bypass: Bypass) -> bool:
-        """The shapes of such calls are unknown, so only a pattern for their whole link matches."""
+        """The names of such calls are unknown, so only a pattern for their whole link matches."""
         link = f"{bypass.caller}->{bypass.callee}"
         return self._use(
             [
                 text
                 for text, pattern in self._patterns.items()
-                if pattern.glob.endswith(" *") and fnmatchcase(link, pattern.glob[:-2])
+                if pattern.glob.endswith(" *")
+                and fnmatchcase(link, pattern.glob.removesuffix(" *"))
             ]
         )
 
@@ -52,6 +53,7 @@ class Exclusions:
         return bool(matching)
 
 
-def _with_shape(text: str) -> str:
-    _, callee, shape, _ = split_call(text)
-    return f"{text} *" if callee and not shape else text
+def _with_wildcard(text: str) -> str:
+    """Make a pattern that names only a link match all its calls."""
+    _, callee, request, _ = split_call(text)
+    return f"{text} *" if callee and not request else text

@@ -111,11 +111,14 @@ class Sweeper:
         neighbors: Neighbors = Neighbors(),  # noqa: B008 - immutable
         kills_client: bool = False,
     ) -> None:
-        self._application, self._store, self._repeat = application, store, repeat
-        self._display, self._is_dry_run, self._neighbors = display, is_dry_run, neighbors
-        self._trials = trials = Trials(
-            application, settings, only=only, kills_client=kills_client
-        )
+        self._application = application
+        self._store = store
+        self._repeat = repeat
+        self._display = display
+        self._is_dry_run = is_dry_run
+        self._neighbors = neighbors
+        trials = Trials(application, settings, only=only, kills_client=kills_client)
+        self._trials = trials
         record = SweepRecord(
             name=name,
             services=tuple(application.services),
@@ -124,9 +127,11 @@ class Sweeper:
             working_directory=str(copy_command.directory),
             recorded_by=current_build(),
         )
-        self._records, self._meter = Records(record, trials.plan), Meter(settings)
+        self._records = Records(record, trials.plan)
+        self._meter = Meter(settings)
         self._jobs = Jobs(trials, self._records, self._meter, copy_command, neighbors)
-        self._search, self._executor = Search(trials), Executor(application, settings)
+        self._search = Search(trials)
+        self._executor = Executor(application, settings)
         self._steps = self._all_steps()
         self._next: NextAttempt | None = None
         self._job: Job | None = None
@@ -136,7 +141,8 @@ class Sweeper:
         self._footprints: list[Footprint] = []
         self._activity = "starting the servers"
         self._is_over = threading.Event()
-        self._resources, self._turn = ExitStack(), ExitStack()
+        self._resources = ExitStack()
+        self._turn = ExitStack()
         self.own_attempts: list[int] = []
 
     @property
@@ -177,9 +183,8 @@ class Sweeper:
             if isinstance(error, KeyboardInterrupt):
                 findings.obstacle = "interrupted", "the sweep was interrupted"
             elif error is not None:
-                when = "".join(
-                    f" after the fault {step}" for step in self._executor.struck[-1:]
-                )
+                struck = self._executor.struck
+                when = f" after the fault {struck[-1]}" if struck else ""
                 findings.obstacle = "error", f"the sweep could not continue{when}: {error}"
             self._conclude()
 
@@ -192,7 +197,8 @@ class Sweeper:
                 if self._job is not None:
                     self._next = self._job.request
                     break
-                self._is_batch, tried = False, None
+                self._is_batch = False
+                tried = None
             try:
                 step = self._steps.send(tried)
             except StopIteration:
@@ -204,12 +210,15 @@ class Sweeper:
             self._jobs.begin(step)
             self._is_batch = True
         assert self._next is not None
-        if self._is_batch or (self._next.is_repetition and self._trials.settings.jobs != 1):
-            self._turn.enter_context(self._neighbors.running(is_alone=not self._is_batch))
+        if self._is_batch:
+            self._turn.enter_context(self._neighbors.running(is_alone=False))
+        elif self._next.is_repetition and self._trials.settings.jobs != 1:
+            self._turn.enter_context(self._neighbors.running(is_alone=True))
         return True
 
     def _all_steps(self) -> Steps[None]:
-        if not (yield from self._search.record()):
+        can_begin = yield from self._search.record()
+        if not can_begin:
             return
         trials = self._trials
         if trials.only is None:
@@ -238,14 +247,16 @@ class Sweeper:
         if self.directory is None:
             self._open()
         schedule = self._next.schedule
-        verb = "repeating" if self._next.is_repetition else "trying"
-        self._activity = (
-            "recording" if schedule == NO_FAULTS else f"{verb} {schedule.texts[-1]}"
-        )
+        if schedule == NO_FAULTS:
+            self._activity = "recording"
+        else:
+            verb = "repeating" if self._next.is_repetition else "trying"
+            self._activity = f"{verb} {schedule.texts[-1]}"
         with self._jobs.lock:
             assignment = assign(self._trials, self._next)
         sweep = self._executor.begin(assignment)
-        self._trials.may_preload &= self._executor.can_preload
+        if not self._executor.can_preload:
+            self._trials.may_preload = False
         return sweep
 
     def end(self, error: BaseException | None) -> None:
@@ -254,8 +265,8 @@ class Sweeper:
         self._executor.end(error)
         if self._next.purpose == "recording":
             self._meter.note_memory()
-        if self._next.purpose == "recording" and self._trials.settings.jobs != 1:
-            self._footprints.append(footprint_of(self._application, self._surroundings))
+            if self._trials.settings.jobs != 1:
+                self._footprints.append(footprint_of(self._application, self._surroundings))
         self._tried = self._executor.store(self._unnumbered)
 
     def amend(self, error: BaseException) -> None:
@@ -313,7 +324,8 @@ class Sweeper:
 
     def _show_progress(self) -> None:
         while not self._is_over.wait(_PROGRESS_S):
-            made, running = len(self._records.attempts), self._jobs.running
+            made = len(self._records.attempts)
+            running = self._jobs.running
             left = len(self._trials.plan) + len(self._trials.undecided)
             text = f"{made} of {made + left} attempts" if left else plural(made, "attempt")
             if running > 1:
@@ -333,7 +345,8 @@ class Sweeper:
         findings.has_active_programs = bool(owners - self._application.passive)
         findings.parallel = sum(attempt.is_parallel for attempt in records.attempts)
         findings.jobs = self._jobs.most
-        if (shown := findings.shown) and self.directory is not None:
+        shown = findings.shown
+        if shown and self.directory is not None:
             records.save()
             findings.missing = missing_writes_text(
                 self.record, self.directory, shown.record.number

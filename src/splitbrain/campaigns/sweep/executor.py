@@ -58,7 +58,8 @@ class Executor:
     """
 
     def __init__(self, application: Application, settings: SweepSettings) -> None:
-        self._application, self._settings = application, settings
+        self._application = application
+        self._settings = settings
         self._resources = ExitStack()
         self._current: _Current | None = None
         self._has_started = False
@@ -72,7 +73,8 @@ class Executor:
 
     def open(self, directory: Path) -> None:
         """Start the servers. ``close`` must follow, even after an error."""
-        resources, self._directory = self._resources, directory
+        resources = self._resources
+        self._directory = directory
         self.label = f"splitbrain-sweep-{directory.name}-{secrets.token_hex(4)}"
         journal = resources.enter_context(open_journal(directory, self.label))
         self._loop = BackgroundLoop()
@@ -139,9 +141,15 @@ class Executor:
         if directory.exists():
             shutil.rmtree(directory)
         result = store_attempt(attempt, directory, log_offsets)
-        outcome: AttemptResult = "missed" if result.reason == NO_EFFECT else "error"
-        if result.verdict in (VALID, INVALID):
-            outcome = "passed" if result.verdict == VALID else "failed"
+        outcome: AttemptResult
+        if result.verdict == VALID:
+            outcome = "passed"
+        elif result.verdict == INVALID:
+            outcome = "failed"
+        elif result.reason == NO_EFFECT:
+            outcome = "missed"
+        else:
+            outcome = "error"
         record = AttemptRecord(
             purpose=request.purpose,
             result=outcome,

@@ -54,11 +54,15 @@ class Faults:
         stall_s: float,
         record: Record,
     ) -> None:
-        self.waiting, self.struck = list(steps), list[Step]()
+        self.waiting = list(steps)
+        self.struck = list[Step]()
         self.healed_s = 0.0
         self.client: ClientProcess | None = None
-        self._application, self._programs, self._triggers = application, programs, triggers
-        self._stall_s, self._record = stall_s, record
+        self._application = application
+        self._programs = programs
+        self._triggers = triggers
+        self._stall_s = stall_s
+        self._record = record
         self._tasks: list[asyncio.Task[None]] = []
 
     @property
@@ -87,15 +91,16 @@ class Faults:
     async def _inject(self, fault_id: str, step: Step, held: HeldCall, call: Observed) -> None:
         fault, proxies = step.fault, self._application.proxies
         link = f"{call.name.caller}/{call.name.callee}"
+        target = call.node if fault in PROCESS_FAULTS else link
         value = {
             "id": fault_id,
             "fault": fault,
-            "targets": [call.node if fault in PROCESS_FAULTS else link],
+            "targets": [target],
             "parameters": {"at": str(step.point), "node": call.node},
         }
 
         def prove(is_effective: bool, observed: str) -> None:
-            proof = Proof(target=value["targets"][0], effective=is_effective, observed=observed)  # type: ignore[index]
+            proof = Proof(target=target, effective=is_effective, observed=observed)
             self._record(f"start-{fault}", {**value, "proof": msgspec.to_builtins([proof])})
 
         self._record(f"start-{fault}", value)
@@ -117,9 +122,8 @@ class Faults:
     ) -> None:
         """The connection is reset only afterward, because error handlers must not run."""
         if name == CLIENT:
-            prove(
-                self.client is not None and await self.client.kill(), "the command was killed"
-            )
+            is_killed = self.client is not None and await self.client.kill()
+            prove(is_killed, "the command was killed")
             return
         await self._programs.kill(name)
         state = (await self._application.node(name).observe()).process
@@ -149,12 +153,15 @@ class Faults:
     async def _act(
         self, held: HeldCall, step: Step, prove: Callable[[bool, str], None]
     ) -> None:
-        action, proxies = self._triggers.action(step), self._application.proxies
+        action = self._triggers.action(step)
+        proxies = self._application.proxies
         began_s = held.time_ns / 1e9
         if held.state != "struck":
             began_s = time.monotonic()
             proxies.act(held, action)
         prove(True, describe(action, step.point.side))
-        duration_s = action.hold_s + (_LATE_REPLY_S if action.ending == "forward" else 0)
+        duration_s = action.hold_s
+        if action.ending == "forward":
+            duration_s += _LATE_REPLY_S
         await asyncio.sleep(began_s + duration_s - time.monotonic())
         await proxies.catch_up()  # the links have been restored when this returns

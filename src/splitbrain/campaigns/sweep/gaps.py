@@ -1,4 +1,10 @@
-"""Finds what may have written without getting a fault, once the plan is complete. It does no I/O."""
+"""Finds what may have written without getting a fault, once the plan is complete. It does no I/O.
+
+Such a *gap* makes the verdict unknown, because the bug may be at exactly that write. It is traffic
+that bypassed the proxy, a write that every fault missed or that only the first attempt made, or one
+by the test's process after its action. What the user has excluded, and what appears to be
+independent of the test, is only listed as skipped.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +42,9 @@ class Bypasses:
     def __init__(
         self, services: Collection[str], protected: Collection[str], exclusions: Exclusions
     ) -> None:
-        self._services, self._protected, self._exclusions = services, protected, exclusions
+        self._services = services
+        self._protected = protected
+        self._exclusions = exclusions
         self._by_phase: dict[str, set[Bypass]] = {}
 
     def add(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
@@ -62,13 +70,15 @@ class Bypasses:
         return sorted(set[Bypass]().union(*self._by_phase.values()))
 
     def _reason(self, bypass: Bypass) -> str:
+        """Return why a bypass is harmless, or "". Only the user can excuse one to a service."""
         if self._exclusions.includes_bypass(bypass):
             return "that the setting exclude selects"
         if bypass.caller in self._protected:
             return "whose caller is protected"
         if bypass.callee in self._services:
             return ""
-        if bypass[:2] in {other[:2] for other in self._by_phase.get("idle", ())}:
+        idle_links = {(other.caller, other.callee) for other in self._by_phase.get("idle", ())}
+        if (bypass.caller, bypass.callee) in idle_links:
             return "that the application also sends when it is idle"
         if bypass not in self._by_phase.get("test", ()):
             return "that precedes the test"
@@ -142,8 +152,10 @@ def close_entries(ledger: Ledger, idle: IdleCalls, depth: int) -> None:
             entry.skipped = UNDER_LOAD
         elif entry.is_recovery:
             entry.skipped = AFTER_FAULT
+        elif entry.order:
+            entry.skipped = OTHER_ORDER
         else:
-            entry.skipped = OTHER_ORDER if entry.order else UNSTABLE
+            entry.skipped = UNSTABLE
 
 
 def background_writes(
@@ -154,12 +166,13 @@ def background_writes(
     One that recurs, or that also preceded the first action, is taken for a heartbeat.
     """
     counts = Counter(call.signature for call in (*earlier, *paused))
-    return [
-        call
-        for call in paused
-        if call.node == CLIENT and call.needs_fault and not call.is_excluded
-        if counts[call.signature] == 1 and not call.is_in_action
-    ]
+    writes = []
+    for call in paused:
+        is_own_write = call.node == CLIENT and call.needs_fault and not call.is_excluded
+        is_heartbeat = counts[call.signature] > 1
+        if is_own_write and not is_heartbeat and not call.is_in_action:
+            writes.append(call)
+    return writes
 
 
 def _caller(bypass: Bypass) -> str:

@@ -54,8 +54,8 @@ def is_assertion(error: BaseException) -> bool:
 
 def _assertion_in(error: BaseException) -> BaseException | None:
     if isinstance(error, BaseExceptionGroup):
-        found = (_assertion_in(member) for member in error.exceptions)
-        return next((member for member in found if member is not None), None)
+        assertions = (_assertion_in(member) for member in error.exceptions)
+        return next((member for member in assertions if member is not None), None)
     # The subclasses of Failed, such as that of pytest.xfail, end a test for other reasons.
     if isinstance(error, AssertionError) or type(error).__name__ == "Failed":
         return error
@@ -90,7 +90,8 @@ class Sweep:
     """
 
     def __init__(self, attempt: Attempt, loop: BackgroundLoop) -> None:
-        self._attempt, self._loop = attempt, loop
+        self._attempt = attempt
+        self._loop = loop
         self._reported: BaseException | None = None
         """The exception of a check that is already in the history."""
         self._around_check: Callable[[], AbstractContextManager[object]] = nullcontext
@@ -129,7 +130,8 @@ class Sweep:
         _require_functions("race", *actions)
         if not 2 <= len(actions) <= len(string.ascii_uppercase):
             raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
-        attempt, outcomes = self._attempt, dict[str, Outcome]()
+        attempt = self._attempt
+        outcomes = dict[str, Outcome]()
 
         def perform(letter: str, action: Callable[[], Any]) -> None:
             try:
@@ -160,11 +162,9 @@ class Sweep:
         """
         __tracebackhide__ = True
         _require_functions("eventually", check)
-        attempt, wait, name = (
-            self._attempt,
-            Wait(time.monotonic()),
-            _name_of(check, "the check"),
-        )
+        attempt = self._attempt
+        wait = Wait(time.monotonic())
+        name = _name_of(check, "the check")
         self._record(0, "invoke", CHECK, {"name": name})
         while True:
             self._loop.run(attempt.quiet.await_quiet(wait))
@@ -192,7 +192,9 @@ class Sweep:
     def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
         __tracebackhide__ = True
         process = next(self._attempt.processes)
-        value = {"name": _name_of(action, "the action"), **({"actor": actor} if actor else {})}
+        value = {"name": _name_of(action, "the action")}
+        if actor:
+            value["actor"] = actor
         self._record(process, "invoke", ACT, value)
         outcome = _call(action)
         error = "" if outcome.error is None else _describe(outcome.error)
@@ -224,8 +226,8 @@ def _require_functions(method: str, *values: object) -> None:
 
 
 def _name_of(function: object, default: str) -> str:
-    name = getattr(function, "__name__", "<")
-    return default if name.startswith("<") else name
+    name = getattr(function, "__name__", default)
+    return default if name.startswith("<") else name  # as in <lambda>
 
 
 def _call(function: Callable[[], Any]) -> Outcome:

@@ -67,8 +67,11 @@ class Jobs:
         command: CopyCommand,
         neighbors: Neighbors,
     ) -> None:
-        self._trials, self._records, self._meter = trials, records, meter
-        self._command, self._neighbors = command, neighbors
+        self._trials = trials
+        self._records = records
+        self._meter = meter
+        self._command = command
+        self._neighbors = neighbors
         self._is_automatic = trials.settings.jobs == AUTO
         self._limit = 1
         self._cores: FreeCores | None = None
@@ -77,8 +80,11 @@ class Jobs:
         self._running: list[Job] = []
         self._copies: list[CopyProcess] = []
         self._threads: list[threading.Thread] = []
-        self._started = self._broken = self._idle = 0
-        self._is_closed = self._is_given_up = False
+        self._started = 0
+        self._broken = 0
+        self._idle = 0
+        self._is_closed = False
+        self._is_given_up = False
         self._error: BaseException | None = None
         self.lock = threading.Condition()
         self.most = 1
@@ -193,10 +199,11 @@ class Jobs:
     def _admit(self, request: NextAttempt | None) -> Job:
         if self._cores is not None:
             self._cores.admit()
-        self._running.append(job := Job(request))
+        job = Job(request)
+        self._running.append(job)
         if len(self._running) > 1 or self._neighbors.number > 1:
-            for each in self._running:
-                each.is_parallel = True
+            for running in self._running:
+                running.is_parallel = True
         return job
 
     def _finish(self, job: Job, trace: Trace | None) -> None:
@@ -211,10 +218,12 @@ class Jobs:
                 function()
             except BaseException as error:  # noqa: BLE001 - raised again in the test's thread
                 with self.lock:
-                    self._error = self._error or error
+                    if not self._error:
+                        self._error = error
                     self._running.clear()
 
-        self._threads.append(thread := threading.Thread(target=run, daemon=True))
+        thread = threading.Thread(target=run, daemon=True)
+        self._threads.append(thread)
         thread.start()
 
     def _manage(self) -> None:

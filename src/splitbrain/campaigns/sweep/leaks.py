@@ -18,7 +18,8 @@ class FirstCalls:
     """Compares the calls of the first attempt with those of all later ones."""
 
     def __init__(self, calls: Sequence[Observed], idle: IdleCalls) -> None:
-        self._calls, self._idle = calls, idle
+        self._calls = calls
+        self._idle = idle
         self._names: set[Name] = set()
         self._requests: set[tuple[Name, str, tuple[str, ...]]] = set()
         self._signatures: set[tuple[Name, str]] = set()

@@ -1,7 +1,11 @@
 """The ledger, in which every call of every attempt either gets faults or has a reason. It does no I/O.
 
 A call that the plan selects has its own entry. All others are counted by their kind and reason. An
-entry that has neither had a fault nor a reason at the end is *open*, and prevents a valid verdict.
+entry that has neither had a fault nor a reason is *open*, and a valid verdict leaves none open. At
+the end, ``gaps`` decides which open entries merely need a reason, and which make the verdict unknown.
+
+The plan relies on guesses about calls. Without the ledger, a wrong guess could leave a write
+untested, and the verdict would not show it.
 """
 
 from __future__ import annotations
@@ -132,7 +136,10 @@ class Ledger:
         self.entries.append(entry)
 
     def tally(self, calls: Iterable[tuple[Observed, str]]) -> None:
-        """Count the calls of one attempt that get no faults, each with its reason."""
+        """Count the calls of one attempt that get no faults, each with its reason.
+
+        A count is the maximum over all attempts, because a sum would grow with their number.
+        """
         counts = Counter[tuple[Name, str, str]]()
         for call, reason in calls:
             key = (*call.kind, reason)

@@ -65,7 +65,8 @@ class FreeCores:
     def __init__(self, attempt_s: float) -> None:
         self._spacing_s = min(BUSY_MAX * attempt_s, _SPACING_MAX_S)
         self._next_s = 0.0
-        self._sampled_s, self._usage = time.monotonic(), cpu_usage()
+        self._sampled_s = time.monotonic()
+        self._usage = cpu_usage()
         self._free = 0
 
     @property
@@ -82,8 +83,10 @@ class FreeCores:
         now_s = time.monotonic()
         if now_s < self._sampled_s + _WINDOW_S:
             return False
-        (busy_before_s, total_before_s), (busy_s, total_s) = self._usage, cpu_usage()
+        busy_before_s, total_before_s = self._usage
+        busy_s, total_s = cpu_usage()
         free_s = BUSY_MAX * (total_s - total_before_s) - (busy_s - busy_before_s)
         self._free = max(0, math.ceil(free_s / (now_s - self._sampled_s)))
-        self._sampled_s, self._usage = now_s, (busy_s, total_s)
+        self._sampled_s = now_s
+        self._usage = (busy_s, total_s)
         return True

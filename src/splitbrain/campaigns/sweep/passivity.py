@@ -1,4 +1,8 @@
-"""Checks that passive services make calls only while they handle a request. It does no I/O."""
+"""Checks that passive services make calls only while they handle a request. It does no I/O.
+
+Checks do not wait for the background work of a passive service. If the declaration is wrong, they
+may pass too early, so a call that refutes it makes the verdict unknown.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ class Passivity:
         """Examine a call by a program that has finished starting."""
         if call.node not in self.nodes or call.is_excluded:
             return
-        if not any(each.target == call.node for each in self._traffic.pending.values()):
+        if not any(pending.target == call.node for pending in self._traffic.pending.values()):
             self.violations.add(call.name)
             self.nodes.remove(call.node)
 

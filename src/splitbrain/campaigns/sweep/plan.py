@@ -41,7 +41,11 @@ from splitbrain.results.sweeps import DEPTHS, PlannedFault
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
     range(9)
 )
+"""The ranks, which order the attempts of one depth as the module's docstring describes."""
 _EARLY_OCCURRENCES: Final = 2
+"""Later occurrences of a call count as repetitions."""
+_PROTOCOL_ORDER: Final = {"http": 0, "grpc": 0, "redis": 2, "amqp": 2}
+_OTHER_PROTOCOLS: Final = 1
 _URGENCIES: Final = 12
 """Exceeds every result of ``_urgency``."""
 _STARTUP_RANKS: Final = {
@@ -60,15 +64,18 @@ def _urgency(fault: str, call: Observed) -> int:
 
     No transaction can undo a call to another program, and a task queue makes many writes of its own.
     """
-    position = {"http": 0, "grpc": 0, "redis": 2, "amqp": 2}.get(call.protocol, 1)
-    urgency = 2 * position
+    urgency = 2 * _PROTOCOL_ORDER.get(call.protocol, _OTHER_PROTOCOLS)
     if fault not in ("lost-reply", "late-request"):
         urgency += 1
-    return urgency if call.has_effect else urgency + _URGENCIES // 2
+    if not call.has_effect:  # it follows all calls that have one
+        urgency += _URGENCIES // 2
+    return urgency
 
 
 def _rank(fault: str, call: Observed) -> int:
-    occurrence, is_after = call.point.occurrence, FAULT_SIDES[fault] == AFTER
+    """Return the rank of a first fault at a call."""
+    occurrence = call.point.occurrence
+    is_after = FAULT_SIDES[fault] == AFTER
     if call.is_startup:
         if occurrence > 1:
             return _REPETITIONS
@@ -112,7 +119,9 @@ class Plan:
     def __init__(
         self, settings: SweepSettings, protected: Collection[str], unkillable: Collection[str]
     ) -> None:
-        self._settings, self._protected, self._unkillable = settings, protected, unkillable
+        self._settings = settings
+        self._protected = protected
+        self._unkillable = unkillable
         self.ledger = Ledger()
         self.depth = DEPTHS.index(settings.depth)
         self.has_more_orders = False
@@ -134,7 +143,8 @@ class Plan:
         """The remaining schedules of each depth."""
 
     def pop(self) -> Schedule:
-        queue = next(filter(None, self._queues))
+        """Remove and return the first schedule of the shallowest depth that has one."""
+        queue = next(queue for queue in self._queues if queue)
         schedule = min(queue, key=self.position)
         del queue[schedule]
         return schedule
@@ -145,7 +155,9 @@ class Plan:
     @property
     def remaining(self) -> list[Schedule]:
         """The schedules of all depths, in order."""
-        return [each for queue in self._queues for each in sorted(queue, key=self.position)]
+        return [
+            schedule for queue in self._queues for schedule in sorted(queue, key=self.position)
+        ]
 
     def count(self, depth: int) -> int:
         """Return how many attempts remain up to a depth."""
@@ -227,14 +239,19 @@ class Plan:
         return "" if self._steps(Entry(call)) else reasons.NO_FAULT
 
     def _reason(self, call: Observed, schedule: Schedule, *, is_parallel: bool) -> str:
-        """Return why a call gets no faults, or "" if it gets some."""
+        """Return why a call gets no faults, or "" if it gets some.
+
+        If the call is new and no reason applies, this also plans its faults.
+        """
         if reason := self.scope_reason(call):
             return reason
         entries = self.ledger.entries_at(call.point)
         for entry in entries:
             if entry.is_parallel and not is_parallel:
                 self._rule_out_load(entry)
-        if call.fault or any(call.follows_fault or not entry.is_recovery for entry in entries):
+        # The entry of a recovery does not cover the same call when no fault precedes it.
+        has_entry = any(call.follows_fault or not entry.is_recovery for entry in entries)
+        if call.fault or has_entry:
             return ""
         if call.is_idle:
             return reasons.IDLE
@@ -242,9 +259,10 @@ class Plan:
             return reasons.AFTER_FAULT
         if schedule.order and call.kind in self._recorded_kinds:
             return reasons.OTHER_ORDER
-        if call.is_startup or not (call.needs_fault or schedule.order):
-            varying = reasons.VARYING_STARTUP if call.is_startup else reasons.UNSTABLE
-            return self._skipped.get(call.point, varying)
+        if call.is_startup:
+            return self._skipped.get(call.point, reasons.VARYING_STARTUP)
+        if not call.needs_fault and not schedule.order:
+            return self._skipped.get(call.point, reasons.UNSTABLE)
         entry = Entry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
         # Load makes timers fire. All faults at their calls would add more load, and more such calls.
         entry.is_reduced = is_parallel and not schedule.order
@@ -252,6 +270,7 @@ class Plan:
         return ""
 
     def _rule_out_load(self, entry: Entry) -> None:
+        """Give a call all its faults, now that an attempt has made it while running alone."""
         entry.is_parallel = False
         if entry.is_reduced:
             entry.is_reduced = False
@@ -260,15 +279,13 @@ class Plan:
     def record_miss(self, schedule: Schedule) -> bool:
         """Record that a fault has not found its call. Return whether that was to be expected.
 
-        An optional call that has never been struck gets no more faults.
+        An optional call that has never been struck gets no more faults. The exception is a call of
+        a recovery that the verdict does not depend on, whose other faults stay in the plan.
         """
         entries = self.ledger.targets_of(schedule)
         for entry in entries:
-            if (
-                entry.is_optional
-                and entry.is_open
-                and (entry.is_required or not entry.is_recovery)
-            ):
+            keeps_faults = entry.is_recovery and not entry.is_required
+            if entry.is_optional and entry.is_open and not keeps_faults:
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
 
@@ -283,26 +300,29 @@ class Plan:
         """Plan the attempts that the application's reaction to a schedule suggests."""
         if not schedule.steps:
             return
-        known = len(self.ledger.entries)
+        known_entries = len(self.ledger.entries)
         struck = (position for position, call in enumerate(calls) if call.fault)
-        last = max(struck, default=len(calls))  # a late request may outlast the startup
-        written, signatures = frozenset[str](), set[tuple[Name, str]]()
+        # A late request may outlast the startup, and is then not among these calls.
+        last_struck = max(struck, default=len(calls))
+        written = frozenset[str]()
+        signatures = set[tuple[Name, str]]()
         for position, call in enumerate(calls):
-            if position > last and not call.is_idle:
-                is_retry = call.name == calls[last].name and call.before not in self._recorded
+            if position > last_struck and not call.is_idle:
+                struck_call = calls[last_struck]
+                is_retry = call.name == struck_call.name and call.before not in self._recorded
                 if is_retry and not (call.is_poll or call.is_startup):
-                    self._prefer_stalls(calls[last])
+                    self._prefer_stalls(struck_call)
                 if len(schedule.steps) < self._settings.max_faults:
                     is_new = call.signature not in signatures and self._is_new_request(call)
                     self._add_further_faults(schedule, call, written, is_new_request=is_new)
             signatures.add(call.signature)
             if call.has_effect and call.name.caller != CLIENT:
                 written |= {call.name.callee}
-        for entry in self.ledger.entries[known:]:
+        for entry in self.ledger.entries[known_entries:]:
             entry.is_parallel = is_parallel
 
     def _is_new_request(self, call: Observed) -> bool:
-        """Whether a call may write something new, although it has the shape of a recorded one."""
+        """Whether a call may write something new, although it has the name of a recorded one."""
         usual = self._signatures.get(call.name)
         if usual is None or call.is_startup or call.protocol in UNPARSED:
             return False
@@ -311,8 +331,9 @@ class Plan:
     def _prefer_stalls(self, call: Observed) -> None:
         """A retry can overtake a late request, and a partition can exhaust the retries."""
         faults = ["late-request"] if call.writes else []
-        if call.name[:2] not in self._partitioned:
-            self._partitioned.add(call.name[:2])
+        link = call.name.caller, call.name.callee
+        if link not in self._partitioned:
+            self._partitioned.add(link)
             faults.append("partition")
         if call.before is None:
             return
@@ -339,7 +360,9 @@ class Plan:
         is_recovery_code = is_new_request or (not is_usual and call.point.occurrence == 1)
         if not (is_new_request or self._deserves_further_fault(call, is_usual=is_usual)):
             return
-        if self.scope_reason(call) or (call.is_startup and (is_routine or not call.after)):
+        if self.scope_reason(call):
+            return
+        if call.is_startup and (is_routine or call.after is None):
             return
         is_new = is_recovery_code and (is_new_request or call.name not in self._recorded_names)
         entry = Entry(call, is_optional=True, is_recovery=True, is_new=is_new)
@@ -369,21 +392,33 @@ class Plan:
         return is_new and call.point.occurrence == 1
 
     def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
-        """Plan the orders that differ from an attempt's in one choice after its own ``order``."""
-        taken, preemptions = "", 0
+        """Plan the orders that differ from an attempt's in one choice after its own ``order``.
+
+        The alternatives to its earlier choices were planned together with ``order`` itself.
+        """
+        taken = ""
+        preemptions = 0
         for number, choice in enumerate(choices):
-            others = choice.enabled.replace(choice.chosen, "") if number >= len(order) else ""
-            for letter in others:
-                cost = preemptions + (choice.previous not in ("", letter))
-                if cost > self._settings.preemptions:
-                    self.has_more_orders = True
-                else:
-                    rank = _WRITES if cost <= 1 else min(_RETRIED + cost - 2, _IDLE)
-                    depth = depths.WRITES if cost <= 1 else depths.CALLS
-                    position = Position(depth, rank, tie=cost - _IDLE)
-                    self._push(Schedule(order=taken + letter), position)
+            if number >= len(order):
+                alternatives = choice.enabled.replace(choice.chosen, "")
+                for letter in alternatives:
+                    total = preemptions + 1 if _preempts(choice, letter) else preemptions
+                    self._add_order(taken + letter, total)
             taken += choice.chosen
-            preemptions += choice.previous not in ("", choice.chosen)
+            if _preempts(choice, choice.chosen):
+                preemptions += 1
+
+    def _add_order(self, order: str, preemptions: int) -> None:
+        if preemptions > self._settings.preemptions:
+            self.has_more_orders = True
+            return
+        tie = preemptions - _IDLE  # a negative tie precedes all faults of the same rank
+        if preemptions <= 1:
+            position = Position(depths.WRITES, _WRITES, tie)
+        else:  # each preemption beyond the second costs one rank
+            rank = min(_RETRIED + preemptions - 2, _IDLE)
+            position = Position(depths.CALLS, rank, tie)
+        self._push(Schedule(order=order), position)
 
     def _push(self, schedule: Schedule, position: Position) -> None:
         """Calls with different replies share the point before them, and the shallower one decides."""
@@ -407,7 +442,8 @@ class Plan:
         self._add_faults(entry)
 
     def _add_faults(self, entry: Entry) -> None:
-        call, steps = entry.call, self._steps(entry)
+        call = entry.call
+        steps = self._steps(entry)
         step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
         entry.depth = min(step_depths, default=depths.FULL)
         for step, depth in zip(steps, step_depths, strict=True):
@@ -450,6 +486,11 @@ class Plan:
             )
             if is_for_startup or not call.is_startup:
                 yield fault
+
+
+def _preempts(choice: Choice, letter: str) -> bool:
+    """Whether choosing a request interrupts another one that could have continued."""
+    return choice.previous not in ("", letter)
 
 
 def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:

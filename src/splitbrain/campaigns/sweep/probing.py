@@ -34,7 +34,8 @@ class Probe(NamedTuple):
 
 async def probe(container: Container, image: str, expected: Kind, limit_s: float) -> Probe:
     """Wait until a running container has shown what it is. One that exits is not a server."""
-    active_s, ports = time.monotonic(), set[int]()
+    active_s = time.monotonic()
+    ports = set[int]()
     while container.state().status == "running":
         previous, ports = ports, sockets.listening_ports(container.pid)
         process = _running(container.pid, _children())
@@ -55,10 +56,11 @@ async def probe(container: Container, image: str, expected: Kind, limit_s: float
 
 
 def with_descendants(pids: Iterable[int]) -> set[int]:
-    found, children = list(pids), _children()
-    for pid in found:
-        found += children.pop(pid, ())
-    return set(found)
+    family = list(pids)
+    children = _children()
+    for pid in family:  # the loop also visits those that it appends
+        family += children.pop(pid, ())
+    return set(family)
 
 
 def _children() -> dict[int, list[int]]:

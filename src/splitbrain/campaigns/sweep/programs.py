@@ -56,7 +56,9 @@ class Programs:
         traffic: Traffic,
         on_exit: Callable[[str], None],
     ) -> None:
-        self._application, self._usual, self._traffic = application, usual, traffic
+        self._application = application
+        self._usual = usual
+        self._traffic = traffic
         self._on_exit = on_exit
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._launches: dict[str, asyncio.Task[None]] = {}
@@ -103,23 +105,35 @@ class Programs:
         self._exits = 0
 
     async def _await_ready(self, node: str) -> bool:
-        """Return False if the program exits first, or does not become ready in time."""
-        application, began_s = self._application, time.monotonic()
+        """Return False if the program exits first, or does not become ready in time.
+
+        A program is ready when it listens at its port, if it has one, has made its usual calls or
+        no new one for a while, and has stopped computing. A passive one only needs to listen. At
+        the deadline, only a program whose port is still closed has failed.
+        """
+        application = self._application
+        began_s = time.monotonic()
         is_passive = self._traffic.service_of[node] in application.passive
-        expected, seen = self._usual.startup.get(node), self._traffic.first_requests[node]
-        listens, silent_s = await self._is_listening(node), began_s
+        expected = self._usual.startup.get(node)
+        first_requests = self._traffic.first_requests[node]
+        listens = await self._is_listening(node)
+        silent_s = began_s
         while application.node(node).state().status != "exited":
             now_s = time.monotonic()
-            if not listens and (listens := await self._is_listening(node)) is not None:
-                silent_s = now_s  # a container may reveal its port only by listening
-            silent_s = max(silent_s, *seen.values(), 0)
+            if not listens:
+                listens = await self._is_listening(node)
+                if listens is not None:
+                    silent_s = now_s  # a container may reveal its port only by listening
+            silent_s = max(silent_s, *first_requests.values(), 0)
             deadline_s = self._deadline_s(node, began_s, awaits_port=listens is False)
-            has_signs = bool(listens or seen)
-            if has_signs and expected is not None and expected <= seen.keys():
-                wait_s, limit_s = 0.0, silent_s + _BUSY_S
+            has_signs = bool(listens or first_requests)
+            if has_signs and expected is not None and expected <= first_requests.keys():
+                wait_s = 0.0
+                limit_s = silent_s + _BUSY_S
             else:
                 may_be_silent = has_signs or (expected is not None and not expected)
-                wait_s, limit_s = GAP_S if may_be_silent else _FIRST_CALL_S, deadline_s
+                wait_s = GAP_S if may_be_silent else _FIRST_CALL_S
+                limit_s = deadline_s
             is_due = listens is not False and now_s >= silent_s + wait_s
             if listens and is_passive:
                 is_ready = True
@@ -141,7 +155,8 @@ class Programs:
 
         After a fault, calls do not show progress, because the program may wait for its own lock.
         """
-        traffic, ready_s = self._traffic, self._application.ready_s(node)
+        traffic = self._traffic
+        ready_s = self._application.ready_s(node)
         if traffic.has_fault:
             return began_s + ready_s + 2 * self._usual.took_s.get(node, 0)
         progress_s = traffic.migrated_s[node]
@@ -186,14 +201,16 @@ class Programs:
                 await self._fail(name, "it exited before the test began")
                 await asyncio.sleep(_RESTART_DELAY_S)
             self._traffic.first_requests[name].clear()
-            launch, first_launch = first_launch or node.restart, None
+            launch = first_launch or node.restart
+            first_launch = None
             self._launches[name] = asyncio.create_task(self._launch(launch))
             await asyncio.shield(self._launches[name])
             launched_s = time.monotonic()
             if await self._await_ready(name):
                 break
             if node.state().status != "exited":
-                self._exits, waited_s = _EXCUSED_EXITS + 1, time.monotonic() - launched_s
+                self._exits = _EXCUSED_EXITS + 1
+                waited_s = time.monotonic() - launched_s
                 await self._fail(
                     name,
                     f"it did not listen at its port, or pass its health check, in {waited_s:.0f} s",
@@ -207,7 +224,8 @@ class Programs:
         try:
             await launch()
         except NodeFailed as error:
-            self.failure = self.failure or error
+            if self.failure is None:
+                self.failure = error
 
     async def _fail(self, name: str, reason: str) -> None:
         self._failed_s[name] = time.monotonic()

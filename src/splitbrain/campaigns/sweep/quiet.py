@@ -4,6 +4,9 @@ The application is *quiet* when no fault is active or due, no program is startin
 no call other than an idle one is waiting for its reply, and none has occurred for ``_quiet_s``.
 A check passes only if the application was quiet both before and after its try, or is *late*: it
 has only repeated itself for so long that it will probably never be quiet.
+
+An earlier check could pass just before a retry breaks the state. Whether a program is computing is
+sampled only before the try. ``Attempt`` lists the invariants that this decision relies on.
 """
 
 from __future__ import annotations
@@ -63,10 +66,16 @@ class Quiet:
         recorded: Mapping[Point, Observed],
         is_patient: bool,
     ) -> None:
-        self._application, self._settings = application, settings
-        self._traffic, self._programs, self._faults = traffic, programs, faults
-        self._habits, self._recorded, self._is_patient = traffic.habits, recorded, is_patient
-        self.is_checked, self.is_settled = False, True
+        self._application = application
+        self._settings = settings
+        self._traffic = traffic
+        self._programs = programs
+        self._faults = faults
+        self._habits = traffic.habits
+        self._recorded = recorded
+        self._is_patient = is_patient
+        self.is_checked = False
+        self.is_settled = True
         self._passivity = passivity
 
     @property
@@ -81,10 +90,12 @@ class Quiet:
         settings = self._settings
         if not self._active_programs:
             return 0.0
-        may_retry = self._faults.struck and self._traffic.has_unfinished_work()
-        return max(settings.quiet_s, settings.recovery_s if may_retry else 0)
+        if self._faults.struck and self._traffic.has_unfinished_work():  # a timer may retry it
+            return max(settings.quiet_s, settings.recovery_s)
+        return settings.quiet_s
 
     def is_disturbed(self) -> bool:
+        """Whether a fault is active or a program is recovering. This restarts exited programs."""
         self._programs.supervise()
         return self._faults.is_active or self._programs.is_recovering
 
@@ -110,7 +121,8 @@ class Quiet:
 
     def _quiet_in(self, wait: Wait) -> float:
         """Return how long it takes at least until the application counts as quiet."""
-        traffic, now_s = self._traffic, time.monotonic()
+        traffic = self._traffic
+        now_s = time.monotonic()
         if self._is_waiting():
             return POLL_S
         is_fault_due = self._due_s() is not None
@@ -120,14 +132,20 @@ class Quiet:
         return last_s + self._quiet_s - now_s
 
     def _is_late(self, wait: Wait) -> bool:
-        """Whether the application has only repeated itself for too long to wait for quiet."""
-        calm_s, recovery_s = self._calm_since(wait), self._settings.recovery_s
+        """Whether the application has only repeated itself for too long to wait for quiet.
+
+        A missing reply or a start gets a fixed time. Otherwise, each new kind of call shows progress
+        and postpones the deadline, up to a limit. The deadline also allows for twice the longest
+        work that a study has measured.
+        """
+        calm_s = self._calm_since(wait)
+        recovery_s = self._settings.recovery_s
         if self._is_waiting():
             return time.monotonic() > calm_s + PATIENCE * recovery_s
-        limit_s = (
-            calm_s + ((ENDLESS if self._traffic.is_learning else PATIENCE) - 1) * recovery_s
-        )
-        latest_s = max(min(self._traffic.novel_s, limit_s), calm_s + 2 * self._habits.work_s)
+        periods = ENDLESS if self._traffic.is_learning else PATIENCE
+        limit_s = calm_s + (periods - 1) * recovery_s  # _repetition_s adds the last period
+        progress_s = min(self._traffic.novel_s, limit_s)
+        latest_s = max(progress_s, calm_s + 2 * self._habits.work_s)
         return time.monotonic() > latest_s + self._repetition_s
 
     @property
@@ -158,7 +176,8 @@ class Quiet:
         if not has_passed:
             deadline_s = self._settings.recovery_s * (PATIENCE if self._is_patient else 1)
             return wait.tried_s > self._calm_since(wait) + deadline_s
-        if self._traffic.active_s > wait.tried_s or self._quiet_in(wait) > 0:
+        was_active_during_try = self._traffic.active_s > wait.tried_s
+        if was_active_during_try or self._quiet_in(wait) > 0:
             if not self._is_late(wait):
                 return False
             if self._traffic.is_learning:

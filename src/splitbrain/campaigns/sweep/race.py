@@ -50,6 +50,12 @@ class _Actor:
     is_blocked: bool = False
     is_done: bool = False
 
+    def may_have_caused(self, call: Observed) -> bool:
+        """Whether it is running, and the caller is the test or a node that it is waiting for."""
+        if not self.has_started or self.is_done:
+            return False
+        return call.node == CLIENT or any(pending.target == call.node for pending in self.calls)
+
 
 class Race:
     """One call of ``Sweep.race``.
@@ -69,9 +75,13 @@ class Race:
         order: str,
         choices: list[Choice],
     ) -> None:
-        self._application, self._traffic = application, traffic
-        self._order, self._choices = order, choices
-        self._actors = {k: _Actor(k, deque([(None, start)])) for k, start in starters.items()}
+        self._application = application
+        self._traffic = traffic
+        self._order = order
+        self._choices = choices
+        self._actors = {
+            letter: _Actor(letter, deque([(None, start)])) for letter, start in starters.items()
+        }
         self._current: _Actor | None = None
         self._repeats = Counter[Name]()
         self._spin_began_s = 0.0
@@ -82,12 +92,14 @@ class Race:
         actor = self._actors[letter]
         actor.is_done = True
         # A request that waited for this one's mutex may have made its call in the meantime.
-        if heir := next(filter(self._waits_in_program, self._actors.values()), None):
+        heir = next(filter(self._waits_in_program, self._actors.values()), None)
+        if heir is not None:
             heir.steps += actor.steps
             heir.is_blocked = not heir.steps
             actor.steps.clear()
         while actor.steps:
-            actor.steps.popleft()[1]()
+            _, step = actor.steps.popleft()
+            step()
         self._changed.set()
 
     def hold(self, side: str, call: Observed, proceed: Callable[[], None]) -> None:
@@ -112,7 +124,8 @@ class Race:
                 actor.calls.add(call)
             proceed()
 
-        call.actor, actor.is_blocked = actor.letter, False
+        call.actor = actor.letter
+        actor.is_blocked = False
         if actor.has_called:
             actor.steps.append((call.name, forward))
         else:  # the same step as its start
@@ -120,21 +133,23 @@ class Race:
             forward()
 
     def _owner(self, call: Observed) -> _Actor | None:
-        """Return the request that has caused a call, or None for a background call."""
-        candidates = [
-            actor
-            for actor in self._actors.values()
-            if actor.has_started and not actor.is_done
-            if call.node == CLIENT or any(each.target == call.node for each in actor.calls)
-        ]
+        """Return the request that has caused a call, or None for a background call.
+
+        That is the current request, unless it is held or already has a call from the same node.
+        One that was waiting inside a program has then probably woken up.
+        """
+        candidates = [actor for actor in self._actors.values() if actor.may_have_caused(call)]
         if call.is_idle or not candidates:
             return None
-        if (current := self._current) in candidates and not (
-            current.steps or any(each.node == call.node for each in current.calls)
-        ):
-            return current
-        waiting = [actor for actor in candidates if self._waits_in_program(actor)]
-        return next(iter(waiting), current if current in candidates else candidates[0])
+        current = self._current
+        if current in candidates:
+            has_other_call = any(pending.node == call.node for pending in current.calls)
+            if not current.steps and not has_other_call:
+                return current
+        for actor in candidates:
+            if self._waits_in_program(actor):
+                return actor
+        return current if current in candidates else candidates[0]
 
     def _is_at_server(self, call: Observed) -> bool:
         return call.target not in self._application.programs
@@ -147,13 +162,16 @@ class Race:
         """Schedule the requests until all have returned."""
         actors = self._actors.values()
         while not all(actor.is_done for actor in actors):
-            if not (enabled := [actor for actor in actors if actor.steps]):
+            enabled = [actor for actor in actors if actor.steps]
+            if not enabled:
                 await self._await_change(_HIDDEN_WAIT_S)  # for example, a deadlock detector
                 continue
             actor = self._choose(enabled)
             if actor is not self._current:
                 self._repeats.clear()
-            self._current, actor.has_started, actor.is_blocked = actor, True, False
+            self._current = actor
+            actor.has_started = True
+            actor.is_blocked = False
             name, step = actor.steps.popleft()
             if name is not None:
                 self._repeats[name] += 1
@@ -166,22 +184,30 @@ class Race:
                     await self._await_step(other, _LOCK_WAIT_S)
 
     def _choose(self, enabled: Sequence[_Actor]) -> _Actor:
+        """Return the request that continues, and record the choice if an order can change it."""
         current = self._current if self._current in enabled else None
-        if current and (name := current.steps[0][0]) and self._repeats[name] >= _REPEATS:
+        if current and self._is_repeating(current):
             others = [actor for actor in enabled if actor is not current and actor.has_started]
             is_spinning = others and time.monotonic() > self._spin_began_s + _SPIN_S
             return others[0] if is_spinning else current
         if len(enabled) == 1:
             return enabled[0]
         letters = "".join(actor.letter for actor in enabled)
-        wanted = self._order[len(self._choices) :][:1]
-        chosen = self._actors[wanted] if wanted and wanted in letters else current or enabled[0]
+        chosen = current or enabled[0]
+        position = len(self._choices)
+        if position < len(self._order) and self._order[position] in letters:
+            chosen = self._actors[self._order[position]]
         self._choices.append(Choice(chosen.letter, letters, current.letter if current else ""))
         return chosen
 
+    def _is_repeating(self, actor: _Actor) -> bool:
+        next_call, _ = actor.steps[0]
+        return next_call is not None and self._repeats[next_call] >= _REPEATS
+
     async def _await_step(self, actor: _Actor, hidden_wait_s: float) -> None:
         """Wait until a request has reached its next call, has returned, or is blocked."""
-        began_s = progress_s = time.monotonic()
+        began_s = time.monotonic()
+        progress_s = began_s
         calls = set(actor.calls)
         while not actor.is_done:
             servers = {call.target for call in actor.calls if self._is_at_server(call)}
@@ -189,7 +215,8 @@ class Race:
                 return
             now_s = time.monotonic()
             if actor.calls != calls:
-                calls, progress_s = set(actor.calls), now_s
+                calls = set(actor.calls)
+                progress_s = now_s
             wait_s = progress_s + (_LOCK_WAIT_S if servers else hidden_wait_s) - now_s
             if wait_s > 0:
                 await self._await_change(wait_s)

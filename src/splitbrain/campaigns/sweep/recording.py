@@ -40,18 +40,23 @@ class _Checkpoint:
     """What the sweep had learned before it tried the snapshot, including its first attempt."""
 
     def __init__(self, trials: Trials, first: Attempt | None) -> None:
-        self._trials, self.first = trials, first
+        self._trials = trials
+        self.first = first
         self._habits = copy.deepcopy(trials.habits)
         self._findings = copy.deepcopy(trials.findings)
-        self._may_preload, self._longest_s = trials.may_preload, trials.longest_s
+        self._may_preload = trials.may_preload
+        self._longest_s = trials.longest_s
 
     def restore(self) -> None:
         trials, habits = self._trials, self._trials.habits
-        habits.idle, habits.work_s = self._habits.idle, self._habits.work_s
-        habits.late_polls, habits.unprompted = self._habits.late_polls, self._habits.unprompted
+        habits.idle = self._habits.idle
+        habits.work_s = self._habits.work_s
+        habits.late_polls = self._habits.late_polls
+        habits.unprompted = self._habits.unprompted
         habits.failed_preparations = self._habits.failed_preparations
         vars(trials.findings).update(vars(self._findings))
-        trials.may_preload, trials.longest_s = self._may_preload, self._longest_s
+        trials.may_preload = self._may_preload
+        trials.longest_s = self._longest_s
         trials.first_calls = None
 
 
@@ -60,8 +65,10 @@ class Recorder:
 
     def __init__(self, trials: Trials) -> None:
         self._trials = trials
-        self._application, self._settings = trials.application, trials.settings
-        self._habits, self._findings = trials.habits, trials.findings
+        self._application = trials.application
+        self._settings = trials.settings
+        self._habits = trials.habits
+        self._findings = trials.findings
         self._checkpoint = _Checkpoint(trials, None)
         self._may_try_snapshot = trials.settings.snapshot and trials.only is None
         self._has_used_snapshot = False
@@ -73,7 +80,8 @@ class Recorder:
         except _BadSnapshotError as error:
             self._checkpoint.restore()
             self._habits.snapshot.give_up(str(error))
-            self._may_try_snapshot = self._has_used_snapshot = False
+            self._may_try_snapshot = False
+            self._has_used_snapshot = False
             is_planned = yield from self._watch(self._record_all(self._checkpoint.first))
         if objection := self._habits.snapshot.objection:
             self._findings.remarks.append(objection_remark(objection))
@@ -101,7 +109,8 @@ class Recorder:
             raise _BadSnapshotError(snapshot.objection)
         if attempt.saved_start is not None and trials.first_calls is not None:
             trials.first_calls.compare(attempt.saved_start.calls)
-        self._has_used_snapshot |= attempt.is_from_snapshot
+        if attempt.is_from_snapshot:
+            self._has_used_snapshot = True
         delays_checks = request.study is not None and bool(request.study.pauses_s)
         is_preloaded = trials.may_preload and trials.first_calls is not None
         gets_second_chance = delays_checks or is_preloaded
@@ -109,7 +118,8 @@ class Recorder:
             raise _BadSnapshotError(FAILED)
 
     def _record_all(self, first: Attempt | None) -> Attempts[bool]:
-        first = first or (yield from self._record_first())
+        if first is None:
+            first = yield from self._record_first()
         if first is None:
             return False
         self._trials.first_calls = FirstCalls(_tested_calls(first), self._habits.idle)
@@ -118,17 +128,11 @@ class Recorder:
         if self._needs_control(first) and not (yield from self._make_control(first)):
             return False
         if self._trailing_writes(first):
-            if first.is_from_snapshot:
-                raise _BadSnapshotError(FAILED)
-            text = "the application was still writing after the test had ended"
-            self._findings.obstacle = (
-                "unchecked",
-                f"{text}; check its result with sweep.eventually",
-            )
+            self._reject_trailing_writes(first)
             return False
         recordings = list[Attempt]()
         is_single = self._trials.only is not None
-        while not is_single and len(recordings) < (3 if _differ(recordings[:2]) else 2):
+        while not is_single and _needs_another(recordings):
             recording = yield from self._record()
             if recording is None:
                 return False
@@ -141,6 +145,12 @@ class Recorder:
             return False
         self._make_plan(first, recordings, first_starts)
         return True
+
+    def _reject_trailing_writes(self, first: Attempt) -> None:
+        if first.is_from_snapshot:
+            raise _BadSnapshotError(FAILED)
+        text = "the application was still writing after the test had ended"
+        self._findings.obstacle = "unchecked", f"{text}; check its result with sweep.eventually"
 
     def _record_first(self) -> Attempts[Attempt | None]:
         """Make the first attempt, and return it if the test can be swept."""
@@ -182,7 +192,7 @@ class Recorder:
         if first.is_from_snapshot:
             text += "; it has never run after a first start"
         else:
-            later = [each.traffic.calls for each in recordings]
+            later = [attempt.traffic.calls for attempt in recordings]
             count = 1 if difference([first.traffic.calls], later) else 0
             if self._settings.depth == "full" and self._settings.startup:
                 count = _STARTUP_RECORDINGS
@@ -192,7 +202,7 @@ class Recorder:
                 if tried is None:
                     return None
                 first_starts.append(tried.attempt)
-            earlier = [each.traffic.calls for each in (first, *first_starts)]
+            earlier = [attempt.traffic.calls for attempt in (first, *first_starts)]
             if objection := difference(earlier, later):
                 raise _BadSnapshotError(objection)
         text += "; snapshot=False injects all faults after a first start"
@@ -201,7 +211,8 @@ class Recorder:
 
     def look_for_timers(self) -> Attempts[None]:
         """Make a last control attempt, which shows whether a timer causes a call without the test."""
-        if control := (yield from self._record(self._control())):
+        control = yield from self._record(self._control())
+        if control is not None:
             self._trials.plan.account(NO_FAULTS, _tested_calls(control))
 
     def _record(self, study: Study | None = None) -> Attempts[Attempt | None]:
@@ -233,24 +244,28 @@ class Recorder:
         )
 
     def _trailing_writes(self, first: Attempt) -> list[Observed]:
-        return [
-            call
-            for call in first.trailing_calls
-            if call.needs_fault and (call.outcome or not call.has_reply)
-            if not self._habits.idle.includes(call)
-            if call.has_effect or call.name.caller not in self._application.protected
-        ]
+        """Return the writes after the end of the test, whose result it cannot have checked."""
+        writes = []
+        for call in first.trailing_calls:
+            has_ended = bool(call.outcome) or not call.has_reply
+            if not (call.needs_fault and has_ended) or self._habits.idle.includes(call):
+                continue
+            if call.has_effect or call.name.caller not in self._application.protected:
+                writes.append(call)
+        return writes
 
     def _observed_writes(self, attempt: Attempt) -> list[Observed]:
         """Return the possible writes after an action that have been attributed to a check."""
         acted_ns = _acted_ns(attempt)
-        return [
-            call
-            for call in attempt.traffic.all_calls
-            if call.is_observer and call.needs_fault and call.sent_ns > acted_ns
-            if not (call.is_excluded or call.name.caller in self._application.protected)
-            if call.writes or call.node != CLIENT
-        ]
+        writes = []
+        for call in attempt.traffic.all_calls:
+            if call.is_excluded or call.name.caller in self._application.protected:
+                continue
+            is_during_check = call.is_observer and call.sent_ns > acted_ns
+            is_own_read = call.node == CLIENT and not call.writes
+            if is_during_check and call.needs_fault and not is_own_read:
+                writes.append(call)
+        return writes
 
     def _control(self, pauses_s: Sequence[float] = ()) -> Study:
         """If polls began with the test, the first attempt has mostly waited for their end."""
@@ -271,7 +286,8 @@ class Recorder:
                 "checks cause the calls that accompany them; the test fails if they are delayed"
             )
             self._findings.remarks.append(("assumed", text))
-        return (yield from self._record(self._control())) is not None
+        control = yield from self._record(self._control())
+        return control is not None
 
     def _learn_unprompted(
         self, first: Attempt, control: Attempt, observed: Sequence[Observed]
@@ -279,9 +295,8 @@ class Recorder:
         """Find the calls that have accompanied a check, but also occur if the check is delayed."""
         usual = Counter(call.signature for call in first.traffic.calls)
         delayed = Counter(call.signature for call in control.traffic.calls)
-        self._habits.unprompted = {call.signature for call in observed} & (
-            delayed - usual
-        ).keys()
+        additional = delayed - usual
+        self._habits.unprompted = {call.signature for call in observed} & additional.keys()
         before_action = [
             call for call in control.traffic.all_calls if call.sent_ns < _acted_ns(control)
         ]
@@ -302,12 +317,12 @@ class Recorder:
         self._habits.writes = [call for call in last.traffic.calls if _is_expected_write(call)]
         findings.is_inspected = bool(last.traffic.stage or last.traffic.is_inspected)
         findings.has_race = last.has_raced
-        plan.add_recordings([each.traffic.calls for each in recordings or [first]])
+        plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
         start = first.saved_start if first.is_from_snapshot else first.own_start
         assert start is not None
         self._mark_idle(start.calls)
         plan.add_startups(
-            [start.startup_calls, *(each.traffic.startup_calls for each in first_starts)]
+            [start.startup_calls, *(attempt.traffic.startup_calls for attempt in first_starts)]
         )
         plan.add_orders("", last.choices)
         for recording in dict.fromkeys((*recordings, *first_starts)):
@@ -338,9 +353,14 @@ def _is_expected_write(call: Observed) -> bool:
     return call.has_effect or (is_done and call.protocol in ("http", "grpc"))
 
 
+def _needs_another(recordings: Sequence[Attempt]) -> bool:
+    """Two recordings suffice if they agree. Otherwise, a third shows which calls are usual."""
+    return len(recordings) < 2 or (len(recordings) == 2 and _differ(recordings))
+
+
 def _differ(recordings: Sequence[Attempt]) -> bool:
     points = {
-        frozenset(call.point for call in each.traffic.calls if not call.is_idle)
-        for each in recordings
+        frozenset(call.point for call in attempt.traffic.calls if not call.is_idle)
+        for attempt in recordings
     }
     return len(points) > 1

@@ -53,14 +53,17 @@ class Records:
             self.save()
 
     def save(self, **changes: Any) -> None:
-        plan, self._saved_s = self._plan, time.monotonic()
+        plan = self._plan
+        self._saved_s = time.monotonic()
         planned = AttemptRecord(purpose="sweep")
         self.sweep = replace(
             self.sweep,
             depth=DEPTHS[plan.depth],
             calls=tuple(entry.row for entry in plan.ledger.entries),
             attempts=tuple(self.attempts),
-            remaining=tuple(self._with_schedule(planned, each) for each in plan.remaining),
+            remaining=tuple(
+                self._with_schedule(planned, schedule) for schedule in plan.remaining
+            ),
             seconds=round(self.elapsed_s, 1),
             **changes,
         )

@@ -116,7 +116,7 @@ def _with_attempt(words: Sequence[str], steps: Sequence[str]) -> list[str]:
         result = [word for word in words if not word.startswith(f"{PYTEST_ATTEMPT}=")]
         return [*result, *(f"{PYTEST_ATTEMPT}={step}" for step in steps)]
     result = list(words)
-    while result[-2:-1] == ["--attempt"]:
+    while len(result) >= 2 and result[-2] == "--attempt":
         del result[-2:]
     for step in steps:
         result += ["--attempt", step]

@@ -84,17 +84,21 @@ class Roles:
         self._order()
 
     def _order(self) -> None:
+        """Compute ``after``. This is repeated whenever a suspected server becomes a program."""
         services, backends = self._services, self._backends
         self.after = {
             name: services.keys() & service.depends_on for name, service in services.items()
         }
         others = {*self.jobs, *self.servers}
         self.programs = [name for name in services if name not in others]
-        late, providers = set(self.programs) - backends, {*self.servers, *backends}
+        late = set(self.programs) - backends
+        providers = {*self.servers, *backends}
         early = {name for name in services if self.closure([name]).isdisjoint(late)}
         first = {name for name in providers if self.closure([name]) <= providers}
         for name in backends:
-            self.after[name] |= {each for each in first if not self.closure([each]) & backends}
+            self.after[name] |= {
+                provider for provider in first if not self.closure([provider]) & backends
+            }
         for name in self.jobs:
             self.after[name] |= first
         for name in late:
@@ -103,10 +107,10 @@ class Roles:
 
     def closure(self, names: Collection[str]) -> set[str]:
         """Return these services, and all that must start before them."""
-        found = list(names)
-        for name in found:
-            found += self.after[name].difference(found)
-        return set(found)
+        needed = list(names)
+        for name in needed:  # the loop also visits those that it appends
+            needed += self.after[name].difference(needed)
+        return set(needed)
 
     def remarks(self, ports: Mapping[str, int]) -> Iterator[tuple[str, str]]:
         """Return the lines for the verdict, given the port at which each service listens."""

@@ -32,9 +32,13 @@ class Search:
     """Chooses each attempt, given the results of the earlier ones."""
 
     def __init__(self, trials: Trials) -> None:
-        self._trials, self._recorder = trials, Recorder(trials)
-        self._plan, self._habits, self._findings = trials.plan, trials.habits, trials.findings
-        self._is_planned = self._is_concluded = False
+        self._trials = trials
+        self._recorder = Recorder(trials)
+        self._plan = trials.plan
+        self._habits = trials.habits
+        self._findings = trials.findings
+        self._is_planned = False
+        self._is_concluded = False
 
     def record(self) -> Attempts[bool]:
         """Make the plan, and return whether the sweep can begin."""
@@ -134,8 +138,9 @@ class Search:
         calls = [*self._unswept_writes(self._plan.depth), *self._leaked_writes()]
         calls += [call for miss in self._trials.misses for call in self._missed_calls(miss)]
         callees = {bypass.callee for bypass in self._trials.bypasses.unexplained()}
-        has_candidate = any(call.node != CLIENT and not call.is_startup for call in calls)
-        has_candidate |= bool(callees.difference(application.services))
+        has_program_call = any(call.node != CLIENT and not call.is_startup for call in calls)
+        has_outside_callee = bool(callees.difference(application.services))
+        has_candidate = has_program_call or has_outside_callee
         return has_candidate and bool(application.programs) and not self._findings.doubts
 
     def _conclude(self, *, is_complete: bool) -> None:

@@ -2,6 +2,10 @@
 
 A call that may write gets faults, unless it is byte for byte an idle call that has already got them.
 Resembling other calls can only reduce the number of its faults.
+
+The reason is that resemblance is a guess: the last write of a loop, or the poll that removes a job,
+looks like the others. Calls that only read can be skipped if they repeat or vary, which keeps loops
+and polls from multiplying the attempts.
 """
 
 from __future__ import annotations
@@ -22,20 +26,19 @@ _FLUSHES_MAX: Final = 2
 
 def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entry]:
     """Return an entry for each point of the test. The recording that asks for more faults wins."""
-    seen = Counter(point for calls in recordings for point in {call.point for call in calls})
+    counts = Counter(point for calls in recordings for point in {call.point for call in calls})
     entries: dict[Point, Entry] = {}
     for calls in recordings:
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
-            is_last = seen[point] == len(recordings) and following not in seen
+            is_last = counts[point] == len(recordings) and following not in counts
             is_early = point.occurrence <= occurrences
-            entry = Entry(call, is_optional=call.is_idle or seen[point] < len(recordings))
-            if (
-                call.protocol in UNPARSED and not call.before
-            ):  # a push may be a slow reply's end
+            entry = Entry(call, is_optional=call.is_idle or counts[point] < len(recordings))
+            is_unparsed_push = call.protocol in UNPARSED and not call.before
+            if is_unparsed_push:  # it may be only the end of a slow reply
                 entry.is_optional = True
-            is_stable = seen[point] >= min(2, len(recordings))
+            is_stable = counts[point] >= min(2, len(recordings))
             if call.is_idle:
                 _limit_idle(entry, is_copy=is_copy, is_early=is_early, is_stable=is_stable)
             elif call.is_possible_write:
@@ -51,17 +54,19 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entr
 
 def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> list[Entry]:
     """Return an entry for each point of the startups. The first startup lasts longer than others."""
-    seen = Counter(
+    counts = Counter(
         point for calls in startups for call in calls for point in (call.before, call.after)
     )
     entries: dict[Point, Entry] = {}
-    for calls in startups[1:] or startups:
+    later_startups = startups[1:]
+    for calls in later_startups or startups:
         for call, is_copy in _with_copies(calls):
             point = call.point
-            is_stable = seen[point] == len(startups)
+            is_stable = counts[point] == len(startups)
             is_early = point.occurrence <= occurrences
-            entry = entries[point] = Entry(call, is_optional=not is_stable)
-            if call.before and seen[call.before] < len(startups):
+            entry = Entry(call, is_optional=not is_stable)
+            entries[point] = entry
+            if call.before and counts[call.before] < len(startups):
                 # A varying number of failed tries has preceded it.
                 entry.call = replace(call, before=point._replace(side=BEFORE, outcome=""))
             if call.is_idle and (point.occurrence > 1 or not is_stable):
@@ -76,7 +81,10 @@ def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> lis
 
 
 def _limit_idle(entry: Entry, *, is_copy: bool, is_early: bool, is_stable: bool) -> None:
-    """The test may have caused a call that looks idle, especially during an action."""
+    """Reduce or skip the faults at a call that looks idle. Its first occurrence gets all of them.
+
+    The test may have caused such a call, especially during an action.
+    """
     call = entry.call
     if call.point.occurrence == 1:
         return
@@ -102,7 +110,8 @@ def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
     since_write = defaultdict[str, Counter[Hashable]](Counter)
     for call in calls:
         is_known = bool(call.request_digests) and call.protocol not in UNPARSED
-        request, callee = (call.kind, call.request_digests), call.name.callee
+        request = (call.kind, call.request_digests)
+        callee = call.name.callee
         if call.is_idle:
             exchange = request, call.reply_digests
             is_copy = since_write[callee][exchange] >= _FLUSHES_MAX
@@ -116,4 +125,5 @@ def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
 
 
 def _thrift(entry: Entry) -> tuple[bool, bool, bool]:
+    """Return a key that is smaller for the entry with more faults, and then for one not idle."""
     return bool(entry.skipped), entry.is_reduced, entry.call.is_idle

@@ -1,4 +1,8 @@
-"""Recognizes the databases and brokers among the containers of a Compose project."""
+"""Recognizes the databases and brokers among the containers of a Compose project.
+
+A sweep neither kills nor pauses a server, so a program that is mistaken for one loses those faults.
+An image, a command or a port therefore only makes a container a suspect, and its processes decide.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +31,9 @@ class Kind(NamedTuple):
     login: tuple[str, ...] = ()
 
     def has_image(self, image: str) -> bool:
-        name = image.partition("@")[0].rpartition("/")[2].partition(":")[0]
+        without_digest, _, _ = image.partition("@")
+        _, _, tagged_name = without_digest.rpartition("/")
+        name, _, _ = tagged_name.partition(":")
         return bool(re.fullmatch(self.images, name))
 
     def has_command(self, command: str) -> bool:
@@ -150,8 +156,12 @@ def identify(image: str, process: Running) -> Kind | None:
 
 def login(kind: Kind | None, environment: Mapping[str, str]) -> tuple[str, str, str]:
     """Return the user, password and database that a container's variables define, if any."""
+    if kind is None or not kind.login:
+        return "", "", ""
     values = []
-    for entry in kind.login if kind and kind.login else ("=",) * 3:
+    for entry in kind.login:
         names, _, default = entry.partition("=")
-        values.append(next(filter(None, map(environment.get, names.split())), default))
-    return values[0], values[1], values[2]
+        defined = [environment[name] for name in names.split() if environment.get(name)]
+        values.append(defined[0] if defined else default)
+    user, password, database = values
+    return user, password, database

@@ -92,12 +92,20 @@ def _patterns(value: object) -> tuple[str, ...]:
     if not isinstance(patterns, list | tuple):
         raise RequestError(f"invalid value {value!r} for exclude: expected a list of patterns")
     for pattern in patterns:
-        if not isinstance(pattern, str) or not pattern.strip() or split_call(pattern)[3]:
+        if not _is_pattern(pattern):
             raise RequestError(
                 f"invalid pattern {pattern!r} for exclude: expected a link, a shape or both, "
                 "such as 'web->metrics' or 'web->db INSERT audit*'"
             )
     return tuple(re.sub(r"^(\S+) -> ", r"\1->", pattern.strip()) for pattern in patterns)
+
+
+def _is_pattern(value: object) -> bool:
+    """A call is excluded before its reply arrives, so a pattern cannot name an outcome."""
+    if not isinstance(value, str) or not value.strip():
+        return False
+    *_, outcome = split_call(value)
+    return not outcome
 
 
 def _expectation(name: str, value: object) -> str:
@@ -106,8 +114,8 @@ def _expectation(name: str, value: object) -> str:
         return "" if value in DEPTHS else "writes, calls or full"
     if name in ("startup", "preload", "snapshot"):
         return "" if isinstance(value, bool) else "True or False"
-    if least := {"preemptions": 1, "max_faults": 1, "occurrences": 1}.get(name):
-        is_valid = type(value) is int and value >= least
-        return "" if is_valid else f"an integer of at least {least}"
+    if name in ("preemptions", "max_faults", "occurrences"):
+        is_valid = type(value) is int and value >= 1
+        return "" if is_valid else "an integer of at least 1"
     is_number = isinstance(value, int | float) and not isinstance(value, bool)
     return "" if is_number and 0 < value < math.inf else "a number greater than 0"  # type: ignore[operator]

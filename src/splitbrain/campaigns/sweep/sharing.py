@@ -121,7 +121,7 @@ def _temporary_files() -> Iterator[str]:
 def _open_elsewhere(pids: Collection[int]) -> set[str]:
     """Return the files of unrelated processes, such as one that saves the sweep's output."""
     related = with_descendants(pids)
-    others = (each.pid for each in procfs.processes() if each.pid not in related)
+    others = (process.pid for process in procfs.processes() if process.pid not in related)
     return {target for pid in others for target in _open_files(pid)}
 
 
@@ -141,8 +141,9 @@ def _changed_files(
 ) -> Iterator[tuple[str, int]]:
     excluded = tuple(f"{path}/" for path in (*private, *_SYSTEM))
     visited = set[str]()
-    for root in sorted({os.path.normpath(each) for each in roots if each.startswith("/")}):
-        paths, examined = deque([root]), 0
+    for root in sorted({os.path.normpath(path) for path in roots if path.startswith("/")}):
+        paths = deque([root])
+        examined = 0
         while paths and examined < _ENTRIES_MAX:
             path = paths.popleft()
             is_harmless = _HARMLESS.fullmatch(os.path.basename(path))

@@ -44,7 +44,8 @@ class Snapshot:
     objection: str = ""
 
     def give_up(self, objection: str) -> None:
-        self.state, self.objection = "unused", objection
+        self.state = "unused"
+        self.objection = objection
 
 
 @dataclass
@@ -82,7 +83,9 @@ class Start:
         for call in self.calls:
             began_ns.setdefault(call.node, call.sent_ns)
         writes = self.writes
-        return len({call.name for call in writes}) >= _MANY_WRITES or any(
+        if len({call.name for call in writes}) >= _MANY_WRITES:
+            return True
+        return any(
             (call.replied_ns or call.sent_ns) - began_ns[call.node] >= _LONG_S * 1e9
             for call in writes
         )
@@ -108,7 +111,8 @@ def is_write(call: Observed) -> bool:
 
 def saves_work(first: Start, later: Start) -> bool:
     """Whether a start from the snapshot omits writes of the first start, or is faster."""
-    first_s, later_s = _took_s(first, first.took_s), _took_s(later, first.took_s)
+    first_s = _took_s(first, first.took_s)
+    later_s = _took_s(later, first.took_s)
     return bool(_omitted_writes(first, later)) or first_s > _NOISE * later_s + _NOTICEABLE_S
 
 

@@ -54,12 +54,12 @@ _Restorer = Callable[[], Awaitable[None]]
 
 def _without_fsync(stack: Stack) -> Stack:
     """Make PostgreSQL's data faster to restore. A sweep never cuts the power."""
-    stack.services = {
-        name: dataclasses.replace(service, options={"fsync": "off", **service.options})
-        if service.system == "postgres" and "postgres.fsync" not in service.options
-        else service
-        for name, service in stack.services.items()
-    }
+    services = dict(stack.services)
+    for name, service in stack.services.items():
+        if service.system == "postgres" and "postgres.fsync" not in service.options:
+            options = {"fsync": "off", **service.options}
+            services[name] = dataclasses.replace(service, options=options)
+    stack.services = services
     return stack
 
 
@@ -83,13 +83,18 @@ class StackApplication:
     _view: OutsideView
 
     def __init__(self, stack: Stack, catalog: Catalog, name: str = "stack") -> None:
-        self._stack = stack = _without_fsync(without_clients(stack))
+        stack = _without_fsync(without_clients(stack))
+        self._stack = stack
         self.services = {name: nodes_of(stack, name) for name in stack.services}
-        self._commands = [name for name, each in stack.services.items() if each.command]
+        self._commands = [name for name, service in stack.services.items() if service.command]
         self._servers = [name for name in stack.services if name not in self._commands]
         self.programs = tuple(node for name in self._commands for node in self.services[name])
-        self.protected = frozenset(k for k, v in stack.services.items() if not v.faults)
-        self.passive = frozenset(k for k, v in stack.services.items() if v.passive)
+        self.protected = frozenset(
+            name for name, service in stack.services.items() if not service.faults
+        )
+        self.passive = frozenset(
+            name for name, service in stack.services.items() if service.passive
+        )
         self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
         self.has_snapshot = False
         for server in self._servers:
@@ -129,7 +134,8 @@ class StackApplication:
             ports=tuple(server.ports),
             parses_calls=True,
         )
-        self._testbed = testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
+        testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
+        self._testbed = testbed
         self.proxies = testbed.net.proxies
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         links = await self._open_links(("", *server.ports))
@@ -156,7 +162,10 @@ class StackApplication:
 
         Return the port at which each link of the proxy listens, and the one to which it connects.
         """
-        nodes, specs, links, ends = self._bed.nodes, {}, {}, {}
+        nodes = self._bed.nodes
+        specs = {}
+        links = {}
+        ends = {}
         for name, node in nodes.items():
             for port in ports:
                 number = split_address(node.ports.get(port, node.address))[1]
@@ -209,7 +218,9 @@ class StackApplication:
         self._is_fresh = False
         assert self._finder is not None
         self._finder.begin_attempt()
-        await gather_all(each.begin(may_preload=may_preload) for each in self._preloaders)
+        await gather_all(
+            preloader.begin(may_preload=may_preload) for preloader in self._preloaders
+        )
         async with self._time_limit(None):
             await self._running.bring_up(self._commands, starter, omitted_setups)
 
@@ -227,7 +238,8 @@ class StackApplication:
         for node in nodes:
             if self.has_files(node.name):
                 restorers.append(await self._save_files(node))
-        self._snapshot_restorers, self.has_snapshot = restorers, True
+        self._snapshot_restorers = restorers
+        self.has_snapshot = True
 
     async def _save_files(self, node: Node) -> _Restorer:
         parent = f"{self._bed.files.directory}/data"
@@ -255,7 +267,7 @@ class StackApplication:
         if self._testbed is not None:
             try:
                 await gather_all(self._bed.node(name).kill() for name in self.programs)
-                await gather_all(each.close() for each in self._preloaders)
+                await gather_all(preloader.close() for preloader in self._preloaders)
                 if hasattr(self, "_running"):
                     await self._running.stop()
             finally:

@@ -40,8 +40,11 @@ class Startup:
         *,
         recovery_s: float,
     ) -> None:
-        self._application, self._programs, self._faults = application, programs, faults
-        self._traffic, self._usual = traffic, usual
+        self._application = application
+        self._programs = programs
+        self._faults = faults
+        self._traffic = traffic
+        self._usual = usual
         self._recovery_s = recovery_s
         self.launched_ns = 0
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
@@ -96,10 +99,12 @@ class Startup:
         traffic, programs = self._traffic, self._programs
         began_s = time.monotonic()
         while True:
-            now_s, since_ns = time.monotonic(), traffic.time_ns() - quiet_s * 1e9
-            is_writing = any(
+            now_s = time.monotonic()
+            since_ns = traffic.time_ns() - quiet_s * 1e9
+            has_pending_write = any(
                 call.may_write and not call.is_idle for call in traffic.pending.values()
-            ) or any(
+            )
+            is_writing = has_pending_write or any(
                 (call.replied_ns or call.sent_ns) > since_ns
                 for call in filter(is_write, traffic.all_calls)
             )
@@ -112,7 +117,8 @@ class Startup:
             await asyncio.sleep(4 * POLL_S)
 
     async def _start_service(self, launches: Mapping[str, Launch]) -> bool:
-        self.launched_ns = self.launched_ns or self._traffic.time_ns()
+        if not self.launched_ns:
+            self.launched_ns = self._traffic.time_ns()
         self._traffic.starting.update(launches)
         for node, launch in launches.items():
             self._programs.launch(node, launch)
@@ -125,8 +131,8 @@ class Startup:
         if self._has_fault:
             return
         for node in nodes:
-            seen = self._traffic.first_requests[node].keys()
-            usual.setdefault(node, set(seen)).intersection_update(seen)
+            names = self._traffic.first_requests[node].keys()
+            usual.setdefault(node, set(names)).intersection_update(names)
 
     async def _settle(
         self, nodes: Collection[str], usual: Mapping[str, set[Name]], gap_s: float
@@ -135,7 +141,7 @@ class Startup:
 
         Return False if a fault has left one of them unable to start.
         """
-        programs, faults, seen = self._programs, self._faults, self._traffic.first_requests
+        programs, faults, requests = self._programs, self._faults, self._traffic.first_requests
         service_of, passive = self._traffic.service_of, self._application.passive
         active = [node for node in nodes if service_of[node] not in passive]
         began_s = time.monotonic()
@@ -143,13 +149,15 @@ class Startup:
             are_ready = await programs.are_ready(nodes)
             if programs.failure and not faults.struck:
                 raise programs.failure
-            now_s, calm_s = time.monotonic(), max(began_s, faults.healed_s)
+            now_s = time.monotonic()
+            calm_s = max(began_s, faults.healed_s)
             if faults.is_active:
                 await asyncio.sleep(POLL_S)
             elif are_ready:
-                last_s = max([calm_s, *(s for node in active for s in seen[node].values())])
+                times_s = [time_s for node in active for time_s in requests[node].values()]
+                last_s = max([calm_s, *times_s])
                 is_usual = all(
-                    node in usual and usual[node] <= seen[node].keys() for node in active
+                    node in usual and usual[node] <= requests[node].keys() for node in active
                 )
                 progress_s = max([calm_s, *(self._traffic.migrated_s[node] for node in active)])
                 limit_s = min(progress_s + READY_S, calm_s + _LONGEST_S)
@@ -167,9 +175,10 @@ class Startup:
         """
         traffic, faults = self._traffic, self._faults
         callers = {traffic.service_of[node] for node in nodes}
-        callers |= {it.name.callee for it in traffic.pending.values() if it.node in nodes}
-        if any(
-            it.point.is_startup and it.point.name.caller in callers for it in faults.waiting
-        ):
+        callers |= {call.name.callee for call in traffic.pending.values() if call.node in nodes}
+        awaited = (step.point for step in faults.waiting)
+        if any(point.is_startup and point.name.caller in callers for point in awaited):
             return max(faults.healed_s, self._programs.recovered_s) + self._recovery_s
-        return faults.healed_s and faults.healed_s + self._recovery_s
+        if faults.healed_s:
+            return faults.healed_s + self._recovery_s
+        return 0.0

@@ -55,12 +55,17 @@ def store_attempt(
         for event in events:
             recorder.event(event)
     write_result(directory, stored)
-    for path in () if result.verdict == VALID else log_sizes(directory.parent.parent):
+    if result.verdict != VALID:
+        _copy_logs(directory, log_offsets)
+    return stored
+
+
+def _copy_logs(directory: Path, log_offsets: Mapping[Path, int]) -> None:
+    for path in log_sizes(directory.parent.parent):
         with path.open("rb") as file:
             file.seek(max(log_offsets.get(path, 0), path.stat().st_size - _LOG_BYTES_MAX))
             if text := file.read():
                 write_bytes(directory / "logs" / path.name, text)
-    return stored
 
 
 def _scheduled(steps: Sequence[Step]) -> Iterator[ScheduledFault]:

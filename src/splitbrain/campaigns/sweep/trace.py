@@ -49,7 +49,7 @@ class Trace:
             plumbing=attempt.plumbing,
             passive_calls=attempt.passivity.violations,
             test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
-            has_swallowed_assertion=any(each.startswith("AssertionError") for each in errors),
+            has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
             is_settled=attempt.quiet.is_settled,
         )
 

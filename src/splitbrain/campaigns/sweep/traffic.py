@@ -1,4 +1,10 @@
-"""Records and numbers the calls of an attempt, and attributes each to the test or to a check."""
+"""Records and numbers the calls of an attempt, and attributes each to the test or to a check.
+
+A fault finds its call by name and occurrence, so a call must get the same number in each attempt.
+How often a check is tried, and how often the application polls, depends on timing. The calls of
+checks are therefore not numbered, and a call that shares its name with idle ones has a number that
+skips them.
+"""
 
 from __future__ import annotations
 
@@ -95,8 +101,10 @@ class Traffic:
     def __init__(
         self, application: Application, habits: Habits, began_ns: int, *, is_learning: bool
     ) -> None:
-        self._links, self.habits = application.links, habits
-        self._began_ns, self.is_learning = began_ns, is_learning
+        self._links = application.links
+        self.habits = habits
+        self._began_ns = began_ns
+        self.is_learning = is_learning
         self.service_of: Mapping[str, str] = {CLIENT: CLIENT} | {
             node: name for name, nodes in application.services.items() for node in nodes
         }
@@ -109,9 +117,14 @@ class Traffic:
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
         self.migrated_s = defaultdict[str, float](float)
         self.answered_s = defaultdict[str, float](float)
-        self.is_inspected = self.is_watching = self.has_fault = False
-        self.actions = self.stage = 0
-        self.armed_s = self.active_s = self.novel_s = 0.0
+        self.is_inspected = False
+        self.is_watching = False
+        self.has_fault = False
+        self.actions = 0
+        self.stage = 0
+        self.armed_s = 0.0
+        self.active_s = 0.0
+        self.novel_s = 0.0
         self._counts = Counter[Point]()
         """The number of calls so far, by the point of the first of them."""
         self._observed_until: dict[str, float] = {}
@@ -127,7 +140,8 @@ class Traffic:
     def observe(self, held: HeldCall) -> tuple[Observed, list[Point]]:
         """Record a side of a call. Return the call, and the points at which it is now."""
         call = self.pending.pop(held.number, None) or self._new_call(held)
-        call.is_in_action |= bool(self.actions)
+        if self.actions:
+            call.is_in_action = True
         call.follows_fault = self.has_fault
         if held.side == "request":
             points = self._observe_request(held, call)
@@ -158,7 +172,8 @@ class Traffic:
         call.is_idle = call.is_poll = self.habits.idle.includes(call)
         call.is_observer = self._is_observer(call)
         call.is_startup = self._is_startup(call)
-        self.is_inspected |= call.is_observer
+        if call.is_observer:
+            self.is_inspected = True
         self.all_calls.append(call)
         return call
 
@@ -184,11 +199,14 @@ class Traffic:
             self.failed_preparations.add(call.name)
         if held.side == "abandoned":
             return []
-        call.outcome, call.status = held.outcome, held.status
+        call.outcome = held.outcome
+        call.status = held.status
         if held.outcome != "error":
             self.answered_s[call.node] = held.time_ns / 1e9
-        call.writes, call.may_write = held.writes, held.may_write
-        call.reply_digests, call.replied_ns = held.reply_digests, held.time_ns - self._began_ns
+        call.writes = held.writes
+        call.may_write = held.may_write
+        call.reply_digests = held.reply_digests
+        call.replied_ns = held.time_ns - self._began_ns
         call.is_idle = self.habits.idle.includes(call)
         if not self._is_swept(call):
             return []
@@ -202,24 +220,34 @@ class Traffic:
         return call.is_startup or self.is_armed
 
     def _is_observer(self, call: Observed) -> bool:
+        """Whether a check or a fixture has caused a call.
+
+        Between actions, that holds for the test's own calls, and for those of a node that is
+        handling such a call or has just answered one.
+        """
         if call.node == CLIENT:
             return not self.actions
         if call.is_idle or self.actions or call.node in self.starting:
             return False
         if call.signature in self.habits.unprompted:
             return False
-        if (self._began_ns + call.sent_ns) / 1e9 < self._observed_until.get(call.node, 0):
+        sent_s = (self._began_ns + call.sent_ns) / 1e9
+        if sent_s < self._observed_until.get(call.node, 0):
             return True
         return any(
-            each.is_observer and each.target == call.node for each in self.pending.values()
+            pending.is_observer and pending.target == call.node
+            for pending in self.pending.values()
         )
 
     def _is_startup(self, call: Observed) -> bool:
+        """Whether the caller is starting, or is handling a call that a startup has caused."""
         if call.node in self.starting:
             return True
-        return bool(self.starting and not call.is_idle) and any(
-            each.is_startup and each.target == call.node and not each.is_idle
-            for each in self.pending.values()
+        if not self.starting or call.is_idle:
+            return False
+        return any(
+            pending.is_startup and pending.target == call.node and not pending.is_idle
+            for pending in self.pending.values()
         )
 
     def _count(self, side: str, call: Observed, held: HeldCall) -> list[Point]:
@@ -230,7 +258,8 @@ class Traffic:
         """
         time_s = held.time_ns / 1e9
         if call.before is None:
-            (self.startup_calls if call.is_startup else self.calls).append(call)
+            calls = self.startup_calls if call.is_startup else self.calls
+            calls.append(call)
         call.stage = self.stage
         call.delay_s = time_s - self.armed_s if self.is_armed else 0.0
         first = Point(side, call.name, call.outcome, 1, call.is_startup)
@@ -255,11 +284,13 @@ class Traffic:
     def end_startup(self) -> None:
         """The reply to a call that is still waiting, such as a blocking pop, belongs to the test."""
         for call in self.pending.values():
-            call.is_startup, call.before = False, None
+            call.is_startup = False
+            call.before = None
         self.startup_calls = [call for call in self.startup_calls if call.is_startup]
 
     def begin_action(self) -> None:
-        self.armed_s = self.armed_s or time.monotonic()
+        if not self.is_armed:
+            self.armed_s = time.monotonic()
         self.actions += 1
         self._observed_until.clear()
 
@@ -285,11 +316,7 @@ class Traffic:
     def has_unfinished_work(self) -> bool:
         """Whether a write of the recordings has not been confirmed, so that a timer may retry it."""
         confirmed = Counter(
-            call.name
-            for call in self.calls
-            if call.after or not (call.has_reply or call.fault)
-            if not call.is_idle and FAULT_SIDES.get(call.fault) != AFTER
-            if call.outcome != "error"
+            call.name for call in self.calls if _is_confirmed(call) and not call.is_idle
         )
         expected = Counter(call.name for call in self.habits.writes if call.stage <= self.stage)
         return not expected <= confirmed
@@ -321,3 +348,11 @@ class Traffic:
     def _ended_since(self, since_ns: int) -> list[Observed]:
         waiting = set(self.pending.values())
         return [call for call in self.calls if call.sent_ns > since_ns and call not in waiting]
+
+
+def _is_confirmed(call: Observed) -> bool:
+    """Whether the caller has received a successful reply, or has sent a call that needs none."""
+    is_reply_lost = FAULT_SIDES.get(call.fault) == AFTER
+    if is_reply_lost or call.outcome == "error":
+        return False
+    return call.after is not None or not (call.has_reply or call.fault)

@@ -1,4 +1,12 @@
-"""Makes one attempt alone, with its retries and confirmations, and collects what attempts show."""
+"""Makes one attempt alone, with its retries and confirmations, and collects what attempts show.
+
+A failure counts only if it recurs in a *confirmation*, which runs alone, and without the snapshot or
+preloaded libraries. Otherwise, the sweep's own shortcuts could cause a false alarm. A failure that
+does not recur makes the verdict unknown, unless parallel attempts or an aged snapshot explain it.
+
+A planned attempt that ends with an error, or whose fault misses its call, has shown nothing about
+that fault. It is retried a limited number of times.
+"""
 
 from __future__ import annotations
 
@@ -68,12 +76,16 @@ class Trials:
         only: Schedule | None,
         kills_client: bool,
     ) -> None:
-        self.application, self.settings, self.only = application, settings, only
+        self.application = application
+        self.settings = settings
+        self.only = only
         self.unkillable = set[str]() if kills_client else {CLIENT}
         self.plan = Plan(settings, application.protected, self.unkillable)
         names = [step.point.name for step in (only or NO_FAULTS).steps]
-        old_shapes = frozenset(name[:2] for name in names if name.shape == "bytes")
-        self.habits = Habits(Exclusions(settings.exclude), old_shapes)
+        unparsed = frozenset(
+            (name.caller, name.callee) for name in names if name.shape == "bytes"
+        )
+        self.habits = Habits(Exclusions(settings.exclude), unparsed)
         self.findings = Findings(is_single=only is not None)
         self.may_preload = settings.preload and only is None
         self.bypasses = gaps.Bypasses(
@@ -134,7 +146,7 @@ class Trials:
             self.findings.gaps.append(passivity.violation_gap(trace.passive_calls))
         if trace.is_parallel:  # a copy has applied its own exclusions
             for name in {call.name for call in trace.all_calls if call.is_excluded}:
-                self.habits.exclusions.includes(name)
+                self.habits.exclusions.includes(name)  # marks the pattern as used
         if trace.result == "missed" and self.only is None:
             self.plan.account(trace.schedule, trace.all_calls, is_parallel=trace.is_parallel)
 
@@ -250,6 +262,7 @@ class Trials:
         for repetition in range(1, 1 + self._confirmations(failure.schedule)):
             tried = yield request._replace(purpose="confirmation")
             if tried.result == "failed":
-                self.findings.failure, self.findings.repetitions = failure, repetition
+                self.findings.failure = failure
+                self.findings.repetitions = repetition
                 return
         self.findings.doubts.append(("unconfirmed", failure))

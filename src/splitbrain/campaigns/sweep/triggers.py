@@ -35,7 +35,9 @@ class Triggers:
         stall_s: float,
     ) -> None:
         self._steps = dict(enumerate(steps, 1))
-        self._application, self._traffic, self._idle = application, traffic, idle
+        self._application = application
+        self._traffic = traffic
+        self._idle = idle
         self._stall_s = stall_s
         self._uncounted = Counter[int]()
 
@@ -68,13 +70,14 @@ class Triggers:
 
     def action(self, step: Step) -> Action:
         """Return the action of a fault that affects no process."""
-        return action_of(step.fault, self._stall_s, self.links(*step.point.name[:2]))
+        name = step.point.name
+        return action_of(step.fault, self._stall_s, self.links(name.caller, name.callee))
 
     def _trigger(self, trigger_id: int, step: Step, *, may_act: bool) -> Trigger:
         point = step.point
         return Trigger(
             id=trigger_id,
-            links=frozenset(self.links(*point.name[:2])),
+            links=frozenset(self.links(point.name.caller, point.name.callee)),
             side=PROXY_SIDES[point.side],
             shape=point.name.shape,
             outcome=point.outcome,

@@ -1,6 +1,9 @@
 """The verdict of a sweep.
 
+It is invalid only if a failure has recurred, because a single one may be due to timing or load.
 It is valid only if the test passed in every planned attempt, and the ledger has no open entry.
+Anything in between is unknown. Its reasons are the doubts about single attempts, then the obstacle
+that ended the sweep, and then the gaps in its coverage. The first of them becomes the headline.
 """
 
 from __future__ import annotations
@@ -27,6 +30,7 @@ _SAMPLED: Final = {
     False: "resembling earlier or idle ones",
     True: "seen only in parallel attempts",
 }
+"""Why a call has got fewer faults, by ``Entry.is_parallel``."""
 
 
 @dataclass
@@ -92,7 +96,9 @@ class Findings:
     @property
     def shown(self) -> Finished | None:
         """The attempt that the verdict describes."""
-        return self.failure or next((attempt for _, attempt in self.doubts), None)
+        if self.failure:
+            return self.failure
+        return next((attempt for _, attempt in self.doubts), None)
 
 
 def conclude(
@@ -105,23 +111,25 @@ def conclude(
         return INVALID, None, failure.sentence, [*evidence, *roles]
     lines = [labeled(label, text) for label, text in _coverage(findings, plan, settings)]
     reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
-    reasons += [findings.obstacle] if findings.obstacle else []
+    if findings.obstacle:
+        reasons.append(findings.obstacle)
     reasons += findings.gaps
     if not reasons:
         return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
-    others = [labeled("also", text) for _, text in reasons[1 : 1 + _EXAMPLES_MAX]]
-    if more := len(reasons[1 + _EXAMPLES_MAX :]):
-        others.append(labeled("", f"and {more} more"))
-    if reasons[0][0] == "unconfirmed" and findings.has_programs and settings.preload:
+    (reason, explanation), *further = reasons
+    others = [labeled("also", text) for _, text in further[:_EXAMPLES_MAX]]
+    if len(further) > _EXAMPLES_MAX:
+        others.append(labeled("", f"and {len(further) - _EXAMPLES_MAX} more"))
+    if reason == "unconfirmed" and findings.has_programs and settings.preload:
         others.append(labeled("cause", "timing, or the preloading of libraries (preload)"))
-    if reasons[0][0] == "unconfirmed" and findings.uses_snapshot:
+    if reason == "unconfirmed" and findings.uses_snapshot:
         text = (
             "or the snapshot: the failure followed a second start, and neither the confirmations "
             "nor the repeat command do; snapshot=False tests only first starts"
         )
         others.append(labeled("cause", text))
-    headline = f"UNKNOWN: {visible(reasons[0][1])}"
-    return UNKNOWN, reasons[0][0], headline, [*_evidence(findings), *others, *lines]
+    headline = f"UNKNOWN: {visible(explanation)}"
+    return UNKNOWN, reason, headline, [*_evidence(findings), *others, *lines]
 
 
 def _evidence(findings: Findings) -> Iterator[str]:
@@ -138,7 +146,8 @@ def labeled(label: str, text: str) -> str:
 
 def _confirmation(findings: Findings) -> Iterator[str]:
     assert findings.failure is not None
-    if (waited_s := findings.failure.waited_s) >= 1:
+    waited_s = findings.failure.waited_s
+    if waited_s >= 1:
         yield labeled(
             "waited",
             f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
@@ -149,15 +158,17 @@ def _confirmation(findings: Findings) -> Iterator[str]:
 
 
 def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
-    text = attempt.sentence.partition(": ")[2]
+    _, _, text = attempt.sentence.partition(": ")  # the headline without its verdict
     if reason == "unconfirmed":
         return reason, f"{text}, but passed when the attempt was repeated"
     if reason == "test-error":
+        if attempt.schedule.order:
+            return reason, f"in a race, {text}"
         faults = [step.fault for step in attempt.schedule.steps]
         when = f"after {faults_text(faults)}" if faults else "without any fault"
         if attempt.schedule.is_startup:
             when += DURING_STARTUP
-        return reason, f"{when if not attempt.schedule.order else 'in a race'}, {text}"
+        return reason, f"{when}, {text}"
     return reason, text
 
 
@@ -170,10 +181,11 @@ def _achievement(findings: Findings, plan: Plan) -> str:
         return "the test passed in this one attempt"
     parts = []
     if covered := _covered(plan):
-        faults = sum(bool(schedule.steps) for schedule in findings.passed)
+        faults = sum(1 for schedule in findings.passed if schedule.steps)
         parts.append(f"with {plural(faults, 'fault')} at {plural(len(covered), 'call')}")
     if findings.has_race:
-        orders = 1 + sum(not schedule.steps for schedule in findings.passed)
+        other_orders = sum(1 for schedule in findings.passed if not schedule.steps)
+        orders = other_orders + 1  # that of the recordings
         parts.append(f"in {plural(orders, 'order')} of its race")
     depth = "" if plan.depth == FULL else f", at the depth {DEPTHS[plan.depth]}"
     return f"the test passed {' and '.join(parts)}{depth}"
@@ -214,8 +226,8 @@ def _parallelism(findings: Findings, settings: SweepSettings) -> Iterator[tuple[
     for record in findings.passed_alone[:_EXAMPLES_MAX]:
         problem = record.text or "it had a call outside the proxy, or one by a passive service"
         yield "warning", f"attempt {record.number} passed only when repeated alone: {problem}"
-    if more := len(findings.passed_alone[_EXAMPLES_MAX:]):
-        yield "", f"and {more} more"
+    if len(findings.passed_alone) > _EXAMPLES_MAX:
+        yield "", f"and {len(findings.passed_alone) - _EXAMPLES_MAX} more"
 
 
 def _coverage(
@@ -226,16 +238,9 @@ def _coverage(
     links = Counter(_link(entry.call) for entry in _covered(plan))
     if links:
         yield "calls", ", ".join(f"{link}: {count}" for link, count in links.items())
-    faults = Counter(each.steps[-1].fault for each in findings.passed if each.steps)
-    if faults:
-        nouns = (
-            plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]
-        )
-        further = sum(len(schedule.steps) > 1 for schedule in findings.passed)
-        suffix = f"; {further} of them followed another fault" if further else ""
-        early = sum(schedule.is_startup for schedule in findings.passed)
-        suffix += f"; {early} struck{DURING_STARTUP}" if early else ""
-        yield "faults", and_list(list(nouns)) + suffix
+    with_faults = [schedule for schedule in findings.passed if schedule.steps]
+    if with_faults:
+        yield "faults", _count_faults(with_faults)
     yield from _parallelism(findings, settings)
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")
@@ -250,12 +255,27 @@ def _coverage(
     yield from findings.remarks
 
 
+def _count_faults(schedules: Sequence[Schedule]) -> str:
+    """Describe these attempts by their last faults."""
+    faults = Counter(schedule.steps[-1].fault for schedule in schedules)
+    nouns = [plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]]
+    text = and_list(nouns)
+    further = sum(len(schedule.steps) > 1 for schedule in schedules)
+    if further:
+        text += f"; {further} of them followed another fault"
+    early = sum(schedule.is_startup for schedule in schedules)
+    if early:
+        text += f"; {early} struck{DURING_STARTUP}"
+    return text
+
+
 def _limits(
     findings: Findings, plan: Plan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
     covered = _covered(plan)
     for protocol, name in UNPARSED.items():
-        if links := _links([entry for entry in covered if entry.call.protocol == protocol]):
+        links = _links([entry for entry in covered if entry.call.protocol == protocol])
+        if links:
             yield (
                 "unparsed",
                 f"{links} used {name}, so each exchange of bytes counted as a call",
@@ -287,9 +307,11 @@ def _links(entries: Sequence[Entry]) -> str:
 def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Iterator[str]:
     if not settings.faults:
         yield "all faults"
-    elif omitted := [name for name in FAULT_SIDES if name not in settings.faults]:
-        yield f"the {'faults' if omitted[1:] else 'fault'} {and_list(omitted)}"
-    if settings.faults:
+    else:
+        omitted = [name for name in FAULT_SIDES if name not in settings.faults]
+        if omitted:
+            noun = "faults" if len(omitted) > 1 else "fault"
+            yield f"the {noun} {and_list(omitted)}"
         yield from _skipped_calls(plan)
     if findings.unrepeated:
         yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"
