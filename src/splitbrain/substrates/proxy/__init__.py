@@ -28,7 +28,7 @@ from typing import Final, Literal
 import msgspec
 
 CONNECT: Final = "connect"
-"""The shape with which a new connection is held. It is like a request that has no reply."""
+"""The name under which a new connection is held. It is like a request that has no reply."""
 UNCONFIRMED_HOLD_S: Final = 5.0
 """How long a call is held if the proxy's client does not respond to its report."""
 
@@ -149,10 +149,12 @@ class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The calls that a fault or a race waits for. An empty side, shape or outcome matches any.
+    """The calls that a fault or a race waits for.
+
+    An empty ``side``, ``shape`` or ``outcome`` matches any.
 
     Attributes:
-        unlike: the calls that do not match, although they have the shape.
+        unlike: the calls that do not match, although they have the name.
         earlier_calls: the numbers of further calls that do not match.
         first: the number of the first match that is held. All later ones are also held.
         action: if given, the proxy applies it to that match by itself, and holds no other.

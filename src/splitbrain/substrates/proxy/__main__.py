@@ -49,9 +49,8 @@ class _Server:
                 self._links[spec.name] = link
             return Reply(id=request.id, ports=ports)
         if request.op == "set":
-            links = {
-                name: self._links[name] for name in request.states
-            }  # look up all names before changing any link
+            # Look up all names before changing any link.
+            links = {name: self._links[name] for name in request.states}
             for name, link in links.items():
                 link.set(request.states[name])
         elif request.op == "arm":
@@ -83,7 +82,8 @@ class _Server:
             self._watch.act(request.call, request.side, request.action)
 
     def _arm(self, request: Request) -> None:
-        trap, links = Trap(request.trap), [self._links[name] for name in request.names]
+        trap = Trap(request.trap)
+        links = [self._links[name] for name in request.names]
         self._traps[request.trap_id] = trap, links
         for link in links:
             link.traps.append(trap)
@@ -111,7 +111,8 @@ async def _serve() -> None:
 
     server = _Server(send)
     while (line := await reader.readline()).endswith(b"\n"):
-        if (reply := await server.handle(line)).id:
+        reply = await server.handle(line)
+        if reply.id:
             send(reply)
 
 

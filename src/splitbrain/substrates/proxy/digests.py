@@ -1,4 +1,8 @@
-"""Digests of a call's values, with which calls of one shape are compared outside the proxy."""
+"""Digests of a call's values, with which calls of one name are compared outside the proxy.
+
+The values may be secret, so they never leave the proxy. One exact digest would not be enough,
+because two heartbeats differ in their timestamps and IDs.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +49,8 @@ def digests_of(content: bytes | None) -> tuple[str, ...]:
     """
     if content is None:
         return ()
-    examined = content = _inflated(content)
+    content = _inflated(content)
+    examined = content
     if len(content) > 2 * _EXAMINED_BYTES:
         examined = content[:_EXAMINED_BYTES] + b" " + content[-_EXAMINED_BYTES:]
     unencoded = _BASE64.sub(_mask_base64, examined)
@@ -80,7 +85,7 @@ def _inflated(content: bytes) -> bytes:
     head, magic, rest = content.partition(_GZIP_MAGIC)
     if not magic:
         return content
-    inflater = zlib.decompressobj(wbits=31)
+    inflater = zlib.decompressobj(wbits=16 + zlib.MAX_WBITS)  # 16 selects the gzip format
     try:
         body = inflater.decompress(magic + rest, _INFLATED_BYTES_MAX)
     except zlib.error:

@@ -41,7 +41,8 @@ class ParsedConnection:
     def __init__(
         self, link: str, parser: Parser, watch: Watch, reset: Callable[[], None]
     ) -> None:
-        self.watch, self.reset = watch, reset
+        self.watch = watch
+        self.reset = reset
         self._link = link
         self._parser = parser
         self._pending: dict[Call, int] = {}
@@ -57,7 +58,9 @@ class ParsedConnection:
         responder = self._parser.responder
         if responder and responder.discards(call, gate.side):
             return False
-        number = self._pending.pop(call, 0) or next(self.watch.numbers)
+        number = self._pending.pop(call, None)
+        if number is None:
+            number = next(self.watch.numbers)
         # A server may respond on a stream before the request has passed its gate.
         awaits_reply = gate is self.requests and call.has_reply and not call.outcome
         if awaits_reply and len(self._pending) < _PENDING_MAX:
@@ -74,7 +77,9 @@ class ParsedConnection:
     def fail(self, call: Call, side: Side) -> bool:
         """Answer a held call with an error, and return whether that is possible."""
         responder = self._parser.responder
-        deliveries = responder.fail(call, side) if responder and call.accepts_error else None
+        if not responder or not call.accepts_error:
+            return False
+        deliveries = responder.fail(call, side)
         if deliveries is None:
             return False
         self._deliver(deliveries)
@@ -157,19 +162,24 @@ class Gate:
     def __init__(
         self, connection: ParsedConnection, side: Side, parse: Callable[[bytes], Sequence[Part]]
     ) -> None:
-        self.connection, self.side = connection, side
+        self.connection = connection
+        self.side = side
         self.queued_bytes = 0
         self._parse = parse
         self._queue: deque[Item | Call | Cancellation] = deque()
         self._passed: list[Item] = []
         self._held: Call | None = None
         self._held_since = 0.0
-        self._is_holding = self._has_ended = self._has_passed_ending = self._is_closed = False
+        self._is_holding = False
+        self._has_ended = False
+        self._has_passed_ending = False
+        self._is_closed = False
 
     @property
     def holds_unparsed_call(self) -> bool:
-        held = self._held if self._is_holding else None
-        return held is not None and held.protocol in ("tls", "bytes")
+        if not self._is_holding or self._held is None:
+            return False
+        return self._held.protocol in ("tls", "bytes")
 
     def begin_with(self, call: Call) -> None:
         self._queue.append(call)
@@ -249,7 +259,8 @@ class Gate:
                 break
             item = self._queue.popleft()
             if isinstance(item, Call):
-                self._held, self._held_since = item, loop.time()
+                self._held = item
+                self._held_since = loop.time()
                 self._is_holding = self.connection.hold(item, self)
             elif isinstance(item, Cancellation):
                 self.connection.cancel(item.call)

@@ -7,6 +7,7 @@ from collections import deque
 from splitbrain.env.random import Stream
 from splitbrain.substrates.proxy import Flow
 
+_BYTES_PER_KILOBIT = 125
 _CHUNK_S = 0.02
 _CHUNK_BYTES_MIN = 256
 _BURST_S = 0.1
@@ -74,12 +75,12 @@ class Pipe:
         self.queued_bytes = 0
 
     def shape(self, flow: Flow, now: float) -> None:
-        """Set the faults. If no shaping remains, all queued data becomes due immediately."""
+        """Set the faults. Without a delay or a rate limit, all queued data becomes due at once."""
         if flow == self._flow:
             return
-        shaped = flow.delay_ms or flow.jitter_ms or flow.rate_kbps
+        is_slowed = flow.delay_ms or flow.jitter_ms or flow.rate_kbps
         self._flow = flow
-        if not shaped:
+        if not is_slowed:
             self._queue = deque((min(due, now), item) for due, item in self._queue)
             self._last_due = now
             self._wire.free_at = min(self._wire.free_at, now)
@@ -90,7 +91,7 @@ class Pipe:
             self._put(item, now)
             return
         # Split the data into small chunks, so that a slow link delivers a steady stream.
-        size = max(_CHUNK_BYTES_MIN, int(self._flow.rate_kbps * 125 * _CHUNK_S))
+        size = max(_CHUNK_BYTES_MIN, int(self._flow.rate_kbps * _BYTES_PER_KILOBIT * _CHUNK_S))
         for start in range(0, len(item), size):
             self._put(item[start : start + size], now)
 
@@ -99,7 +100,8 @@ class Pipe:
         size = 0 if isinstance(item, Ending) else len(item)
         due = now
         if flow.rate_kbps:
-            self._wire.free_at = max(self._wire.free_at, now) + size / (flow.rate_kbps * 125)
+            sending_s = size / (flow.rate_kbps * _BYTES_PER_KILOBIT)
+            self._wire.free_at = max(self._wire.free_at, now) + sending_s
             due = self._wire.free_at
         if flow.delay_ms or flow.jitter_ms:
             due += (flow.delay_ms + self._stream.random() * flow.jitter_ms) / 1000
@@ -114,7 +116,7 @@ class Pipe:
         items: list[Item] = []
         chunks: list[bytes] = []
         while self._queue and self._queue[0][0] <= now:
-            item = self._queue.popleft()[1]
+            _, item = self._queue.popleft()
             if isinstance(item, Ending):
                 if chunks:
                     items.append(b"".join(chunks))

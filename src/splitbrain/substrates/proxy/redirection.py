@@ -25,4 +25,5 @@ def bound_socket(redirection: Redirection) -> socket.socket:
 def original_port(accepted: socket.socket) -> int:
     """Return the port to which the client has connected."""
     address = accepted.getsockopt(socket.SOL_IP, _SO_ORIGINAL_DST, 16)
-    return int(struct.unpack_from("!H", address, 2)[0])
+    (port,) = struct.unpack_from("!2xH", address)  # in struct sockaddr_in, after the family
+    return int(port)

@@ -129,7 +129,7 @@ class _Direction:
     def queued_bytes(self) -> int:
         return self.pipe.queued_bytes + (self._gate.queued_bytes if self._gate else 0)
 
-    def shape(self, flow: Flow) -> None:
+    def set_flow(self, flow: Flow) -> None:
         self.pipe.shape(flow, self._loop.time())
         self.pump()
 
@@ -205,11 +205,10 @@ class _Relay:
         self._connecting: asyncio.Task[None] | None = None
         self._client_end = _End(self)
         self._server_end = _End(self)
-        forward_pipe, backward_pipe = (
-            Pipe(link.jitter_stream, link.forward_wire),
-            Pipe(link.jitter_stream, link.backward_wire),
-        )
-        self._calls = calls = link.parse(self.reset)
+        forward_pipe = Pipe(link.jitter_stream, link.forward_wire)
+        backward_pipe = Pipe(link.jitter_stream, link.backward_wire)
+        calls = link.parse(self.reset)
+        self._calls = calls
         requests, replies = (calls.requests, calls.replies) if calls else (None, None)
         client, server = self._client_end, self._server_end
         self.forward = _Direction(client, server, forward_pipe, self, requests)
@@ -243,7 +242,8 @@ class _Relay:
             self.trap.on_server_closed()
 
     def hold(self, *, forward: bool) -> None:
-        (self.forward if forward else self.backward).is_trapped = True
+        direction = self.forward if forward else self.backward
+        direction.is_trapped = True
 
     def release(self) -> None:
         for direction in (self.forward, self.backward):
@@ -282,10 +282,10 @@ class _Relay:
                 if end.transport is not None:
                     end.transport.close()
 
-    def shape(self, state: LinkState) -> None:
+    def set_state(self, state: LinkState) -> None:
         """Apply a new state, and connect to the server unless the forward direction is held."""
-        self.forward.shape(state.forward)
-        self.backward.shape(state.backward)
+        self.forward.set_flow(state.forward)
+        self.backward.set_flow(state.backward)
         if (
             not state.forward.hold
             and self._server_end.transport is None
@@ -331,10 +331,14 @@ class Link:
         self.state = LinkState()
         self.traps: list[Trap] = []
         self.jitter_stream = Random(seed).stream("jitter", spec.name)
-        self.forward_wire, self.backward_wire = Wire(), Wire()
+        self.forward_wire = Wire()
+        self.backward_wire = Wire()
         self._relays: dict[_Relay, None] = {}
         self._server: asyncio.Server | None = None
-        self._connections = self._forward_bytes = self._backward_bytes = self._resets = 0
+        self._connections = 0
+        self._forward_bytes = 0
+        self._backward_bytes = 0
+        self._resets = 0
 
     async def listen(self) -> int:
         """Listen on a free loopback port, or at the link's redirection, and return the port."""
@@ -363,7 +367,7 @@ class Link:
                 self._resets += 1
                 relay.reset()
             else:
-                relay.shape(state)
+                relay.set_state(state)
 
     def add_relay(self, relay: _Relay) -> None:
         """Register a newly accepted connection."""
@@ -373,12 +377,13 @@ class Link:
             self._resets += 1
             relay.reset()
         else:
-            relay.shape(self.state)
+            relay.set_state(self.state)
 
     def remove_relay(self, relay: _Relay) -> None:
         """Unregister a closed connection, and add its byte counts to the totals."""
-        if self._relays.pop(relay, self) is self:
+        if relay not in self._relays:
             return
+        del self._relays[relay]
         self._forward_bytes += relay.forward.passed_bytes
         self._backward_bytes += relay.backward.passed_bytes
 

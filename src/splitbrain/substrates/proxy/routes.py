@@ -69,7 +69,8 @@ class ClientRoutes:
 
     async def _link_address(self, worker: int, host: str, port: int) -> tuple[str, int]:
         host, port = self._redirects.get(worker, (host, port))
-        ports, name = self._ports[worker], f"worker {worker}->{host}:{port}"
+        ports = self._ports[worker]
+        name = f"worker {worker}->{host}:{port}"
         if host in (_HOST, "localhost") and port in ports.values():
             return host, port  # the address has already been routed
         if name not in ports:

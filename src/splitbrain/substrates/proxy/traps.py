@@ -65,7 +65,8 @@ class Trap:
         self._update(exchanges=self.report.exchanges + 1)
         is_due = self.spec.holds is not None and self.report.exchanges > self.spec.skip
         if is_due and self._caught is None and connection.trap is None:
-            self._caught, connection.trap = connection, self
+            self._caught = connection
+            connection.trap = self
             self._is_holding_request = self.spec.holds == "request"
             self._update(caught=True)
             connection.hold(forward=self._is_holding_request)

@@ -56,7 +56,8 @@ class Watch:
         self.old_shapes: tuple[str, ...] = ()
         self.plumbing = 0
         self.numbers = itertools.count(1)
-        self._report, self._set_state = report, set_state
+        self._report = report
+        self._set_state = set_state
         self._triggers: Sequence[Trigger] = ()
         self._matches = Counter[int]()
         self._expired: set[int] = set()
@@ -66,7 +67,7 @@ class Watch:
     def set_triggers(self, triggers: Sequence[Trigger]) -> None:
         """Replace the triggers. One that keeps its ID continues to count."""
         self._triggers = triggers
-        self._matches = Counter({each.id: self._matches[each.id] for each in triggers})
+        self._matches = Counter({trigger.id: self._matches[trigger.id] for trigger in triggers})
         self._expired.intersection_update(self._matches)
 
     def offer(self, call: HeldCall, gate: Gate | None) -> bool:
@@ -79,7 +80,8 @@ class Watch:
         self._matches.update(ids)
         acting = next(filter(self._is_acting, matching), None)
         holding = [trigger.id for trigger in matching if self._is_holding(trigger)]
-        loop, key = asyncio.get_running_loop(), (call.number, call.side)
+        loop = asyncio.get_running_loop()
+        key = (call.number, call.side)
         if acting is not None and acting.action is not None:
             self._report(replace(call, triggers=ids, state="struck"))
             self._holds[key] = _Hold(gate)

@@ -76,9 +76,9 @@ class Amqp:
         while True:
             method = yield from reader.read()
             if method.name in ("connection.close", "connection.closeok"):
-                calls = [
-                    call for each in self._channels.values() for call in each.close(method)
-                ]
+                calls = []
+                for channel in self._channels.values():
+                    calls += channel.close(method)
                 self._channels.clear()
             else:
                 calls = self._channel(method.channel).reply(method)
@@ -130,7 +130,8 @@ class _Channel:
 
     def request(self, method: Method) -> Call | None:
         if method.name == "confirm.select":
-            self._published = self._published or 0
+            if self._published is None:
+                self._published = 0
         elif method.name in ("tx.select", "tx.rollback"):
             self._is_transactional = True
             if method.name == "tx.rollback":
@@ -167,7 +168,9 @@ class _Channel:
         return self._consumers.get(method.strings["consumer_tag"], _Consumer("?", False))
 
     def _publish(self, method: Method) -> Call:
-        call = Call("amqp", _shape("publish", *_route(method)), content=_routed_message(method))
+        call = Call(
+            "amqp", _call_name("publish", *_route(method)), content=_routed_message(method)
+        )
         if self._published is None or self.is_closed:
             return self._one_way(call)
         self._published += 1
@@ -181,9 +184,9 @@ class _Channel:
         """Name an acknowledgement or a rejection after the deliveries that it refers to."""
         deliveries = _take(self._unsettled, method).values()
         queues = sorted({delivery.queue for delivery in deliveries})
-        shape = _shape(method.name, ", ".join(queues) or "?")
-        content = Excerpt(method.values + b"".join(each.message for each in deliveries))
-        return self._one_way(Call("amqp", shape, content=content.value()))
+        call_name = _call_name(method.name, ", ".join(queues) or "?")
+        content = Excerpt(method.values + b"".join(delivery.message for delivery in deliveries))
+        return self._one_way(Call("amqp", call_name, content=content.value()))
 
     def _one_way(self, call: Call) -> Call:
         call.has_reply = False
@@ -196,10 +199,12 @@ class _Channel:
 
     def _end_transaction(self) -> Call:
         """Start the next transaction, and return the call that would commit the present one."""
-        writes, content = bool(self._uncommitted), self._uncommitted_values.value()
-        shape = group("tx.commit", self._uncommitted)
-        self._uncommitted, self._uncommitted_values = {}, Excerpt()
-        return Call("amqp", shape, writes, may_write=writes, content=content)
+        writes = bool(self._uncommitted)
+        content = self._uncommitted_values.value()
+        call_name = group("tx.commit", self._uncommitted)
+        self._uncommitted = {}
+        self._uncommitted_values = Excerpt()
+        return Call("amqp", call_name, writes, may_write=writes, content=content)
 
     # --- the broker's methods ---------------------------------------------------------------------
 
@@ -217,9 +222,9 @@ class _Channel:
             return [self._deliver(method)]
         if self._requests and method.name in self._requests[0].method.responses:
             return [self._respond(self._requests.popleft(), method)]
-        call = Call("amqp", _shape(method.name), writes=False, content=method.values)
+        call = Call("amqp", _call_name(method.name), writes=False, content=method.values)
         if method.name == "basic.cancel":
-            call.shape = _shape("cancelled", self._consumer_of(method).queue)
+            call.shape = _call_name("cancelled", self._consumer_of(method).queue)
             call.may_write = False
         return [_answer(call, "data", "")]
 
@@ -241,8 +246,8 @@ class _Channel:
             call = self._unconfirmed.pop(number)
             self._forget_returnable(number, call)
         else:
-            shape = _shape("return", *_route(method))
-            call = Call("amqp", shape, may_write=False, content=content)
+            call_name = _call_name("return", *_route(method))
+            call = Call("amqp", call_name, may_write=False, content=content)
         call.writes = False
         return _answer(call, "error", str(method.numbers["reply_code"]))
 
@@ -254,10 +259,11 @@ class _Channel:
                 del self._returnable[content]
 
     def _deliver(self, method: Method) -> Call:
-        consumer, content = self._consumer_of(method), _routed_message(method)
+        consumer = self._consumer_of(method)
+        content = _routed_message(method)
         removes = not consumer.acknowledges
-        shape = _shape("deliver", consumer.queue)
-        call = Call("amqp", shape, removes, may_write=removes, content=content)
+        call_name = _call_name("deliver", consumer.queue)
+        call = Call("amqp", call_name, removes, may_write=removes, content=content)
         return self._receive(call, method, consumer)
 
     def _receive(self, call: Call, method: Method, consumer: _Consumer) -> Call:
@@ -289,12 +295,13 @@ def _call(method: Method, queue: str) -> Call:
     names = [
         method.strings.get(key) for key in ("destination", "source", "exchange", "routing_key")
     ]
-    shape = _shape(method.name, queue, *(_mask(name) for name in names if name))
-    call = Call("amqp", shape, content=method.values)
+    call_name = _call_name(method.name, queue, *(_mask(name) for name in names if name))
+    call = Call("amqp", call_name, content=method.values)
     if method.name == "basic.get":
         call.writes = call.may_write = method.has("no_ack")
     elif method.name == "basic.consume":
-        call.writes, call.may_write = False, method.has("no_ack")
+        call.writes = False
+        call.may_write = method.has("no_ack")
     elif method.name == "basic.cancel":
         call.writes = False  # but it may delete a queue that has auto_delete
     elif method.name in ("queue.declare", "exchange.declare"):
@@ -304,7 +311,9 @@ def _call(method: Method, queue: str) -> Call:
 
 
 def _answer(call: Call, outcome: Outcome, status: str, result: bytes = b"") -> Call:
-    call.outcome, call.status, call.result = outcome, status, result
+    call.outcome = outcome
+    call.status = status
+    call.result = result
     return call
 
 
@@ -331,7 +340,7 @@ def _routed_message(method: Method) -> bytes:
     )
 
 
-def _shape(name: str, *subjects: str) -> str:
+def _call_name(name: str, *subjects: str) -> str:
     return shorten(" ".join(filter(None, (name.removeprefix("basic."), *subjects))))
 
 

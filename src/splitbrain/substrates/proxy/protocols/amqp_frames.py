@@ -105,6 +105,7 @@ class MethodReader:
             raise Unreadable
         if kind == _HEADER and assembly.missing_bytes is None and size <= _FRAME_BYTES_MAX:
             header = yield from self._stream.read(size, size)
+            # The class and the weight take 4 bytes, and the size of the body takes 8.
             assembly.missing_bytes = int.from_bytes(header[4:12])
             assembly.message.add(_chosen_properties(header[12:]))
         elif kind == _BODY and assembly.missing_bytes and size <= assembly.missing_bytes:
@@ -130,14 +131,15 @@ def _decode_method(channel: int, payload: bytes) -> Method:
         )
     responses = tuple(name.lower() for name in definition.valid_responses)
     method = Method(channel, definition.name.lower(), responses)
-    values, rest = Excerpt(), payload[4:]
+    values = Excerpt()
+    rest = payload[4:]
     bits, bits_used = b"", 0  # consecutive flags share a byte
     for name, kind in _ARGUMENTS[definition]:
         if kind == "bit":
             if not bits_used:
                 bits, rest = rest[:1], rest[1:]
                 values.add(bits)
-            method.numbers[name] = decode.bit(bits, bits_used)[1]
+            _, method.numbers[name] = decode.bit(bits, bits_used)
             bits_used += 1
             continue
         bits_used = 0
@@ -154,7 +156,8 @@ def _decode_method(channel: int, payload: bytes) -> Method:
 
 def _chosen_properties(data: bytes) -> bytes:
     """Return the properties of a message that the application has chosen."""
-    flags, rest = int.from_bytes(data[:2]), data[2:]
+    flags = int.from_bytes(data[:2])
+    rest = data[2:]
     chosen = []
     for name, kind in _PROPERTIES:
         if flags & commands.Basic.Properties.flags[name]:
@@ -170,7 +173,8 @@ def _split_value(kind: str, data: bytes) -> tuple[bytes, bytes, bytes]:
         start = 1 if kind == "shortstr" else 4
         end = start + int.from_bytes(data[:start])
     else:
-        start, end = 0, {"octet": 1, "short": 2, "long": 4, "longlong": 8, "timestamp": 8}[kind]
+        start = 0
+        end = {"octet": 1, "short": 2, "long": 4, "longlong": 8, "timestamp": 8}[kind]
     if end > len(data):
         raise Unreadable
     return data[:end], data[start:end], data[end:]

@@ -19,14 +19,14 @@ class Call:
     Attributes:
         protocol: such as ``postgres`` or ``http``. Traffic that cannot be parsed is divided into
             exchanges of bytes, and has ``tls`` or ``bytes``.
-        shape: the request without its values, such as ``POST /orders/?``.
+        shape: the call's name, which is the request without its values, such as ``POST /orders/?``.
         writes: whether the call seems to have a lasting effect. The reply may correct this guess.
         outcome: the class of the reply, or "" until it arrives.
         status: a short description of the reply, such as ``200`` or ``UPDATE 1``.
         may_write: false only if the protocol rules out that the call has a lasting effect by itself,
             as for a plain read, or a statement that awaits its commit. The reply may rule it out.
         has_reply: false for a message that the server does not answer.
-        content: the request's values, which distinguish it from others of the same shape. It omits
+        content: the request's values, which distinguish it from others of the same name. It omits
             what the protocol changes by itself, such as sequence numbers. None means that the
             values are unknown, or too long to keep.
         result: the reply's values, or a part of them.

@@ -10,20 +10,29 @@ from typing import NamedTuple
 _DOUBLE, _STRING, _DOCUMENT, _ARRAY = 1, 2, 3, 4
 _BOOLEAN, _DATE, _REGEX, _INT32, _INT64 = 8, 9, 11, 16, 18
 _FIXED_SIZES = {
-    1: 8,
-    6: 0,
-    7: 12,
-    8: 1,
-    9: 8,
-    10: 0,
-    16: 4,
-    17: 8,
-    18: 8,
-    19: 16,
-    127: 0,
-    255: 0,
+    _DOUBLE: 8,
+    6: 0,  # undefined
+    7: 12,  # ObjectId
+    _BOOLEAN: 1,
+    _DATE: 8,
+    10: 0,  # null
+    _INT32: 4,
+    17: 8,  # timestamp
+    _INT64: 8,
+    19: 16,  # decimal128
+    127: 0,  # max key
+    255: 0,  # min key
 }
-_UNCOUNTED_BYTES = {2: 4, 3: 0, 4: 0, 5: 5, 12: 16, 13: 4, 14: 4, 15: 0}
+_UNCOUNTED_BYTES = {
+    _STRING: 4,
+    _DOCUMENT: 0,
+    _ARRAY: 0,
+    5: 5,  # binary data
+    12: 16,  # DBPointer
+    13: 4,  # JavaScript
+    14: 4,  # symbol
+    15: 0,  # JavaScript with a scope
+}
 """For the types that begin with a length: how many of their bytes it does not include."""
 _EMPTY_DOCUMENT_BYTES = 5
 _RENDERED_BYTES_MAX = 4096
@@ -119,5 +128,7 @@ def _size(kind: int, data: bytes, start: int) -> int:
     if kind in _UNCOUNTED_BYTES:
         return int.from_bytes(data[start : start + 4], "little") + _UNCOUNTED_BYTES[kind]
     if kind == _REGEX:
-        return data.index(0, data.index(0, start) + 1) + 1 - start
+        pattern_end = data.index(0, start)
+        options_end = data.index(0, pattern_end + 1)
+        return options_end + 1 - start
     raise ValueError("a field has an unknown type")

@@ -41,8 +41,10 @@ class ConnectionParser:
     def __init__(
         self, clock: Callable[[], float] = time.monotonic, *, has_old_shapes: bool = False
     ) -> None:
-        self._clock, self._has_old_shapes = clock, has_old_shapes
-        self._client, self._server = Stream(), Stream()
+        self._clock = clock
+        self._has_old_names = has_old_shapes
+        self._client = Stream()
+        self._server = Stream()
         self._conversation: Conversation | None = None
         self._exchanges: Exchanges | None = None
         self._client_started = False
@@ -87,12 +89,12 @@ class ConnectionParser:
         return stream.drain(), b""
 
     def _adopt(self, conversation: Conversation) -> None:
-        if self._has_old_shapes and isinstance(
-            conversation, http2.Http2 | amqp.Amqp | mongodb.MongoDB
-        ):
+        was_unparsed = isinstance(conversation, http2.Http2 | amqp.Amqp | mongodb.MongoDB)
+        if self._has_old_names and was_unparsed:
             self._clock = lambda: 0.0  # pauses did not begin an exchange
             raise Unreadable
-        self._conversation = self._conversation or conversation
+        if self._conversation is None:
+            self._conversation = conversation
 
     def _read_requests(self) -> Reading[None]:
         if not self._conversation:
@@ -130,9 +132,9 @@ def _detect(client: Stream) -> Reading[Conversation]:
         return postgres.Postgres()
     if first == b"*" and (yield from client.peek(2))[1:].isdigit():
         return redis.Redis()
-    size = 1
-    while _WORD.fullmatch(start := (yield from client.peek(size))):
-        size += 1
+    start = first
+    while _WORD.fullmatch(start):  # up to the first byte after a word
+        start = yield from client.peek(len(start) + 1)
     word = start[:-1].decode()
     if word == "AMQP" and (yield from client.peek(8)) in amqp.PROTOCOL_HEADERS:
         return amqp.Amqp()

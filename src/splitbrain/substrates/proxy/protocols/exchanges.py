@@ -17,7 +17,7 @@ _CHANGE_CIPHER_SPEC = b"\x14\x03\x03\0\x01\x01"
 _FINISHED_HEADS = [
     start + b"\x17\x03\x03\0" + bytes([size])
     for start in (b"", _CHANGE_CIPHER_SPEC)
-    for size in (53, 69)
+    for size in (53, 69)  # with SHA-256 and with SHA-384
 ]
 """How a client ends a TLS 1.3 handshake: with an encrypted record of the size of Finished."""
 _TICKETS_S = 0.1
@@ -53,13 +53,17 @@ class Exchanges:
     def __init__(
         self, protocol: str, unanswered: Iterable[Call], clock: Callable[[], float]
     ) -> None:
-        self._protocol, self._clock = protocol, clock
-        self._shape = "TLS" if protocol == "tls" else "bytes"
+        self._protocol = protocol
+        self._clock = clock
+        self._call_name = "TLS" if protocol == "tls" else "bytes"
         self._earlier = list(unanswered)
         self._exchange: Call | None = None
-        self._sent, self._sent_bytes = Excerpt(), 0
-        self._request, self._reply = _Burst(), _Burst()
-        self._flights, self._incomplete = 0, b""
+        self._sent = Excerpt()
+        self._sent_bytes = 0
+        self._request = _Burst()
+        self._reply = _Burst()
+        self._flights = 0
+        self._incomplete = b""
         self._early_bytes: bytearray | None = None
         """What the client has sent while the server may still be sending session tickets."""
         if self._earlier:
@@ -76,11 +80,13 @@ class Exchanges:
         return self._mark_request(data)
 
     def _read_second_flight(self, data: bytes) -> list[Part]:
-        flight, self._incomplete = self._incomplete + data, b""
+        flight = self._incomplete + data
+        self._incomplete = b""
         for head in _FINISHED_HEADS:
             if not (data and head.startswith(flight[: len(head)])):
                 continue
-            end = len(head) + head[-1]
+            record_bytes = head[-1]
+            end = len(head) + record_bytes
             if len(flight) < end:
                 self._incomplete = flight
                 return []
@@ -96,14 +102,16 @@ class Exchanges:
     def _mark_request(self, data: bytes) -> list[Part]:
         if not data:
             return []
-        now, marks = self._clock(), list[Part]()
+        now = self._clock()
+        marks = list[Part]()
         if not self._request.includes(now):
             if self._exchange:
                 marks.append(Cancellation(self._exchange))
-            self._exchange = Call(self._protocol, self._shape)
+            self._exchange = Call(self._protocol, self._call_name)
             self._flights += 1
             marks.append(self._exchange)
-            self._sent, self._sent_bytes = Excerpt(), 0
+            self._sent = Excerpt()
+            self._sent_bytes = 0
             self._request.start = now
         self._request.end = now
         if self._exchange:
@@ -117,20 +125,27 @@ class Exchanges:
             return []
         if self._early_bytes is not None:
             return [data]
-        now, calls = self._clock(), self._earlier
+        now = self._clock()
+        calls = self._earlier
         if self._exchange:
             calls.append(self._exchange)
-        self._earlier, self._exchange, self._request = [], None, _Burst()
+        self._earlier = []
+        self._exchange = None
+        self._request = _Burst()
         if not calls and self._reply.includes(now):
             self._reply.end = now
             return [data]
         self._reply = _Burst(now, now)
         result = self._values(Excerpt(data), len(data))
         if not calls:
-            shape = f"{self._shape} pushed"
-            calls = [Call(self._protocol, shape, writes=False, may_write=False, content=result)]
+            call_name = f"{self._call_name} pushed"
+            calls = [
+                Call(self._protocol, call_name, writes=False, may_write=False, content=result)
+            ]
         for call in calls:
-            call.outcome, call.result = call.outcome or "data", result
+            if not call.outcome:
+                call.outcome = "data"
+            call.result = result
         return [*calls, data]
 
     def _values(self, excerpt: Excerpt, size: int) -> bytes:

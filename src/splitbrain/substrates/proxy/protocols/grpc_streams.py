@@ -2,7 +2,7 @@
 
 If the client ends its side promptly after one message, the call ``/pkg.Service/Method`` is that
 request and the server's first message or status. Otherwise, the stream begins with a call whose
-shape ends with ``open``, and which has no reply. Every other message is a call by itself, ending
+name ends with ``open``, and which has no reply. Every other message is a call by itself, ending
 with ``send`` or ``receive``. The status that follows them is the call ``end``.
 """
 
@@ -88,7 +88,8 @@ class _Messages:
 
     def feed(self, slot: Slot) -> Iterator[_Message]:
         """Yield each message that begins in a frame, after reading what the frame has of it."""
-        payload, start = slot.frame.payload, 0
+        payload = slot.frame.payload
+        start = 0
         while start < len(payload):
             if self._last and not self._last.is_complete:
                 start = self._last.consume(payload, start)
@@ -110,11 +111,16 @@ class GrpcStream(Http2Stream):
         super().__init__()
         target = dict(request.headers).get(b":path", b"")
         path = target.decode("latin-1")
-        self._name = path if _METHOD.fullmatch(path) else mask_path(path) or "?"
-        self._writes = not _READ.match(path.rpartition("/")[2])
+        if _METHOD.fullmatch(path):
+            self._name = path
+        else:
+            self._name = mask_path(path) or "?"
+        _, _, method = path.rpartition("/")
+        self._writes = not _READ.match(method)
         self._head = head_values(target, request.headers)
         self._stream_id = request.stream_id
-        self._requests, self._replies = _Messages(), _Messages()
+        self._requests = _Messages()
+        self._replies = _Messages()
         self._first_request: _Message | None = None
         self._first_request_wait: Wait | None = None
         self._first_reply: _Message | None = None
@@ -126,10 +132,10 @@ class GrpcStream(Http2Stream):
         self._is_unary = False
 
     def _new_call(self, suffix: str = "") -> Call:
-        shape = self._name + suffix
+        call_name = self._name + suffix
         return Call(
             "grpc",
-            shorten(shape, "/" + shape.rpartition(".")[2]),
+            shorten(call_name, "/" + call_name.rpartition(".")[2]),
             writes=self._writes,
             accepts_error=True,
             stream_id=self._stream_id,
@@ -154,9 +160,8 @@ class GrpcStream(Http2Stream):
         slot = message.slot
         if self._requests.count == 1:
             self._first_request = message
-            if (
-                self.opening and self.opening.is_over
-            ):  # flow control can delay even a unary request
+            # Flow control can delay even a unary request.
+            if self.opening and self.opening.is_over:
                 self._first_request_wait = slot.withhold(lambda: self._mark_first_request(slot))
             return
         self.finish_opening()
@@ -177,14 +182,16 @@ class GrpcStream(Http2Stream):
             return
         if slot.frame.kind != DATA:
             call = self._new_call(" open")
-            call.content, call.has_reply = self._head, False
+            call.content = self._head
+            call.has_reply = False
             slot.marks.append(call)
         if first:
             self._mark_sent(first)
 
     def _mark_sent(self, message: _Message) -> None:
         call = self._new_call(" send")
-        call.content, call.has_reply = message.content(self._head), False
+        call.content = message.content(self._head)
+        call.has_reply = False
         message.slot.marks.append(call)
 
     def from_server(self, slot: Slot) -> None:

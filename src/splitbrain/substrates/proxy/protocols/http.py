@@ -79,7 +79,8 @@ class Http:
         request = yield from _read_head(client, h11.Connection(h11.SERVER))
         if not isinstance(request, h11.Request):
             raise Unreadable
-        headers, body = dict(request.headers), Body(_BODY_BYTES_MAX)
+        headers = dict(request.headers)
+        body = Body(_BODY_BYTES_MAX)
         seconds = WAIT_S if b"transfer-encoding" in headers else _ANNOUNCED_WAIT_S
         wait = client.wait(seconds, partial(self._mark_request, client, request, body))
         is_stream = False
@@ -116,7 +117,8 @@ class Http:
             response = yield from _read_head(server, connection)
             if not isinstance(response, h11.Response | h11.InformationalResponse):
                 raise Unreadable
-            status, headers = response.status_code, dict(response.headers)
+            status = response.status_code
+            headers = dict(response.headers)
             if status == 101 and headers.get(b"upgrade") == b"h2c" and len(self._pending) == 1:
                 self._upgraded = http2.Http2.upgrade(*self._pending.pop())
                 server.release()
@@ -175,9 +177,7 @@ def _read_body(
     if http_calls.body_may_be_late(headers):
         wait.finish()
     if b"transfer-encoding" in headers:  # h11 rejects all encodings but chunked
-        while size := int((yield from stream.line()).partition(b";")[0], 16):
-            if size < 0:
-                raise Unreadable
+        while size := (yield from _read_chunk_size(stream)):
             yield from read_chunk(size)
             if (yield from stream.line()):
                 raise Unreadable
@@ -186,6 +186,15 @@ def _read_body(
     else:
         yield from _read_part(stream, int(headers.get(b"content-length", 0)), body, wait)
     body.is_complete = True
+
+
+def _read_chunk_size(stream: Stream) -> Reading[int]:
+    line = yield from stream.line()
+    digits, _, _extensions = line.partition(b";")
+    size = int(digits, 16)
+    if size < 0:
+        raise Unreadable
+    return size
 
 
 def _read_streamed_chunk(client: Stream, request: h11.Request, size: int) -> Reading[None]:
@@ -208,7 +217,7 @@ def _read_until_closed(stream: Stream, body: Body, wait: Wait) -> Reading[None]:
     while not wait.is_over:
         yield from stream.peek(1)
         yield from _read_part(stream, len(stream.available(_BODY_BYTES_MAX)), body, wait)
-    yield from stream.skip(1 << 62)
+    yield from stream.skip(1 << 62)  # everything that follows
 
 
 def _read_part(stream: Stream, size: int, body: Body, wait: Wait) -> Reading[None]:

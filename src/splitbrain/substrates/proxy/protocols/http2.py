@@ -30,7 +30,8 @@ class Http2:
     @classmethod
     def upgrade(cls, method: str, call: Call) -> Http2:
         """Continue an HTTP/1 connection, whose last request becomes stream 1."""
-        connection, stream = cls(), PlainStream(method)
+        connection = cls()
+        stream = PlainStream(method)
         stream.pending = call
         call.stream_id = connection._last_stream_id = 1
         connection._streams[1] = stream
@@ -96,7 +97,8 @@ class Http2:
 
 
 def _read_frames(stream: Stream, handle: Callable[[Slot], None]) -> Reading[None]:
-    reader, outbox = FrameReader(stream), Outbox(stream)
+    reader = FrameReader(stream)
+    outbox = Outbox(stream)
     while True:
         frame = yield from reader.peek()
         if frame.headers and not _METHOD.fullmatch(dict(frame.headers).get(b":method", b"GET")):

@@ -110,7 +110,8 @@ class Http2Responder:
                 self._has_response[stream_id] = True
 
     def _discard(self, frame: Frame, side: Side) -> list[Delivery]:
-        output, stream_id = [], frame.stream_id
+        output = []
+        stream_id = frame.stream_id
         if frame.kind == frames.DATA and frame.length:
             sender: Side = "reply" if side == "request" else "request"
             size = frame.length.to_bytes(4)

@@ -29,6 +29,8 @@ CONTINUATION: Final = 9
 
 HEAD_BYTES: Final = 9
 _END_STREAM, _END_HEADERS, _PADDED, _PRIORITY = 0x1, 0x4, 0x8, 0x20
+_PRIORITY_BYTES = 5
+_SETTING_BYTES = 6
 _PAYLOAD_BYTES_MAX = 1 << 14
 """The longest payload that every peer accepts."""
 
@@ -65,18 +67,22 @@ class Frame(bytes):
     @property
     def payload(self) -> bytes:
         """The first frame's payload, without padding and priority."""
-        start, end = HEAD_BYTES, HEAD_BYTES + self.length
+        start = HEAD_BYTES
+        end = HEAD_BYTES + self.length
         if self.kind in (DATA, HEADERS) and self.flags & _PADDED:
-            start, end = start + 1, max(0, end - self[start])
+            padding_bytes = self[start]
+            start += 1
+            end = max(0, end - padding_bytes)
         if self.kind == HEADERS and self.flags & _PRIORITY:
-            start += 5
+            start += _PRIORITY_BYTES
         return self[start:end]
 
 
 def is_settings(head: bytes) -> bool:
     """Return whether nine bytes begin the SETTINGS frame with which a server starts."""
     frame = Frame(head)
-    return head[3:] == bytes([SETTINGS, 0, 0, 0, 0, 0]) and frame.length % 6 == 0
+    is_initial = head[3:] == bytes([SETTINGS, 0, 0, 0, 0, 0])  # no flags, and stream 0
+    return is_initial and frame.length % _SETTING_BYTES == 0
 
 
 def encode_frame(kind: int, stream_id: int, payload: bytes, flags: int = 0) -> bytes:
@@ -92,13 +98,15 @@ def encode_headers(stream_id: int, headers: Headers, *, ends_stream: bool) -> by
     encoder.header_table_size = 0
     block = encoder.encode([(name, value, True) for name, value in headers], huffman=False)
     frames = []
-    kind, flags = HEADERS, _END_STREAM if ends_stream else 0
+    kind = HEADERS
+    flags = _END_STREAM if ends_stream else 0
     for start in range(0, len(block), _PAYLOAD_BYTES_MAX):
         end = start + _PAYLOAD_BYTES_MAX
         if end >= len(block):
             flags |= _END_HEADERS
         frames.append(encode_frame(kind, stream_id, block[start:end], flags))
-        kind, flags = CONTINUATION, 0
+        kind = CONTINUATION
+        flags = 0
     return b"".join(frames)
 
 
@@ -113,13 +121,15 @@ class FrameReader:
     def peek(self) -> Reading[Frame]:
         """Withhold the next frame until it is complete, and return it without consuming it."""
         self._stream.release()
-        self._stream.hold(1 << 25)
+        self._stream.hold(1 << 25)  # more than the longest frame
         frame = yield from self._peek_at(0)
         if frame.kind in (PUSH_PROMISE, CONTINUATION):
             raise Unreadable
         if frame.kind != HEADERS:
             return frame
-        last, size, block = frame, len(frame), bytearray(frame.payload)
+        last = frame
+        size = len(frame)
+        block = bytearray(frame.payload)
         while not last.flags & _END_HEADERS:
             last = yield from self._peek_at(size)
             size += len(last)

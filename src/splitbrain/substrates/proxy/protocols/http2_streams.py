@@ -50,7 +50,9 @@ class Http2Stream:
 
     def on_server_reset(self, slot: Slot) -> None:
         if call := self.pending:
-            call.outcome, call.status, call.result = "error", "RST_STREAM", slot.frame.payload
+            call.outcome = "error"
+            call.status = "RST_STREAM"
+            call.result = slot.frame.payload
             slot.marks.append(call)
             self.pending = None
 
@@ -61,7 +63,8 @@ class PlainStream(Http2Stream):
     def __init__(self, method: str) -> None:
         super().__init__()
         self._method = method
-        self._request, self._response = Body(BODY_BYTES_MAX), Body(BODY_BYTES_MAX)
+        self._request = Body(BODY_BYTES_MAX)
+        self._response = Body(BODY_BYTES_MAX)
         self._responding: Wait | None = None
         self._headers: dict[bytes, bytes] = {}
 

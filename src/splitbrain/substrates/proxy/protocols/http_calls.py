@@ -1,4 +1,4 @@
-"""The shapes, contents and outcomes of calls, for all versions of HTTP."""
+"""The names, contents and outcomes of calls, for all versions of HTTP."""
 
 from __future__ import annotations
 
@@ -61,16 +61,18 @@ class Body:
 
 def new_call(method: str, target: bytes) -> Call:
     path = _PATH.match(target.decode("latin-1"))
-    shape = f"{method} ?"
+    call_name = f"{method} ?"
     if path and method != "CONNECT":
-        shape = shorten(f"{method} {mask_path(path[1] or '/')}")
-    return Call("http", shape, writes=method not in READS, accepts_error=True)
+        call_name = shorten(f"{method} {mask_path(path[1] or '/')}")
+    return Call("http", call_name, writes=method not in READS, accepts_error=True)
 
 
 def new_message(method: str, target: bytes, part: Body) -> Call:
     """Return the call for a part of a streamed request."""
-    shape = shorten(f"{new_call(method, target).shape} send")
-    return Call("http", shape, has_reply=False, content=part.content(head_values(target, ())))
+    call_name = shorten(f"{new_call(method, target).shape} send")
+    return Call(
+        "http", call_name, has_reply=False, content=part.content(head_values(target, ()))
+    )
 
 
 def is_stream(headers: dict[bytes, bytes], body: Body, wait: Wait) -> bool:

@@ -25,7 +25,7 @@ class _Transaction:
     """The effects of one transaction.
 
     Attributes:
-        writes: the shapes of its writes, in order and without repetitions.
+        writes: the names of its writes, in order and without repetitions.
         changes: how many of the writes may have changed a document.
     """
 
@@ -41,8 +41,9 @@ class _Transaction:
         self.values.add(call.content or b"")
 
     def commit(self) -> Call:
-        shape, writes = group(_COMMIT, self.writes), self.changes > 0
-        return Call("mongodb", shape, writes, may_write=writes, content=self.values.value())
+        call_name = group(_COMMIT, self.writes)
+        writes = self.changes > 0
+        return Call("mongodb", call_name, writes, may_write=writes, content=self.values.value())
 
 
 class _Sessions:
@@ -54,7 +55,8 @@ class _Sessions:
     def transaction_of(self, command: bson.Document) -> _Transaction | None:
         if command["autocommit"].number() != 0:
             return None
-        session, number = command["lsid"].data[:100], command["txnNumber"].number()
+        session = command["lsid"].data[:100]
+        number = command["txnNumber"].number()
         transaction = self._transactions.pop(session, None)
         if command["startTransaction"].number():
             transaction = _Transaction(number)

@@ -56,8 +56,8 @@ def describe(message: Message) -> Call:
     """Return the call of a command, as it is outside a transaction."""
     name = name_of(message)
     if not name:
-        shape = "compressed" if message.is_compressed else f"opcode {message.opcode}"
-        return Call("mongodb", shape, content=Excerpt(message.data).value())
+        call_name = "compressed" if message.is_compressed else f"opcode {message.opcode}"
+        return Call("mongodb", call_name, content=Excerpt(message.data).value())
     words = [name if _NAME.fullmatch(name) else "?"]
     if collections := _collections(name, message):
         words.append(", ".join(collections))
@@ -70,12 +70,13 @@ def describe(message: Message) -> Call:
     for documents in message.sequences.values():
         for index, document in enumerate(bson.sequence(documents)):
             content.add(document.render() if index < _RENDERED_DOCUMENTS_MAX else document.data)
-    shape = shorten(" ".join(words))
-    return Call("mongodb", shape, writes, may_write=writes, content=content.value())
+    call_name = shorten(" ".join(words))
+    return Call("mongodb", call_name, writes, may_write=writes, content=content.value())
 
 
 def _collections(name: str, message: Message) -> list[str]:
-    body, names = message.body, []
+    body = message.body
+    names = []
     if name == "bulkWrite":
         entries = [*body["nsInfo"].fields().values()]
         entries += bson.sequence(message.sequences.get("nsInfo", b""))
@@ -84,7 +85,7 @@ def _collections(name: str, message: Message) -> list[str]:
         names = [body["collection"].text().removeprefix(b"$cmd.")]
     elif name in _ON_COLLECTION:
         names = [body[name].text()]
-    return sorted({mask_key(each[:NAME_BYTES_MAX]) for each in names if each})
+    return sorted({mask_key(collection[:NAME_BYTES_MAX]) for collection in names if collection})
 
 
 def set_result(call: Call, name: str, reply: bson.Document) -> None:
@@ -98,14 +99,16 @@ def set_result(call: Call, name: str, reply: bson.Document) -> None:
     call.result = result.value()
     count = _count(name, reply)
     if error := _error(reply, cursor):
-        call.outcome, call.status = "error", str(error["code"].number() or "error")
+        call.outcome = "error"
+        call.status = str(error["code"].number() or "error")
         # An update that fails may already have changed documents, so may_write remains true.
-        call.writes &= count != 0 and reply["ok"].number() != 0
+        if count == 0 or reply["ok"].number() == 0:
+            call.writes = False
         return
     call.status = "ok" if count is None else f"n={count}"
     arrays = cursor["firstBatch"], cursor["nextBatch"], reply["values"]
     found_nothing = name in _READS | {"aggregate"} and any(
-        each.is_empty_array() for each in arrays
+        array.is_empty_array() for array in arrays
     )
     if count == 0 or (found_nothing and not call.may_write):
         call.outcome = "empty"
@@ -129,7 +132,7 @@ def _error(reply: bson.Document, cursor: bson.Document) -> bson.Document:
     if reply["ok"].number() == 0:
         return reply
     if reply["nErrors"].number():
-        results = (each.fields() for each in cursor["firstBatch"].fields().values())
+        results = (document.fields() for document in cursor["firstBatch"].fields().values())
         return next((result for result in results if "code" in result), reply)
     return reply["writeErrors"].fields()["0"].fields() or reply["writeConcernError"].fields()
 

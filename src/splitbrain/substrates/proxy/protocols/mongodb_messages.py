@@ -17,6 +17,7 @@ _ONE_WAY = (2001, 2002, 2006, 2007)
 """The updates, inserts, deletes and closed cursors of drivers for MongoDB 5.0 and older."""
 _HAS_CHECKSUM, _MORE_TO_COME = 1, 2
 _UNCOMPRESSED, _ZLIB = 0, 2
+_BODY_SECTION, _SEQUENCE_SECTION = 0, 1
 
 
 @dataclass(slots=True)
@@ -79,8 +80,10 @@ def _decode(message: Message) -> None:
     if message.opcode == _MSG:
         _decode_sections(message)
     elif message.opcode == _REPLY:
+        # The flags, the cursor's ID, its position and a count precede the documents.
         message.body = bson.parse(message.data[20:])
     elif message.opcode == _QUERY:
+        # The flags precede the collection's name, and two 4-byte counts follow its terminator.
         end = message.data.index(0, 4)
         if message.data[4:end].endswith(b".$cmd"):
             query = bson.parse(message.data[end + 9 :])
@@ -92,11 +95,13 @@ def _decode(message: Message) -> None:
 def _decompress(message: Message) -> None:
     """Decompress a message, unless that requires a library such as snappy or zstd."""
     opcode, size, compressor = struct.unpack_from("<IIB", message.data)
-    data = message.data[9:]
+    data = message.data[struct.calcsize("<IIB") :]
     if compressor == _UNCOMPRESSED:
-        message.opcode, message.data = opcode, data
+        message.opcode = opcode
+        message.data = data
     elif compressor == _ZLIB and 0 < size <= _MESSAGE_BYTES_MAX:
-        message.opcode, message.data = opcode, zlib.decompressobj().decompress(data, size)
+        message.data = zlib.decompressobj().decompress(data, size)
+        message.opcode = opcode  # after an error, the message stays compressed
 
 
 def _decode_sections(message: Message) -> None:
@@ -106,11 +111,12 @@ def _decode_sections(message: Message) -> None:
     end = len(data) - 4 if flags & _HAS_CHECKSUM else len(data)
     position = 4
     while position < end:
-        kind, start = data[position], position + 1
+        kind = data[position]
+        start = position + 1
         position = start + bson.length_at(data, start)
-        if kind == 0 and not message.body:
+        if kind == _BODY_SECTION and not message.body:
             message.body = bson.parse(data[start:position])
-        elif kind == 1:
+        elif kind == _SEQUENCE_SECTION:
             name, _, documents = data[start + 4 : position].partition(b"\0")
             message.sequences[name.decode("latin-1")] = documents
         else:

@@ -47,19 +47,30 @@ _CURSOR_EXISTS, _NO_BACKSLASH_ESCAPES = 0x40, 0x200
 _QUIT, _QUERY, _FIELD_LIST, _STATISTICS, _CHANGE_USER = 0x01, 0x03, 0x04, 0x09, 0x11
 _PREPARE, _EXECUTE, _SEND_LONG_DATA, _CLOSE, _FETCH = 0x16, 0x17, 0x18, 0x19, 0x1C
 _RESET_CONNECTION, _BULK_EXECUTE = 0x1F, 0xFA
+_INIT_DB, _REFRESH, _PROCESS_KILL, _DEBUG, _PING = 0x02, 0x07, 0x0C, 0x0D, 0x0E
+_RESET_STATEMENT, _SET_OPTION = 0x1A, 0x1B
 _WITH_RESULTS = (_QUERY, _EXECUTE, _BULK_EXECUTE)
 _WITHOUT_REPLY = (_QUIT, _SEND_LONG_DATA, _CLOSE)
-_WITH_ONE_PACKET = (0x02, 0x07, _STATISTICS, 0x0C, 0x0D, 0x0E, 0x1A, 0x1B, _RESET_CONNECTION)
+_WITH_ONE_PACKET = (
+    _INIT_DB,
+    _REFRESH,
+    _STATISTICS,
+    _PROCESS_KILL,
+    _DEBUG,
+    _PING,
+    _RESET_STATEMENT,
+    _SET_OPTION,
+    _RESET_CONNECTION,
+)
 _WITH_REPLY = (*_WITH_RESULTS, *_WITH_ONE_PACKET, _FIELD_LIST, _CHANGE_USER, _PREPARE, _FETCH)
 
-_LAST_PREPARED = (
-    b"\xff\xff\xff\xff"  # MariaDB's ID for a statement whose own ID is not yet known
-)
+_LAST_PREPARED = b"\xff\xff\xff\xff"
+"""MariaDB's ID for a statement whose own ID is not yet known."""
 _COMMAND_STATEMENTS = {
     _FETCH: Statement("call", "FETCH ?", effect=Effect.READS, content=b"FETCH"),
-    0x07: Statement("housekeeping", "COM_REFRESH", may_commit=True),
-    0x0C: Statement("housekeeping", "COM_PROCESS_KILL"),
-    0x0D: Statement("housekeeping", "COM_DEBUG"),
+    _REFRESH: Statement("housekeeping", "COM_REFRESH", may_commit=True),
+    _PROCESS_KILL: Statement("housekeeping", "COM_PROCESS_KILL"),
+    _DEBUG: Statement("housekeeping", "COM_DEBUG"),
 }
 _FLOAT_FORMATS = {4: "<f", 5: "<d"}
 _TIME_TYPES = (7, 10, 11, 12)
@@ -69,6 +80,7 @@ _VALUE_SIZES = {1: 1, 2: 2, 3: 4, 4: 4, 5: 8, 6: 0, 8: 8, 9: 4, 13: 2}
 
 def is_greeting(start: bytes) -> bool:
     """Return whether the first 5 bytes of a connection are those of a MySQL server."""
+    # A length of 3 bytes, the sequence number 0, and the protocol version 10.
     return start[2:] == b"\0\0\x0a" and int.from_bytes(start[:2], "little") >= 32
 
 
@@ -111,7 +123,10 @@ class _Fields:
     def length(self) -> int:
         """Read a length-encoded integer."""
         first = self.integer(1)
-        return first if first < 0xFC else self.integer({0xFC: 2, 0xFD: 3}.get(first, 8))
+        if first < 0xFC:
+            return first
+        size = {0xFC: 2, 0xFD: 3}.get(first, 8)
+        return self.integer(size)
 
     def value(self, kind: int) -> bytes:
         """Read a binary value of a type, and return it as text."""
@@ -152,17 +167,20 @@ class MySQL:
         while True:
             client.release()
             header = yield from client.peek(4)
-            is_command = header[3] == 0 and not self._file_requested
+            sequence_number = header[3]
+            is_command = sequence_number == 0 and not self._file_requested
             payload = yield from _read_packet(client, TEXT_BYTES_MAX if is_command else 1)
             if not is_command:  # a part of a login or of a file
-                self._file_requested &= bool(payload)
+                if not payload:  # an empty packet ends a file
+                    self._file_requested = False
             elif request := self._request(payload):
                 self._pending.append(request)
                 if request.execution:
                     client.mark(request.execution.call)
 
     def _request(self, payload: bytes) -> _Request | None:
-        fields, is_cut = _Fields(payload), len(payload) >= TEXT_BYTES_MAX
+        fields = _Fields(payload)
+        is_cut = len(payload) >= TEXT_BYTES_MAX
         command = fields.integer(1)
         if command == _CLOSE:
             self._statements.forget(fields.take(4))
@@ -197,10 +215,11 @@ class MySQL:
             return b""
         has_names = bool(self._capabilities & _QUERY_ATTRIBUTES)
         try:
-            fields.take(5)
+            fields.take(5)  # the flags and the iteration count
             total = fields.length() if has_names else count  # attributes follow the parameters
             nulls = fields.integer((total + 7) // 8)
-            if fields.integer(1):
+            has_new_types = fields.integer(1)
+            if has_new_types:
                 prepared.types = _read_types(fields, total, has_names=has_names)
             if prepared.has_long_data or len(prepared.types) < count:
                 return None
@@ -247,7 +266,8 @@ class MySQL:
             server.release()
             payload = yield from _read_packet(server, 32)
             if payload[:1] == _OK:
-                self._synchronize(_parse_ok(payload)[1], None)
+                _, status = _parse_ok(payload)
+                self._synchronize(status, None)
             if payload[:1] in (_OK, _ERROR):
                 return
 
@@ -272,34 +292,49 @@ class MySQL:
         if payload[:1] != _OK or command == _STATISTICS:
             return None
         if not request.prepares:
-            return _parse_ok(payload)[1]
-        fields = _Fields(payload, 1)
-        self._statements.put(fields.take(4), request.prepares)
-        if not (self._capabilities & _OPTIONAL_METADATA and payload[12:13] == b"\0"):
-            for count in (fields.integer(2), fields.integer(2)):
-                for _ in range(count + bool(count and not self._capabilities & _DEPRECATE_EOF)):
-                    yield from _read_packet(server, 0)
+            _, status = _parse_ok(payload)
+            return status
+        yield from self._read_preparation(server, payload, request.prepares)
         return None
+
+    def _read_preparation(
+        self, server: Stream, payload: bytes, prepared: _PreparedStatement
+    ) -> Reading[None]:
+        """Record a statement's ID, and skip the definitions of its columns and parameters."""
+        fields = _Fields(payload, 1)
+        self._statements.put(fields.take(4), prepared)
+        metadata_follows = payload[12:13]
+        if self._capabilities & _OPTIONAL_METADATA and metadata_follows == b"\0":
+            return
+        columns = fields.integer(2)
+        parameters = fields.integer(2)
+        for count in (columns, parameters):
+            ends_with_eof = count > 0 and not self._capabilities & _DEPRECATE_EOF
+            for _ in range(count):
+                yield from _read_packet(server, 0)
+            if ends_with_eof:
+                yield from _read_packet(server, 0)
 
     def _read_result(self, server: Stream, request: _Request) -> Reading[int | None]:
         execution = request.execution
         while True:
-            first = (yield from server.peek(5))[4:]
+            first = (yield from server.peek(5))[4:]  # the byte after the header
             if execution:
                 server.hold(HELD_BYTES_MAX if first in (_OK, _ERROR) else ROWS_BYTES_MAX)
             payload = yield from _read_packet(server, 32)
             if first != _LOCAL_FILE and not payload.startswith(_PROGRESS):
                 break
-            self._file_requested |= first == _LOCAL_FILE
+            if first == _LOCAL_FILE:
+                self._file_requested = True
             server.release()
         if first == _ERROR:
             return _fail(execution, payload)
         if first == _OK:
             affected, status = _parse_ok(payload)
             if execution:
-                execution.found |= affected > 0 or (
-                    execution.writes and not execution.counts_rows
-                )
+                is_uncounted_write = execution.writes and not execution.counts_rows
+                if affected > 0 or is_uncounted_write:
+                    execution.has_rows = True
                 execution.call.status = f"OK {affected}" if execution.counts_rows else "OK"
             return status
         return (yield from self._read_result_set(server, request, _Fields(payload)))
@@ -308,23 +343,23 @@ class MySQL:
         self, server: Stream, request: _Request, header: _Fields
     ) -> Reading[int | None]:
         columns = header.length()
-        if (
-            self._capabilities & (_OPTIONAL_METADATA | _CACHE_METADATA)
-            and header.rest() == b"\0"
-        ):
+        may_omit_metadata = self._capabilities & (_OPTIONAL_METADATA | _CACHE_METADATA)
+        if may_omit_metadata and header.rest() == b"\0":
             columns = 0
         for _ in range(columns):
             yield from _read_packet(server, 0)
         if not self._capabilities & _DEPRECATE_EOF:
-            status = _Fields((yield from _read_packet(server, 5)), 3).integer(2)
+            status = _status_of_eof((yield from _read_packet(server, 5)))
             if status & _CURSOR_EXISTS:
                 return _open_cursor(request.execution, status)
         return (yield from self._read_rows(server, request))
 
     def _read_rows(self, server: Stream, request: _Request) -> Reading[int | None]:
-        execution, rows = request.execution, 0
+        execution = request.execution
+        rows = 0
         while True:
             start = yield from server.peek(5)
+            # A row of the maximum length can begin with the same byte as the end of the rows.
             if start[4:] in (_EOF, _ERROR) and start[:3] != b"\xff\xff\xff":
                 if execution:
                     server.hold(HELD_BYTES_MAX)
@@ -339,13 +374,14 @@ class MySQL:
         if payload[:1] == _ERROR:
             return _fail(execution, payload)
         if self._capabilities & _DEPRECATE_EOF:
-            status = _parse_ok(payload)[1]
+            _, status = _parse_ok(payload)
         else:
-            status = _Fields(payload, 3).integer(2)
+            status = _status_of_eof(payload)
         if status & _CURSOR_EXISTS and not rows:
             return _open_cursor(execution, status)
         if execution:
-            execution.found |= rows > 0
+            if rows:
+                execution.has_rows = True
             execution.call.status = "1 row" if rows == 1 else f"{rows} rows"
         return status
 
@@ -361,25 +397,24 @@ def _read_packet(stream: Stream, keep: int) -> Reading[bytes]:
 
 
 def _offered_capabilities(greeting: bytes) -> int:
+    # The server's version is followed by the connection's ID, 8 bytes of the nonce and a filler.
     fields = _Fields(greeting, greeting.index(b"\0") + 14)
     capabilities = fields.integer(2)
-    fields.take(3)
+    fields.take(3)  # the collation and the status
     capabilities |= fields.integer(2) << 16
-    fields.take(7)
-    return (
-        capabilities
-        if capabilities & _LONG_PASSWORD
-        else capabilities | fields.integer(4) << 32
-    )
+    fields.take(7)  # the length of the nonce, and a filler
+    if not capabilities & _LONG_PASSWORD:
+        capabilities |= fields.integer(4) << 32
+    return capabilities
 
 
 def _skip_attributes(fields: _Fields) -> None:
     count = fields.length()
-    fields.length()
+    fields.length()  # the number of parameter sets
     if not count:
         return
     nulls = fields.integer((count + 7) // 8)
-    fields.take(1)
+    fields.take(1)  # a flag that announces the types
     _read_values(fields, _read_types(fields, count, has_names=True), nulls)
 
 
@@ -401,7 +436,8 @@ def _read_values(fields: _Fields, types: Sequence[int], nulls: int) -> list[byte
 
 def _text_row(start: bytes) -> bytes | None:
     """Return the values that are complete in the start of a row."""
-    fields, row = _Fields(start), []
+    fields = _Fields(start)
+    row = []
     with contextlib.suppress(Unreadable):
         while rest := fields.rest():
             row.append(fields.take(1 if rest[:1] == _NULL else fields.length()))
@@ -412,8 +448,13 @@ def _parse_ok(payload: bytes) -> tuple[int, int]:
     """Return the number of affected rows and the status flags."""
     fields = _Fields(payload, 1)
     affected = fields.length()
-    fields.length()
+    fields.length()  # the last inserted ID
     return affected, fields.integer(2)
+
+
+def _status_of_eof(payload: bytes) -> int:
+    """Return the status flags, which follow the marker and the number of warnings."""
+    return _Fields(payload, 3).integer(2)
 
 
 def _fail(execution: Execution | None, payload: bytes) -> int | None:
@@ -424,5 +465,6 @@ def _fail(execution: Execution | None, payload: bytes) -> int | None:
 
 def _open_cursor(execution: Execution | None, status: int) -> int:
     if execution:
-        execution.found, execution.call.status = True, "cursor"
+        execution.has_rows = True
+        execution.call.status = "cursor"
     return status

@@ -4,6 +4,14 @@ Outside of a transaction block, the server commits at Sync, which may be after C
 reply is therefore withheld until ReadyForQuery, but only if the client has already sent Sync and did
 not request the reply with Flush. Otherwise the reply is forwarded at once, and the later Sync is a
 call of its own: the commit.
+
+The code uses the protocol's letters for the types of messages. The relevant ones are:
+
+client   B Bind, C Close, E Execute, F FunctionCall, H Flush, P Parse, Q Query, S Sync, c CopyDone,
+         f CopyFail
+server   A NotificationResponse, C CommandComplete, D DataRow, E ErrorResponse, G CopyInResponse,
+         I EmptyQueryResponse, S ParameterStatus, T RowDescription, V FunctionCallResponse,
+         Z ReadyForQuery, d CopyData, s PortalSuspended
 """
 
 from __future__ import annotations
@@ -30,6 +38,8 @@ from splitbrain.substrates.proxy.protocols.stream import (
 from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepared, Session
 
 _CANCEL_REQUEST, _SSL_REQUEST, _GSS_REQUEST = 80877102, 80877103, 80877104
+_IDENTIFIER_BYTES = 63
+"""The server ignores the rest of the name of a statement or a portal."""
 _CLIENT_MESSAGES = b"BCDEFHPQSXcdfp"
 _SERVER_MESSAGES = b"123ACDEGHIKNRSTVZcdnstv"  # without W, which starts replication
 _TAG = re.compile(rb"([A-Z]+(?: [A-Z]+){0,4})(?: \d+)??(?: (\d{1,20}))?\0")
@@ -51,8 +61,11 @@ _KEPT_BYTES = {
 
 def is_startup(start: bytes) -> bool:
     """Return whether the first 8 bytes of a connection are those of a PostgreSQL client."""
-    size, code = int.from_bytes(start[:4]), int.from_bytes(start[4:])
-    return 8 <= size <= 10_000 and (code >> 16 == 3 or _CANCEL_REQUEST <= code <= _GSS_REQUEST)
+    size = int.from_bytes(start[:4])
+    code = int.from_bytes(start[4:])
+    major_version = code >> 16
+    is_known = major_version == 3 or _CANCEL_REQUEST <= code <= _GSS_REQUEST
+    return is_known and 8 <= size <= 10_000
 
 
 @dataclass(slots=True)
@@ -96,7 +109,8 @@ class Postgres:
             if not is_startup(start):
                 raise Unreadable
             yield from client.skip(int.from_bytes(start[:4]))
-            if (code := int.from_bytes(start[4:])) not in (_SSL_REQUEST, _GSS_REQUEST):
+            code = int.from_bytes(start[4:])
+            if code not in (_SSL_REQUEST, _GSS_REQUEST):
                 break
             self._encryption_requests.append(code)
         while True:
@@ -115,35 +129,36 @@ class Postgres:
         name, _, rest = body.partition(b"\0")
         text, terminator, rest = rest.partition(b"\0")
         if kind == b"P":
-            self._statements.put(name[:63], analyze(text, self._dialect, is_cut=not terminator))
+            statements = analyze(text, self._dialect, is_cut=not terminator)
+            self._statements.put(name[:_IDENTIFIER_BYTES], statements)
         elif kind == b"B":
             parameters = _parameters(rest) if len(body) < TEXT_BYTES_MAX else None
-            self._portals.put(
-                name[:63], bind(self._statements.get(text[:63], UNKNOWN), parameters)
-            )
-        else:
-            (self._statements if name[:1] == b"S" else self._portals).forget(name[1:64])
+            prepared = self._statements.get(text[:_IDENTIFIER_BYTES], UNKNOWN)
+            self._portals.put(name[:_IDENTIFIER_BYTES], bind(prepared, parameters))
+        else:  # in Close, S or P precedes the name
+            definitions = self._statements if name.startswith(b"S") else self._portals
+            definitions.forget(name[1 : 1 + _IDENTIFIER_BYTES])
 
     def _request(self, kind: bytes, body: bytes) -> _Request | None:
-        session, text = self._session, body.partition(b"\0")[0]
+        session = self._session
+        text = body.partition(b"\0")[0]
         if kind == b"E":
-            execution = session.execute(self._portals.get(text[:63], UNKNOWN))
+            execution = session.execute(self._portals.get(text[:_IDENTIFIER_BYTES], UNKNOWN))
             self._unsynced.append(_Request(kind, execution, may_hold=False))
             return self._unsynced[-1]
         if kind == b"H":
-            self._reply_precedes_commit |= bool(
-                session.transaction.writes or session.transaction.possible_writes
-            )
+            if session.transaction.writes or session.transaction.possible_writes:
+                self._reply_precedes_commit = True
             self._unsynced.clear()
-        self._copy_ended |= kind in b"cf"
+        if kind in b"cf":
+            self._copy_ended = True
         if kind not in b"QFS":
             return None
         execution = None
-        if kind != b"S":
-            is_query = kind == b"Q"
-            execution = session.execute(
-                analyze(text, self._dialect) if is_query else _FUNCTION_CALL
-            )
+        if kind == b"Q":
+            execution = session.execute(analyze(text, self._dialect))
+        elif kind == b"F":
+            execution = session.execute(_FUNCTION_CALL)
         elif self._reply_precedes_commit and not session.is_open:
             execution = session.execute([_COMMIT if session.transaction.writes else _SYNC])
         while self._unsynced:
@@ -151,7 +166,8 @@ class Postgres:
         if not session.is_open:
             session.end_transaction()
         request = _Request(kind, execution, may_hold=True, ends_copy=self._copy_ended)
-        self._reply_precedes_commit = self._copy_ended = False
+        self._reply_precedes_commit = False
+        self._copy_ended = False
         return request
 
     def replies(self, server: Stream) -> Reading[None]:
@@ -199,7 +215,7 @@ class Postgres:
         elif kind == b"G" and oldest.kind == b"E":
             self._start_copy(oldest)
         elif kind in b"DV" and oldest.execution:
-            oldest.execution.found = True
+            oldest.execution.has_rows = True
             if kind == b"D" and oldest.execution.first_row is None:
                 oldest.execution.first_row = values.join(_values(body))
         elif kind in b"CEIs":
@@ -243,6 +259,7 @@ class Postgres:
                 self._unsynced.append(request)
 
     def _ready(self, server: Stream, status: bytes) -> None:
+        is_idle = status == b"I"
         while self._pending:
             request = self._pending.popleft()
             if execution := request.execution:
@@ -256,8 +273,8 @@ class Postgres:
             if request.kind != b"E":
                 break
         for execution in self._completed:
-            is_committed = status == b"I" and not execution.transaction.is_explicit
-            server.mark(execution.finish(is_committed=is_committed, is_idle=status == b"I"))
+            is_committed = is_idle and not execution.transaction.is_explicit
+            server.mark(execution.finish(is_committed=is_committed, is_idle=is_idle))
         for notification in self._notifications:
             server.mark(notification)
         self._completed.clear()
@@ -265,7 +282,7 @@ class Postgres:
         server.release()
         if not self._pending:
             was_certain, self._session.is_certain = self._session.is_certain, True
-            if status != b"I":
+            if not is_idle:
                 self._session.is_open = True
             elif self._session.is_open or not was_certain:
                 self._session.end_transaction()
@@ -302,8 +319,10 @@ def _parameters(data: bytes) -> bytes | None:
 def _notification(body: bytes) -> Call:
     content = body[4:]  # without the sender's process ID
     channel = mask_key(content.partition(b"\0")[0][:NAME_BYTES_MAX])
-    shape = shorten(f"notification {channel}")
-    return Call("postgres", shape, False, "data", may_write=False, content=content)
+    call_name = shorten(f"notification {channel}")
+    return Call(
+        "postgres", call_name, writes=False, outcome="data", may_write=False, content=content
+    )
 
 
 def _error_code(body: bytes) -> str:
@@ -317,16 +336,17 @@ def _record(execution: Execution, kind: bytes, body: bytes) -> None:
         execution.error = _error_code(body)
         is_certain = not execution.error.startswith(_UNCERTAIN_ERRORS)
         execution.is_undone = is_certain and execution.exposure.is_atomic
-        execution.transaction.changed &= (
-            execution.transaction.is_explicit
-        )  # it may have savepoints
+        if not execution.transaction.is_explicit:  # an explicit one may have savepoints
+            execution.transaction.changed = False
     elif kind == b"s":
         execution.call.status = "suspended"
     elif tag := _TAG.fullmatch(body):
-        verb, count = tag[1].decode(), tag[2]
+        verb = tag[1].decode()
+        count = tag[2]
         if verb == "ROLLBACK" and execution.only_commits:
             execution.error = verb  # the transaction had failed
             execution.is_undone = execution.exposure.is_atomic
         is_control = verb in ("BEGIN", "COMMIT", "SET", "SAVEPOINT", "RELEASE")
-        execution.found |= count != b"0" and not is_control
+        if count != b"0" and not is_control:
+            execution.has_rows = True
         execution.call.status = f"{verb} {count.decode()}" if count else verb

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from splitbrain.substrates.proxy.protocols import redis_commands as commands
 from splitbrain.substrates.proxy.protocols import values
-from splitbrain.substrates.proxy.protocols.base import Call, Outcome
+from splitbrain.substrates.proxy.protocols.base import Call
 from splitbrain.substrates.proxy.protocols.shapes import (
     NAME_BYTES_MAX,
     group,
@@ -18,6 +18,13 @@ from splitbrain.substrates.proxy.protocols.shapes import (
     vocabulary,
 )
 from splitbrain.substrates.proxy.protocols.stream import Reading, Stream, Unreadable
+
+# The first bytes of RESP's types
+_ERRORS = b"-!"
+_BULK_STRINGS = b"$=!"
+_AGGREGATES = b"*~>%"
+_WITH_LENGTH = _BULK_STRINGS + _AGGREGATES
+_ALL_TYPES = b"+-:,(#_" + _WITH_LENGTH
 
 _ARGUMENTS_MAX = 1000
 _NAME = re.compile(rb"[A-Za-z._-]{1,32}")
@@ -77,21 +84,22 @@ class _Transaction:
     """The commands after MULTI.
 
     Attributes:
-        shapes: the shapes that name it, which omit administrative commands.
+        names: the commands after which it is named, which omit administrative ones.
         is_conditional: whether all of its writes are conditional.
     """
 
-    shapes: dict[str, None] = field(default_factory=dict)
+    names: dict[str, None] = field(default_factory=dict)
     may_write: bool = False
     is_conditional: bool = True
     content: bytes | None = b"MULTI"
 
-    def add(self, command: _Command, shape: str) -> None:
-        if len(self.shapes) < _ARGUMENTS_MAX and command.name not in commands.ADMINISTRATION:
-            self.shapes[shape] = None
+    def add(self, command: _Command, call_name: str) -> None:
+        if len(self.names) < _ARGUMENTS_MAX and command.name not in commands.ADMINISTRATION:
+            self.names[call_name] = None
         if commands.may_write(command.name, command.arguments):
             self.may_write = True
-            self.is_conditional &= command.is_conditional()
+            if not command.is_conditional():
+                self.is_conditional = False
         self.content = values.join([self.content, command.content])
 
 
@@ -122,9 +130,8 @@ class Redis:
         self._queued: _Transaction | None = None
         self._reply_mode = b"ON"
         self._is_monitor = False
-        self._subscribed: dict[
-            bool, bool
-        ] = {}  # in RESP2; shard channels are counted separately
+        self._subscribed: dict[bool, bool] = {}
+        """Whether a RESP2 client has subscriptions to shard channels (True) and to others (False)."""
 
     def unanswered(self) -> Iterable[Call]:
         return (request.call for request in self._pending if request.call)
@@ -166,21 +173,25 @@ class Redis:
             return _Request(name, confirmations=max(1, command.count))
         if commands.is_harmless(name, arguments):
             return _Request(name)
-        shape = shorten(commands.describe(name, arguments))
+        call_name = shorten(commands.describe(name, arguments))
         if self._queued is not None:
-            self._queued.add(command, shape)
+            self._queued.add(command, call_name)
             return _Request(_QUEUED)
         writes = commands.may_write(name, arguments)
-        call = Call("redis", shape, writes, may_write=writes, content=command.content)
+        call = Call("redis", call_name, writes, may_write=writes, content=command.content)
         return _Request(name, call, command.is_conditional())
 
     def _delimit_transaction(self, name: str) -> _Request:
         queued = self._queued
-        self._queued = (queued or _Transaction()) if name == "MULTI" else None
+        if name != "MULTI":
+            self._queued = None
+        elif queued is None:
+            self._queued = _Transaction()
         if name != "EXEC" or queued is None:
             return _Request(name)
-        shape, writes = group("MULTI", queued.shapes), queued.may_write
-        call = Call("redis", shape, writes, may_write=writes, content=queued.content)
+        call_name = group("MULTI", queued.names)
+        writes = queued.may_write
+        call = Call("redis", call_name, writes, may_write=writes, content=queued.content)
         return _Request(name, call, queued.is_conditional)
 
     def replies(self, server: Stream) -> Reading[None]:
@@ -198,7 +209,9 @@ class Redis:
                 _set_result(request.call, request, reply)
                 server.mark(request.call)
             elif (
-                request.name == _QUEUED and reply.kind not in b"-!" and reply.first != b"QUEUED"
+                request.name == _QUEUED
+                and reply.kind not in _ERRORS
+                and reply.first != b"QUEUED"
             ):
                 raise Unreadable  # the server has rejected MULTI, and executes each command
             elif request.name == "MONITOR":
@@ -220,7 +233,8 @@ class Redis:
         if name not in commands.SUBSCRIPTIONS:
             return reply.kind == b">" or first in _MESSAGES
         if reply.kind == b"*":
-            self._subscribed[name in ("SSUBSCRIBE", "SUNSUBSCRIBE")] = reply.last != b"0"
+            is_sharded = name in ("SSUBSCRIBE", "SUNSUBSCRIBE")
+            self._subscribed[is_sharded] = reply.last != b"0"  # the number of subscriptions
         if oldest.name == name:
             oldest.confirmations -= 1
             if not oldest.confirmations:
@@ -232,29 +246,39 @@ def _message(push: _Reply) -> Call | None:
     """Return the call for a push, unless it is a confirmation or the output of MONITOR."""
     if push.kind == b"+" or push.first.decode("latin-1").upper() in commands.SUBSCRIPTIONS:
         return None
-    shape = "invalidate" if push.first == b"invalidate" else "push"
+    call_name = "invalidate" if push.first == b"invalidate" else "push"
     if push.first in _MESSAGES and len(push.scalars) > 2:
+        # A pmessage has its pattern before the channel.
         channel = push.scalars[2 if push.first == b"pmessage" else 1]
-        shape = shorten(f"message {mask_key(channel[:NAME_BYTES_MAX])}")
+        call_name = shorten(f"message {mask_key(channel[:NAME_BYTES_MAX])}")
     content = values.join(push.scalars) if push.size <= values.CONTENT_BYTES_MAX else None
-    return Call("redis", shape, False, "data", may_write=False, content=content)
+    return Call(
+        "redis", call_name, writes=False, outcome="data", may_write=False, content=content
+    )
 
 
 def _set_result(call: Call, request: _Request, reply: _Reply) -> None:
-    outcome: Outcome = "empty" if reply.is_empty else "data"
-    is_nil = reply.kind == b"_"
-    if reply.kind in b"-!":
+    if reply.kind in _ERRORS:
         code = reply.first.partition(b" ")[0].decode("latin-1")
-        outcome, call.status = "error", code if code in _ERROR_CODES else "ERR"
+        call.outcome = "error"
+        call.status = code if code in _ERROR_CODES else "ERR"
         # A script or a module's command that fails keeps its earlier writes.
-        call.may_write &= request.name not in commands.ATOMIC_WRITES and code != "NOSCRIPT"
-        call.writes &= request.name in commands.SCRIPTS
-    elif (reply.is_empty and request.is_conditional) or (is_nil and request.name == "EXEC"):
-        call.may_write = False
-    call.writes &= call.may_write
-    is_ok = reply.kind == b"+" and reply.first == b"OK"
-    call.outcome = outcome
-    call.status = call.status or ("OK" if is_ok else "nil" if is_nil else outcome)
+        if request.name in commands.ATOMIC_WRITES or code == "NOSCRIPT":
+            call.may_write = False
+        if request.name not in commands.SCRIPTS:
+            call.writes = False
+    else:
+        is_nil = reply.kind == b"_"
+        call.outcome = "empty" if reply.is_empty else "data"
+        if reply.kind == b"+" and reply.first == b"OK":
+            call.status = "OK"
+        else:
+            call.status = "nil" if is_nil else call.outcome
+        is_aborted = is_nil and request.name == "EXEC"
+        if is_aborted or (reply.is_empty and request.is_conditional):
+            call.may_write = False
+    if not call.may_write:
+        call.writes = False
     start = b" ".join([call.status.encode(), *reply.scalars])
     call.result = start[: values.RESULT_BYTES_MAX]
 
@@ -264,15 +288,18 @@ def _read_command(client: Stream) -> Reading[_Command | None]:
     if not line.startswith(b"*"):
         return _inline_command(line)
     words: list[bytes] = []
-    count, room = int(line[1:]), values.CONTENT_BYTES_MAX
+    count = int(line[1:])
+    room = values.CONTENT_BYTES_MAX
     for _ in range(count):
         line = yield from client.line()
-        if not line.startswith(b"$") or (size := int(line[1:])) < 0:
+        if not line.startswith(b"$"):
             raise Unreadable
-        room -= size + 1
-        word = yield from client.read(
-            size + 2, size if room >= 0 else min(size, NAME_BYTES_MAX)
-        )
+        size = int(line[1:])
+        if size < 0:
+            raise Unreadable
+        room -= size + 1  # with a separator
+        kept_bytes = size if room >= 0 else min(size, NAME_BYTES_MAX)
+        word = yield from client.read(size + 2, kept_bytes)  # with CRLF
         if room >= 0 or len(words) < _ARGUMENTS_MAX:
             words.append(word)
     return _command(words, count, values.join(words) if room >= 0 else None)
@@ -302,26 +329,31 @@ def _read_reply(server: Stream) -> Reading[_Reply]:
     while remaining:
         line = yield from server.line()
         kind, value = line[:1], line[1:]
-        if not kind or kind not in b"+-:,(#_$=!*~>%":
+        if not kind or kind not in _ALL_TYPES:
             raise Unreadable
         if kind in b"$*" and value == b"-1":
-            kind, value = b"_", b""
+            kind = b"_"
+            value = b""
         remaining -= 1
-        if kind in b"$=!*~>%" and not value.isdigit():
+        if kind in _WITH_LENGTH and not value.isdigit():
             raise Unreadable
-        if kind in b"*~>%":
-            remaining += int(value) * (2 if kind == b"%" else 1)
+        if kind == b"%":  # a map counts its pairs
+            remaining += 2 * int(value)
+        elif kind in _AGGREGATES:
+            remaining += int(value)
         else:
             room = values.CONTENT_BYTES_MAX - reply.size
-            size = int(value) if kind in b"$=!" else len(value)
-            if kind in b"$=!":
-                value = yield from server.read(
-                    size + 2, size if size <= room else min(size, 32)
-                )
+            size = len(value)
+            if kind in _BULK_STRINGS:
+                size = int(value)
+                kept_bytes = size if size <= room else min(size, 32)
+                value = yield from server.read(size + 2, kept_bytes)  # with CRLF
             if room > 0:
                 reply.scalars.append(value)
             reply.size += size + 1
             reply.last = value[:32]
-            reply.is_empty &= kind == b"_" or line in (b":0", b"#f")
-        reply.kind = reply.kind or kind
+            if kind != b"_" and line not in (b":0", b"#f"):
+                reply.is_empty = False
+        if not reply.kind:
+            reply.kind = kind
     return reply

@@ -1,4 +1,8 @@
-"""Which Redis commands are calls, which of them write, and where their keys are."""
+"""Which Redis commands are calls, which of them write, and where their keys are.
+
+A command that is not listed is a call that may write. An omission then costs only attempts, and
+cannot leave a write untested.
+"""
 
 from __future__ import annotations
 
@@ -120,12 +124,16 @@ def _keys(name: str, arguments: Sequence[bytes]) -> Sequence[bytes]:
     if name in _KEY_POSITIONS:
         return arguments[_KEY_POSITIONS[name]]
     if name in _KEY_COUNT_POSITIONS:
-        count, *rest = arguments[_KEY_COUNT_POSITIONS[name] :] or [b""]
+        position = _KEY_COUNT_POSITIONS[name]
+        if len(arguments) <= position:
+            return ()
+        count, *rest = arguments[position:]
         return rest[: int(count)] if count.isdigit() else ()
     if name in ("XREAD", "XREADGROUP"):
         words = [argument.upper() for argument in arguments]
-        rest = list(arguments[words.index(b"STREAMS") + 1 :]) if b"STREAMS" in words else []
-        return rest[: len(rest) // 2]
-    return (
-        arguments[:1] if name in KNOWN or "." in name else ()
-    )  # modules use names like JSON.SET
+        if b"STREAMS" not in words:
+            return ()
+        keys_and_ids = arguments[words.index(b"STREAMS") + 1 :]
+        return keys_and_ids[: len(keys_and_ids) // 2]
+    is_from_module = "." in name  # as in JSON.SET
+    return arguments[:1] if name in KNOWN or is_from_module else ()

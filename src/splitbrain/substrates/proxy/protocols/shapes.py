@@ -1,4 +1,8 @@
-"""Removes values from keys and paths, and limits the length of shapes."""
+"""Removes values from keys and paths, and limits the length of the names of calls.
+
+A fault finds its call by name, so a name must be the same in every attempt, although IDs and tokens
+are not. Any part that does not look like a word therefore becomes ``?``.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,11 @@ def shorten(text: str, abbreviation: str = "") -> str:
         return text
     digest = hashlib.sha256(text.encode()).hexdigest()[:6]
     text = abbreviation or text
-    room = SHAPE_LENGTH_MAX - len(digest) - 2
-    return f"{text if len(text) <= room else text[: room - 3] + '...'} #{digest}"
+    suffix = f" #{digest}"
+    room = SHAPE_LENGTH_MAX - len(suffix)
+    if len(text) > room:
+        text = text[: room - len("...")] + "..."
+    return text + suffix
 
 
 def group(name: str, members: Iterable[str]) -> str:
@@ -68,7 +75,7 @@ def _mask_segment(segment: str) -> str:
     parts = re.split(r"([_.-])", _UUID.sub("0", segment))
     values = [
         index
-        for index in range(0, len(parts), 2)
+        for index in range(0, len(parts), 2)  # the odd positions have the separators
         if not _WORD.fullmatch(parts[index]) or _RANDOM.search(parts[index])
     ]
     if any(parts[index] != parts[index].lower() for index in values):

@@ -1,4 +1,4 @@
-"""Determines the shape of an SQL statement, whether it is a call, and what it seems to write.
+"""Determines the name of an SQL statement, whether it is a call, and what it seems to write.
 
 The lists in this module are guesses, which only choose names and the order of attempts. A statement
 that resembles housekeeping is still a call, unless ``sql_effects`` shows that it has no effect.
@@ -113,10 +113,11 @@ def analyze(text: bytes, dialect: Dialect, *, is_cut: bool = False) -> tuple[Sta
     """
     parsed = statements(text[:TEXT_BYTES_MAX].decode(errors="surrogateescape"), dialect)
     is_long = len(text) >= TEXT_BYTES_MAX - 64
-    if is_long and parsed and "?" in (tokens := parsed[-1].tokens):
+    if is_long and parsed and "?" in parsed[-1].tokens:
         # Where a long text is cut depends on its values, so only its beginning is stable.
+        tokens = parsed[-1].tokens
         del tokens[tokens.index("?") + 1 :]
-    result = [_statement(each, dialect) for each in parsed]
+    result = [_statement(statement, dialect) for statement in parsed]
     if _ENABLES_AUTOCOMMIT.fullmatch(text):
         return (replace(result[0], kind="autocommit"),)
     return (*result, _UNEXAMINED) if is_cut or is_long else tuple(result)
@@ -126,7 +127,10 @@ def bind(prepared: Sequence[Statement], parameters: bytes | None) -> Sequence[St
     """Add the values of parameters to the contents of statements. None means unknown values."""
     if parameters == b"":
         return prepared
-    return [replace(each, content=values.join([each.content, parameters])) for each in prepared]
+    return [
+        replace(statement, content=values.join([statement.content, parameters]))
+        for statement in prepared
+    ]
 
 
 def _statement(parsed: Parsed, dialect: Dialect) -> Statement:
@@ -145,15 +149,18 @@ def _guess(tokens: list[str]) -> Statement:
     verb = words[0]
     named = _mask_generated_names([verb, *tokens[1:]])
     text = _render(named)
-    shape = shorten(text, _abbreviate(text))
+    call_name = shorten(text, _abbreviate(text))
     if control := _transaction_control(words):
-        return Statement(control, shape, chains="CHAIN" in words and "NO" not in words)
-    if verb in _HOUSEKEEPING and words[1:2] not in (["TRANSACTION"], ["STATEMENT"]):
-        return Statement("housekeeping", shape)
+        return Statement(control, call_name, chains="CHAIN" in words and "NO" not in words)
+    second = words[1] if len(words) > 1 else ""
+    if verb in _HOUSEKEEPING and second not in ("TRANSACTION", "STATEMENT"):
+        return Statement("housekeeping", call_name)
     if words[:2] == ["SET", "TRANSACTION"] or (verb in _QUERIES and _is_introspection(tokens)):
-        return Statement("housekeeping", shape)
+        return Statement("housekeeping", call_name)
     writes = tuple(dict.fromkeys(_writes(named)))
-    return Statement("call", shape, writes, verb in ROW_WRITES and len(writes) == 1)
+    return Statement(
+        "call", call_name, writes, counts_rows=verb in ROW_WRITES and len(writes) == 1
+    )
 
 
 def _name_comment(comment: str, dialect: Dialect) -> Statement:
@@ -166,11 +173,12 @@ def _name_comment(comment: str, dialect: Dialect) -> Statement:
 def _content(parsed: Parsed, dialect: Dialect) -> bytes | None:
     words, source = parsed.words, parsed.source
     has_external_values = "EXECUTE" in words[:2] or words[0] == "LOAD" or "STDIN" in words
-    if dialect.protocol == "mysql":
-        operands = words[2:] if words[0] == "SET" else words
-        has_external_values |= any(map(_USER_VARIABLE.match, operands))
     if has_external_values:
         return None
+    if dialect.protocol == "mysql":
+        operands = words[2:] if words[0] == "SET" else words  # without the target of SET
+        if any(map(_USER_VARIABLE.match, operands)):
+            return None
     if words[0] in ("DECLARE", "FETCH", "MOVE") and UNREADABLE not in words:
         source = _mask_generated_names([words[0], *source[1:]])
     return " ".join(source).encode(errors="surrogateescape")

@@ -144,7 +144,10 @@ def _assignments(words: Sequence[str]) -> list[list[str]]:
     assignments: list[list[str]] = [[]]
     depth = 0
     for word in words[1:]:
-        depth += {"(": 1, ")": -1}.get(word, 0)
+        if word == "(":
+            depth += 1
+        elif word == ")":
+            depth -= 1
         if word == "," and not depth:
             assignments.append([])
         else:

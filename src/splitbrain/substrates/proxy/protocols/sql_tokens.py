@@ -48,8 +48,8 @@ class Parsed:
     """One statement in three forms, all without comments.
 
     Attributes:
-        tokens: the form for shapes. A value is one ``?``, including its sign and its cast, and the
-            generated parts of names are masked.
+        tokens: the form that names a call. A value is one ``?``, including its sign and its cast,
+            and the generated parts of names are masked.
         words: the form that omits nothing but values, which are ``?`` or ``0``. Unquoted words are
             in upper case, a quoted name starts with ``"``, and a qualified name is one word.
         source: the original text of each token.
@@ -90,7 +90,8 @@ def _lexer(dialect: Dialect) -> re.Pattern[str]:
 
 def _scan(text: str, dialect: Dialect) -> Iterator[tuple[str, str]]:
     """Return the kind and the text of each token."""
-    lexer, position = _lexer(dialect), 0
+    lexer = _lexer(dialect)
+    position = 0
     while match := lexer.match(text, position):
         position = match.end()
         if match.lastgroup == "nested":
@@ -186,18 +187,22 @@ def statements(text: str, dialect: Dialect) -> list[Parsed]:
 
 
 def _block_depth(previous: str, word: str) -> int:
+    """Return by how much a word changes the depth of the blocks in a routine's body."""
     if previous == "END" and word.upper() in ("IF", "LOOP", "WHILE", "REPEAT", "CASE"):
-        return int(word != "CASE")
+        # Of these blocks, only CASE was counted when it began. For the others, undo the END.
+        return 0 if word == "CASE" else 1
     return {"BEGIN": 1, "CASE": 1, "END": -1}.get(word, 0)
 
 
 def _append(tokens: list[str], item: str) -> None:
+    """Add a token. Merge a value with its sign or prefix, and a name with its qualifier."""
     previous = tokens[-1] if tokens else ""
     is_test = previous == "IS" or tokens[-2:] == ["IS", "NOT"] or previous == "NOT"
     if (item in _CONSTANTS and not is_test) or (item == "DEFAULT" and previous in ("(", ",")):
         item = "?"
     if item == "?" and previous in ("-", "+") and len(tokens) > 1:
-        if not is_name(tokens[-2]) and tokens[-2] not in ("?", ")", "]", "END"):
+        follows_operand = is_name(tokens[-2]) or tokens[-2] in ("?", ")", "]", "END")
+        if not follows_operand:  # the operator is a sign
             tokens.pop()
     elif item == "?" and previous in ("?", "_binary"):
         tokens.pop()

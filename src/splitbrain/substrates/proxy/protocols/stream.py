@@ -73,9 +73,8 @@ class Stream:
         self._end = 0
         self._read = 0
         self._forwarded = 0
-        self._anchor = (
-            0  # where the next call is marked, unless later bytes have been forwarded
-        )
+        # Where the next call is marked, unless later bytes have been forwarded.
+        self._anchor = 0
         self._hold_bytes = 0
         self._output: list[Part] = []
         self._new_waits: list[Wait] = []

@@ -1,4 +1,10 @@
-"""Turns SQL statements into calls, and names each commit after its transaction's writes."""
+"""Turns SQL statements into calls, and names each commit after its transaction's writes.
+
+A write in a transaction becomes permanent only with the commit, so the commit is the call that
+writes. Two accounts are kept. ``writes`` and ``changed`` are guesses, for names and for the order
+of attempts. ``possible_writes`` and ``Exposure`` decide ``Call.may_write``, and rule a write out
+only with proof, because a sweep may skip a call that cannot write.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +93,9 @@ class Exposure:
     contents: list[bytes | None] = field(default_factory=list)
 
     def may_write(self) -> bool:
-        return self.is_unlimited or any(each.possible_writes for each in self.commits)
+        return self.is_unlimited or any(
+            transaction.possible_writes for transaction in self.commits
+        )
 
     def rule_out_changes(self) -> None:
         while self.changes:
@@ -104,7 +112,7 @@ class Execution:
         only_commits: whether the call is nothing but a commit.
         counts_rows: whether a row count of zero suggests that nothing was written.
         is_housekeeping: whether it seems to be only that. It then affects no commit's outcome.
-        found: whether a row was returned or affected, or the reply has no row count.
+        has_rows: whether a row was returned or affected, or the reply has no row count.
         error: the code of the error in the reply.
         is_undone: whether that error proves that the request has committed nothing.
         first_row: the values of the reply's first row.
@@ -118,17 +126,17 @@ class Execution:
     only_commits: bool
     counts_rows: bool
     is_housekeeping: bool
-    found: bool = False
+    has_rows: bool = False
     error: str = ""
     is_undone: bool = False
     first_row: bytes | None = None
 
     def complete(self) -> None:
         """Record the call's effect on its transaction. Later commits depend on it."""
-        wrote = self.writes and not self.error and (self.found or not self.counts_rows)
+        wrote = self.writes and not self.error and (self.has_rows or not self.counts_rows)
         if wrote and not self.is_housekeeping:
             self.transaction.changed = True
-        if not self.error and not self.found and self.exposure.counts_changes:
+        if not self.error and not self.has_rows and self.exposure.counts_changes:
             self.exposure.rule_out_changes()
 
     def finish(self, *, is_committed: bool, is_idle: bool) -> Call:
@@ -140,18 +148,24 @@ class Execution:
         """
         call, changed, exposure = self.call, self.transaction.changed, self.exposure
         if is_idle:  # the server may have ended a transaction that was assumed to be open
-            exposure.commits += [each for each in exposure.changes if not each.has_end]
+            exposure.commits += [
+                transaction for transaction in exposure.changes if not transaction.has_end
+            ]
         call.may_write = exposure.is_unlimited or (exposure.may_write() and not self.is_undone)
         if self.error:
-            call.outcome, call.status = "error", self.error
-            call.writes &= self.commits and not self.only_commits  # it may follow the commit
+            call.outcome = "error"
+            call.status = self.error
+            may_follow_commit = self.commits and not self.only_commits
+            if not may_follow_commit:
+                call.writes = False
         else:
-            wrote = self.writes and (self.found or not self.counts_rows)
+            wrote = self.writes and (self.has_rows or not self.counts_rows)
             has_changes = changed or not self.transaction.writes  # ``may_write`` then decides
             call.writes = (self.commits and has_changes) or (is_committed and wrote)
-            has_data = changed if self.only_commits else self.found
+            has_data = changed if self.only_commits else self.has_rows
             call.outcome = "data" if has_data else "empty"
-        call.writes &= call.may_write
+        if not call.may_write:
+            call.writes = False
         call.result = values.join([call.status.encode(), self.first_row or b""])
         return call
 
@@ -181,39 +195,46 @@ class Session:
 
     def execute(self, statements: Sequence[Statement]) -> Execution | None:
         """Apply the statements of one request. Return None if they certainly have no effect."""
-        shapes: dict[str, None] = {}
+        names: dict[str, None] = {}
         housekeeping: dict[str, None] = {}
         committed: Transaction | None = None
-        exposure = Exposure(is_atomic=not any(each.may_commit for each in statements[:-1]))
+        exposure = Exposure(
+            is_atomic=not any(statement.may_commit for statement in statements[:-1])
+        )
         for statement in statements:
             if statement.kind == "call" or statement.effect > Effect.NONE:
-                self.is_open |= not self.autocommit
+                if not self.autocommit:
+                    self.is_open = True
                 self.transaction.is_explicit = self.is_open
             if self._expose(statement, exposure):
                 housekeeping[statement.shape] = None
             if statement.kind == "call":
-                shapes[statement.shape] = None
+                names[statement.shape] = None
             elif statement.kind == "commit" or self._commits_implicitly(statement):
-                shapes[group("COMMIT", self.transaction.writes)] = None
+                names[group("COMMIT", self.transaction.writes)] = None
                 committed = self.transaction
                 self.transaction.has_end = True
                 self.end_transaction()
             elif statement.kind == "rollback":
                 self.transaction.has_end = True
                 self.end_transaction()
-            self.is_open |= statement.kind == "begin" or statement.chains
-        if not shapes and not housekeeping:
+            if statement.kind == "begin" or statement.chains:
+                self.is_open = True
+        if not names and not housekeeping:
             return None
         calls = [statement for statement in statements if statement.kind == "call"]
         may_write = exposure.may_write()
-        writes = any(statement.writes for statement in calls) if shapes else may_write
+        writes = any(statement.writes for statement in calls) if names else may_write
         is_lasting = bool(committed and committed.writes) or (writes and not self.is_open)
         call = Call(
             self._protocol,
-            shorten("; ".join(shapes or housekeeping)),
-            is_lasting and may_write,
+            shorten("; ".join(names or housekeeping)),
+            writes=is_lasting and may_write,
             may_write=may_write,
             content=values.join(exposure.contents),
+        )
+        are_writes_counted = all(
+            statement.counts_rows for statement in calls if statement.writes
         )
         return Execution(
             call,
@@ -221,9 +242,9 @@ class Session:
             exposure,
             writes=writes,
             commits=committed is not None,
-            is_housekeeping=not shapes,
+            is_housekeeping=not names,
             only_commits=committed is not None and not calls,
-            counts_rows=bool(shapes) and all(each.counts_rows for each in calls if each.writes),
+            counts_rows=bool(names) and are_writes_counted,
         )
 
     def _expose(self, statement: Statement, exposure: Exposure) -> bool:
@@ -236,10 +257,12 @@ class Session:
                 exposure.contents.append(transaction.content)
         exposure.contents.append(statement.content)
         transaction.add(statement)
-        exposure.is_unlimited |= statement.effect is Effect.ANY
+        if statement.effect is Effect.ANY:
+            exposure.is_unlimited = True
         if statement.effect is Effect.TRANSACTIONAL:
             exposure.changes.append(transaction)
-            exposure.counts_changes &= statement.counts_changes
+            if not statement.counts_changes:
+                exposure.counts_changes = False
             if not self.is_open or not self.is_certain:
                 exposure.commits.append(transaction)
         is_understood = (

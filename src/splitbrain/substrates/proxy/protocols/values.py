@@ -13,7 +13,8 @@ _SEPARATOR = b"\x1f"
 
 def join(parts: Iterable[bytes | None]) -> bytes | None:
     """Join values. Return None if one of them is unknown, or if they are too long."""
-    known, size = [], 0
+    known = []
+    size = 0
     for part in parts:
         if part is None:
             return None
