@@ -102,7 +102,8 @@ class Connections:
 
         There can be thousands, so they are parsed only when the result is called.
         """
-        ends, ports = (_SOURCE_PORT_IS, _DESTINATION_PORT_IS), self._ports
+        ends = (_SOURCE_PORT_IS, _DESTINATION_PORT_IS)
+        ports = self._ports
         conditions = [(end, port) for port in ports for end in ends]
         datagrams = _dump(_TIME_WAIT | _CLOSE_WAIT | _LAST_ACK, conditions)
         return lambda: {connection.ends for connection in _parse(datagrams, ports)}
@@ -134,8 +135,9 @@ def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[Conne
     for datagram in datagrams:
         start = 0
         while start < len(datagram):
-            length = _HEADER.unpack_from(datagram, start)[0]
-            message, start = datagram[start : start + length], start + _aligned(length)
+            length, _, _, _, _ = _HEADER.unpack_from(datagram, start)
+            message = datagram[start : start + length]
+            start += _aligned(length)
             family, own_port, port, own_host, host = _ENDS.unpack_from(message, _HEADER.size)
             size = 4 if family == socket.AF_INET else 16
             received, sent = _data_segments(message)
@@ -166,9 +168,9 @@ def _netlink() -> socket.socket:
 
 def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
     """Return the datagrams that describe the sockets for which any of the conditions holds."""
-    code = struct.pack(
-        "BBH", _JUMP, 4, 8
-    )  # a jump beyond the end rejects, and one to it accepts
+    # Each operation has two distances: one if it holds, and one if it does not. _JUMP always takes
+    # the second. A jump to the end of the code accepts the socket, and one beyond it rejects.
+    code = struct.pack("BBH", _JUMP, 4, 8)
     for operation, port in conditions:
         test = struct.pack("BBHxxH", operation, 8, 12, port)
         code = test + struct.pack("BBH", _JUMP, 4, 4 + len(code)) + code
@@ -183,7 +185,8 @@ def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
 def _responses(kernel: socket.socket) -> Iterator[bytes]:
     while True:
         datagram = kernel.recv(_READ_BYTES)
-        if _HEADER.unpack_from(datagram)[1] in (_ERROR, _DONE):
+        _, kind, *_ = _HEADER.unpack_from(datagram)
+        if kind in (_ERROR, _DONE):
             (status,) = struct.unpack_from("i", datagram, _HEADER.size)
             if status < 0:
                 raise OSError(-status, os.strerror(-status))
@@ -193,13 +196,17 @@ def _responses(kernel: socket.socket) -> Iterator[bytes]:
 
 def _attach_filter(announcements: socket.socket, ports: Collection[int]) -> None:
     """Let the kernel drop the announcements about other ports, with a program in classic BPF."""
-    load_half_word, jump_if_equal, keep_bytes = 0x28, 0x15, 0x06
+    load_half_word = 0x28
+    jump_if_equal = 0x15
+    keep_bytes = 0x06
     program = []
     for offset in (_OWN_PORT, _REMOTE_PORT):
         program.append((load_half_word, 0, 0, offset))
         for port in ports:
             program += [(jump_if_equal, 0, 1, port), (keep_bytes, 0, 0, _READ_BYTES)]
     program.append((keep_bytes, 0, 0, 0))
-    code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *each) for each in program))
+    code = ctypes.create_string_buffer(
+        b"".join(struct.pack("HBBI", *instruction) for instruction in program)
+    )
     description = struct.pack("HP", len(program), ctypes.addressof(code))
     announcements.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, description)

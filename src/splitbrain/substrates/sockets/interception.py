@@ -91,7 +91,8 @@ def _version(release: str) -> tuple[int, ...]:
 
 def _filter(architecture: int, names: dict[int, str]) -> bytes:
     """Return the program in classic BPF."""
-    allow, notify = (_RETURN, 0, 0, _ALLOW), (_RETURN, 0, 0, _NOTIFY)
+    allow = (_RETURN, 0, 0, _ALLOW)
+    notify = (_RETURN, 0, 0, _NOTIFY)
     program = [(_LOAD, 0, 0, _ARCHITECTURE), (_JUMP_IF_EQUAL, 1, 0, architecture), allow]
     program.append((_LOAD, 0, 0, _NUMBER))
     for number, name in names.items():

@@ -11,6 +11,8 @@ import struct
 from collections.abc import Iterator
 
 _LISTEN = "0A"
+_ADDRESS, _STATE, _INODE = 1, 3, 9
+"""Columns of the tables."""
 _ANY_V4, _ANY_V6 = "0.0.0.0", "::"  # noqa: S104
 _MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 
@@ -43,12 +45,12 @@ def listeners(protocol: str) -> Iterator[tuple[str, int, int]]:
             next(lines)
             for line in lines:
                 fields = line.decode().split()
-                if protocol == "tcp" and fields[3] != _LISTEN:
+                if protocol == "tcp" and fields[_STATE] != _LISTEN:
                     break  # the listeners come first, and the rest of the table is expensive
-                words, _, port = fields[1].partition(":")
+                words, _, port = fields[_ADDRESS].partition(":")
                 numbers = struct.unpack(f">{len(words) // 8}I", bytes.fromhex(words))
                 host = host_of(struct.pack(f"={len(numbers)}I", *numbers))
-                yield host, int(port, 16), int(fields[9])
+                yield host, int(port, 16), int(fields[_INODE])
 
 
 def accepts(bound_host: str, host: str) -> bool:

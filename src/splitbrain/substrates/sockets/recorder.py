@@ -61,7 +61,8 @@ Record = dict[str, "str | int"]
 
 def command_prefix(path: str, proxy_ports: Collection[int], *, is_server: bool) -> list[str]:
     """Return the words that, before the command of a keeper, make it append records to a file."""
-    role, ports = "server" if is_server else "program", ",".join(map(str, proxy_ports))
+    role = "server" if is_server else "program"
+    ports = ",".join(map(str, proxy_ports))
     directory = os.path.dirname(__file__)
     return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, directory, path, role, ports]
 
@@ -69,7 +70,8 @@ def command_prefix(path: str, proxy_ports: Collection[int], *, is_server: bool) 
 class _Recorder:
     def __init__(self, path: str, proxy_ports: Collection[int], *, watches_sends: bool) -> None:
         self._file = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT, 0o600)
-        self._proxy_ports, self._watches_sends = proxy_ports, watches_sends
+        self._proxy_ports = proxy_ports
+        self._watches_sends = watches_sends
         self._events = select.epoll()
         self._keys: dict[str, int] = {}
         self._sends: dict[int, Record] = {}
@@ -134,6 +136,7 @@ class _Recorder:
             return None
         if family not in (socket.AF_INET, socket.AF_INET6):
             return {"protocol": "other", "address": f"an address of family {family}"}
+        # The offsets are those of struct sockaddr_in and struct sockaddr_in6.
         port = int.from_bytes(address[2:4], "big")
         host = listeners.destination_of(
             address[4:8] if family == socket.AF_INET else address[8:24]
@@ -150,7 +153,7 @@ class _Recorder:
     def _watch_sends(self, thread: int, fd: int, record: Record) -> None:
         """Write the record whenever the process sends on this socket, which has no counters.
 
-        Each delivered message frees buffer space, which triggers an edge in epoll. The registration
+        Each delivered message frees buffer space, which causes an edge in epoll. The registration
         outlives the borrowed descriptor, and does not keep the socket open.
         """
         key = self._keys.setdefault(json.dumps(record), _FIRST_KEY + len(self._keys))
@@ -174,11 +177,11 @@ def _addresses(thread: int, name: str, arguments: Sequence[int]) -> Iterator[byt
     """Yield the socket addresses among the arguments of a call."""
     memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
     try:
-        if name in ("bind", "connect"):
+        if name in ("bind", "connect"):  # (fd, address, length)
             locations = {(arguments[1], arguments[2])}
-        elif name == "sendto":
+        elif name == "sendto":  # (fd, data, size, flags, address, length)
             locations = {(arguments[4], arguments[5])}
-        else:
+        else:  # sendmsg(fd, message, flags) or sendmmsg(fd, messages, count, flags)
             count = min(arguments[2] & 0xFFFFFFFF, _MESSAGES_MAX) if name == "sendmmsg" else 1
             messages = os.pread(memory, count * _MESSAGE.size, arguments[1])
             locations = set(_MESSAGE.iter_unpack(messages.ljust(count * _MESSAGE.size, b"\0")))

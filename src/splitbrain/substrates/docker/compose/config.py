@@ -66,7 +66,8 @@ class Project:
 
     def __init__(self, files: Sequence[str | Path]) -> None:
         self.command, is_v1 = _find_compose()
-        self._config = config = _resolve(self.command, files, is_v1=is_v1)
+        config = _resolve(self.command, files, is_v1=is_v1)
+        self._config = config
         self._directory = Path(files[0]).absolute().parent
         self._entries: dict[str, dict[str, Any]] = config.get("services") or {}
         self._built = {
@@ -75,7 +76,9 @@ class Project:
             if "build" in entry and "image" in entry
         }
         services = {name: self._service(name, entry) for name, entry in self._entries.items()}
-        self.services = {name: each for name, each in services.items() if each.replicas}
+        self.services = {
+            name: service for name, service in services.items() if service.replicas
+        }
         for name in self.services:
             for problem in self._problems(self._entries[name]):
                 raise RequestError(
@@ -129,7 +132,10 @@ class Project:
             image="" if self._builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
-            depends_on={k: v["condition"] for k, v in entry.get("depends_on", {}).items()},
+            depends_on={
+                other: dependency["condition"]
+                for other, dependency in entry.get("depends_on", {}).items()
+            },
             aliases={
                 network: (*own, *(settings or {}).get("aliases", ()))
                 for network, settings in (entry.get("networks") or {"default": None}).items()
@@ -149,7 +155,8 @@ class Project:
         tags = {name: f"{prefix}:{number}" for number, name in enumerate(self._entries)}
         for name in self.services:
             old = self._entries[name]
-            services[name] = new = {k: v for k, v in old.items() if k in keys.KEPT}
+            new = {key: value for key, value in old.items() if key in keys.KEPT}
+            services[name] = new
             new |= {"container_name": f"{prefix}-{name}", "network_mode": "none"}
             new["labels"] = {**old.get("labels", {}), **labels}
             new["volumes"] = [
@@ -164,7 +171,7 @@ class Project:
                 for output in ("tags", "cache_to"):
                     new["build"].pop(output, None)
         shared: dict[str, Any] = {
-            k: self._config[k] for k in ("secrets", "configs") if k in self._config
+            kind: self._config[kind] for kind in ("secrets", "configs") if kind in self._config
         }
         return {"services": services, **shared}
 
@@ -177,19 +184,22 @@ def tcp_port(entry: str | int | Mapping[str, Any]) -> int | None:
     """
     if isinstance(entry, Mapping):
         entry = f"{entry['target']}/{entry.get('protocol', 'tcp')}"
-    ports, _, protocol = str(entry).rpartition(":")[2].partition("/")
-    return int(ports.partition("-")[0]) if protocol in ("", "tcp") else None
+    _, _, container_part = str(entry).rpartition(":")
+    port_range, _, protocol = container_part.partition("/")
+    first_port, _, _ = port_range.partition("-")
+    return int(first_port) if protocol in ("", "tcp") else None
 
 
 def _mount(entry: str | Mapping[str, Any]) -> Mount:
     if isinstance(entry, str):  # Compose 1 keeps the short syntax
         source, target, *modes = entry.split(":") if ":" in entry else ("", entry)
+        options = ",".join(modes).split(",")
         entry = {
             "type": "bind" if source.startswith("/") else "volume",
             "source": source,
             "target": target,
-            "read_only": "ro" in ",".join(modes).split(","),
-            "volume": {"nocopy": "nocopy" in ",".join(modes).split(",")},
+            "read_only": "ro" in options,
+            "volume": {"nocopy": "nocopy" in options},
         }
     source, target = (entry.get(key, "").replace("$$", "$") for key in ("source", "target"))
     return Mount(
@@ -231,7 +241,10 @@ def _resolve(
     command: Sequence[str], files: Sequence[str | Path], *, is_v1: bool
 ) -> dict[str, Any]:
     flags = [f"--file={file}" for file in files]
-    result = _run((*command, *flags, "config", *(() if is_v1 else ("--format=json",))))
+    argv = (*command, *flags, "config")
+    if not is_v1:
+        argv = (*argv, "--format=json")
+    result = _run(argv)
     if result.returncode:
         raise RequestError(f"Compose rejected {files[0]}: {result.stderr.strip()}")
     if not is_v1:

@@ -39,12 +39,18 @@ class Container:
     def __init__(
         self, engine: Engine, name: str, docker_name: str, config: Mapping[str, Any], log: Path
     ) -> None:
-        self.name, self._engine, self._docker_name, self._log = name, engine, docker_name, log
+        self.name = name
+        self._engine = engine
+        self._docker_name = docker_name
+        self._log = log
         # Periodic health checks would add calls to the test, and their interval would delay it.
         self._health: Mapping[str, Any] = config.get("Healthcheck") or {}
         self.config = {**config, "Healthcheck": {"Test": ["NONE"]}}
-        self._status, self._exists = "new", False
-        self.pid = self._started = self._incarnation = 0
+        self._status = "new"
+        self._exists = False
+        self.pid = 0
+        self._started = 0
+        self._incarnation = 0
         self.started_s = 0.0
         self.before_start: Callable[[], Awaitable[None]] | None = None
 
@@ -55,7 +61,8 @@ class Container:
 
     async def create(self, image: str = "") -> None:
         """Create the container, optionally from a result of ``commit``."""
-        self._status, self._exists = "new", True
+        self._status = "new"
+        self._exists = True
         config = {**self.config, "Image": image} if image else self.config
         await self._engine.call("create_container_from_config", config, self._docker_name)
 
@@ -76,9 +83,12 @@ class Container:
         details = await self._call("inspect_container")
         self.pid = details["State"]["Pid"]
         process = procfs.read_process(self.pid)
-        if process and process.alive and (problem := pid_mismatch(details["Id"], self.pid)):
-            raise HostError(problem)
-        self._status, self._started = "running", process.start if process else -1
+        if process and process.alive:
+            problem = pid_mismatch(details["Id"], self.pid)
+            if problem:
+                raise HostError(problem)
+        self._status = "running"
+        self._started = process.start if process else -1
         self._incarnation += 1
         self.started_s = time.monotonic()
 
@@ -110,8 +120,9 @@ class Container:
 
     async def observe(self) -> Observation:
         state = (await self._call("inspect_container"))["State"]
-        process = "stopped" if state["Paused"] else "running" if state["Running"] else "absent"
-        return Observation(process=process)
+        if state["Paused"]:
+            return Observation(process="stopped")
+        return Observation(process="running" if state["Running"] else "absent")
 
     async def exit_code(self) -> int:
         """Wait until the container has exited, and return its exit code."""
@@ -123,14 +134,16 @@ class Container:
 
     async def execute(self, argv: Sequence[str], timeout_s: float) -> bool:
         """Run a command in the container, and return whether it succeeded in time."""
-        call, deadline_s = self._engine.call, time.monotonic() + timeout_s
+        call = self._engine.call
+        deadline_s = time.monotonic() + timeout_s
         with contextlib.suppress(HostError, FileNotFoundError):  # the container has exited
             execution = await self._call("exec_create", list(argv))
             await call("exec_start", execution, detach=True)
             while time.monotonic() < deadline_s:
                 await asyncio.sleep(_POLL_S)
-                if (code := (await call("exec_inspect", execution))["ExitCode"]) is not None:
-                    return bool(code == 0)
+                details = await call("exec_inspect", execution)
+                if details["ExitCode"] is not None:
+                    return bool(details["ExitCode"] == 0)
         return False
 
     async def output_of(self, argv: Sequence[str]) -> bytes:
@@ -140,7 +153,8 @@ class Container:
 
     @property
     def has_health_check(self) -> bool:
-        return bool((self._health.get("Test") or ["NONE"])[0] != "NONE")
+        test = self._health.get("Test")
+        return bool(test and test[0] != "NONE")
 
     @property
     def health_limit_s(self) -> float:
@@ -152,13 +166,16 @@ class Container:
         return self._health_s("StartPeriod", 0) + retries * try_s
 
     def _health_s(self, key: str, default_s: float = _HEALTH_DEFAULT_S) -> float:
-        return float(self._health.get(key, 0) / 1e9 or default_s)
+        duration_ns = self._health.get(key, 0)
+        return float(duration_ns / 1e9 if duration_ns else default_s)
 
     async def is_healthy(self) -> bool:
         """Run the health check, which must exist."""
         kind, *argv = self._health["Test"]
-        shell = (self.config.get("Shell") or ["/bin/sh", "-c"]) if kind == "CMD-SHELL" else []
-        return await self.execute([*shell, *argv], self._health_s("Timeout"))
+        if kind == "CMD-SHELL":
+            shell = self.config.get("Shell") or ["/bin/sh", "-c"]
+            argv = [*shell, *argv]
+        return await self.execute(argv, self._health_s("Timeout"))
 
     async def keep_files(self) -> None:
         """Make the present files the starting point of later containers."""

@@ -34,7 +34,8 @@ class Firewall:
     """
 
     def __init__(self, router: Router, directory: Path, extra_hosts: Iterable[str]) -> None:
-        self._router, self.namespace = router, Namespace(directory)
+        self._router = router
+        self.namespace = Namespace(directory)
         self.hosts: dict[str, str] = {}
         self.names: set[str] = set()
         for number, entry in enumerate(extra_hosts, 1):
@@ -65,7 +66,8 @@ class Firewall:
             kind=packet_log.SOCKET_KIND,
             greeting=packet_log.subscription(),
         )
-        entries = [*self.hosts.items(), *(pair for pair in names if pair[0] not in self.hosts)]
+        entries = list(self.hosts.items())
+        entries += [(name, address) for name, address in names if name not in self.hosts]
         self.names = {name.lower() for name, _ in entries}
         sysctls = {k: v for k, v in (host.get("Sysctls") or {}).items() if k.startswith("net.")}
         return config | {

@@ -25,20 +25,12 @@ _NAMESPACED: Final = """
 KEPT: Final = frozenset(f"{_PROCESS} {_RESOURCES} {_NAMESPACED}".split())
 """The keys that Compose applies to the copy's containers."""
 
-_REPLACED: Final = frozenset(
-    {
-        "attach",
-        "container_name",
-        "depends_on",
-        "deploy",
-        "develop",
-        "dns",
-        "dns_search",
-        "links",
-    }
-    | {"logging", "mac_address", "networks", "ports", "pre_stop", "profiles", "pull_policy"}
-    | {"pull_refresh_after", "restart", "scale", "volume_driver", "volumes"}
-)
+_OWN_OR_IGNORED: Final = """
+    attach container_name depends_on deploy develop dns dns_search links logging mac_address
+    networks ports pre_stop profiles pull_policy pull_refresh_after restart scale volume_driver
+    volumes
+"""
+_REPLACED: Final = frozenset(_OWN_OR_IGNORED.split())
 """The keys that the copy implements by itself, or that have no effect on a test."""
 
 _NOT_ISOLATED: Final = "it would not be isolated from this machine"
@@ -88,9 +80,10 @@ def problems(entry: Mapping[str, Any]) -> Iterator[str]:
         elif key not in KEPT:
             yield f"{key}, which splitbrain does not support in a copy"
         elif key in _SAFE_VALUES:
-            for each in value if isinstance(value, list) else [value]:
-                if not re.fullmatch(_SAFE_VALUES[key], str(each), re.IGNORECASE):
-                    yield f"{key}: {each}, so {_NOT_ISOLATED}"
+            items = value if isinstance(value, list) else [value]
+            for item in items:
+                if not re.fullmatch(_SAFE_VALUES[key], str(item), re.IGNORECASE):
+                    yield f"{key}: {item}, so {_NOT_ISOLATED}"
     for kind, resources in entry.get("deploy", {}).get("resources", {}).items():
         for key in sorted(resources.keys() - {"cpus", "memory", "pids"}):
             yield f"deploy.resources.{kind}.{key}, so {_NOT_ISOLATED}"

@@ -55,7 +55,8 @@ class Namespace:
 
     def __init__(self, directory: Path) -> None:
         directory.mkdir()
-        self._directory, self.socket = directory, directory / "socket"
+        self._directory = directory
+        self.socket = directory / "socket"
 
     def prepare(
         self,

@@ -26,6 +26,10 @@ _COMMAND, _MODE, _THRESHOLD, _PAYLOAD = 1, 2, 5, 9
 _BIND, _COPY_PACKET, _COPIED_BYTES = 1, 2, 320
 _PROTOCOLS: Final = {1: "ICMP", 6: "TCP", 17: "UDP", 58: "ICMP"}
 _UDP_AND_DNS_HEADERS: Final = 20
+_ATTRIBUTE_HEADER: Final = struct.Struct("=HH")
+"""The length, including this header, and the type."""
+_READS_MAX: Final = 1000
+"""More than the socket's buffer holds. The limit keeps a flood from blocking the event loop."""
 
 
 class Packet(NamedTuple):
@@ -48,9 +52,8 @@ def subscription() -> bytes:
         (_MODE, struct.pack("!IBx", _COPIED_BYTES, _COPY_PACKET)),
         (_THRESHOLD, struct.pack("!I", 1)),
     ):
-        body += struct.pack("=HH", 4 + len(value), kind) + value.ljust(
-            _aligned(len(value)), b"\0"
-        )
+        body += _ATTRIBUTE_HEADER.pack(_ATTRIBUTE_HEADER.size + len(value), kind)
+        body += value.ljust(_aligned(len(value)), b"\0")
     return _HEADER.pack(_HEADER.size + len(body), _CONFIG, _REQUEST_WITH_ACK, 0, 0) + body
 
 
@@ -58,7 +61,8 @@ class PacketLog:
     """Collects the packets from a socket on which ``subscription`` has been sent."""
 
     def __init__(self, source: socket.socket) -> None:
-        self._socket, self._packets = source, set[Packet]()
+        self._socket = source
+        self._packets = set[Packet]()
         source.setblocking(False)
         self._read()
         asyncio.get_running_loop().add_reader(source, self._read)
@@ -74,9 +78,7 @@ class PacketLog:
         self._socket.close()
 
     def _read(self) -> None:
-        for _ in range(
-            1000
-        ):  # more than the buffer holds, so that a flood cannot block the loop
+        for _ in range(_READS_MAX):
             try:
                 self._packets.update(map(_packet, _payloads(self._socket.recv(1 << 16))))
             except BlockingIOError:
@@ -95,19 +97,28 @@ def _payloads(data: bytes) -> Iterator[bytes]:
     while data:
         length, kind, *_ = _HEADER.unpack_from(data)
         body, data = data[_HEADER.size : length], data[_aligned(length) :]
-        if kind == _ERROR and (code := -struct.unpack_from("=i", body)[0]):
-            raise HostError(f"cannot read a container's firewall log: {os.strerror(code)}")
-        attributes = body[4:] if kind == _PACKET else b""
+        if kind == _ERROR:
+            (status,) = struct.unpack_from("=i", body)  # 0 is an acknowledgement
+            if status:
+                raise HostError(
+                    f"cannot read a container's firewall log: {os.strerror(-status)}"
+                )
+        if kind != _PACKET:
+            continue
+        attributes = body[4:]  # after struct nfgenmsg
         while attributes:
-            length, kind = struct.unpack_from("=HH", attributes)
+            length, kind = _ATTRIBUTE_HEADER.unpack_from(attributes)
             if kind == _PAYLOAD:
-                yield attributes[4:length]
+                yield attributes[_ATTRIBUTE_HEADER.size : length]
             attributes = attributes[_aligned(length) :]
 
 
 def _packet(data: bytes) -> Packet:
-    if data[0] >> 4 == 4:
-        number, address, rest = data[9], data[16:20], data[4 * (data[0] & 15) :]
+    """Read the protocol number and the destination from an IPv4 or IPv6 header."""
+    version = data[0] >> 4
+    if version == 4:
+        header_bytes = 4 * (data[0] & 15)
+        number, address, rest = data[9], data[16:20], data[header_bytes:]
     else:
         number, address, rest = data[6], data[24:40], data[40:]
     protocol = _PROTOCOLS.get(number, f"IP protocol {number}")
@@ -120,7 +131,9 @@ def _packet(data: bytes) -> Packet:
 
 def _queried_name(question: bytes) -> str:
     labels = []
-    while question and (length := question[0]):
-        labels.append(repr(question[1 : 1 + length].lower())[2:-1])
+    while question and question[0] != 0:
+        length = question[0]
+        label = question[1 : 1 + length].lower()
+        labels.append(repr(label)[2:-1])  # with escapes, but without b and the quotes
         question = question[1 + length :]
     return ".".join(labels)

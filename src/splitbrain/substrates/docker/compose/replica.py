@@ -54,12 +54,10 @@ class Replica:
     def __init__(
         self, client: DockerClient, project: Project, nodes: Mapping[str, str], run: RunInfo
     ) -> None:
-        self._engine, self._project, self._nodes, self._run = (
-            Engine(client),
-            project,
-            nodes,
-            run,
-        )
+        self._engine = Engine(client)
+        self._project = project
+        self._nodes = nodes
+        self._run = run
         self._name = object_name(run.label).lower().replace(".", "-").replace("_", "-")
         self._logs = Path(run.directory or "") / "logs"
         self._directory = private_path("compose", run.label)
@@ -80,7 +78,8 @@ class Replica:
             run.intend("make-directory", self._directory, undo="remove-directory"),
         ]
         make_private(self._directory, run.label)
-        file, log = Path(self._directory) / "compose.json", self._logs / "compose.log"
+        file = Path(self._directory) / "compose.json"
+        log = self._logs / "compose.log"
         file.write_text(json.dumps(self._project.templates(self._name, labels(run.label))))
         for verb in (["build"], ["up", "--no-start", "--no-build"]):
             argv = (*self._project.command, "-p", self._name, "-f", str(file), *verb)
@@ -99,8 +98,10 @@ class Replica:
 
     async def open(self, proxied: Collection[tuple[str, str]]) -> None:
         """Create the network and the volumes, given the callers and callees that use the proxy."""
-        directory, volumes = Path(self._directory) / "router", self.volumes
-        self.router = router = Router(await self._make_network(), list(self._nodes), directory)
+        directory = Path(self._directory) / "router"
+        volumes = self.volumes
+        router = Router(await self._make_network(), list(self._nodes), directory)
+        self.router = router
         mounts = await volumes.replace({node: self._mounts(node) for node in self._nodes})
         config = self._own_config(namespace.COMMAND, router.prepare(list(proxied)))
         routing = self._container("_router", self._attach(config, router.own_address))
@@ -118,7 +119,8 @@ class Replica:
 
     async def _make_network(self) -> str:
         """Create a network from which no other network can be reached, and return its subnet."""
-        label, problem = self._run.label, ""
+        label = self._run.label
+        problem = ""
         subnets = free_subnets(label, await asyncio.to_thread(routes))
         for subnet in itertools.islice(subnets, _SUBNET_ATTEMPTS):
             pool = {"Subnet": subnet, "Gateway": gateway_of(subnet)}
@@ -132,7 +134,8 @@ class Replica:
                     labels=dict(labels(label)),
                 )
             except HostError as error:
-                if "overlap" not in (problem := str(error)):
+                problem = str(error)
+                if "overlap" not in problem:
                     break
             else:
                 return subnet
@@ -142,14 +145,13 @@ class Replica:
         template = self.templates[self._nodes[node]]
         directory = Path(self._directory) / str(self.router.nodes.index(node))
         extra_hosts = template["HostConfig"].get("ExtraHosts") or ()
-        self.firewalls[node] = firewall = Firewall(self.router, directory, extra_hosts)
+        firewall = Firewall(self.router, directory, extra_hosts)
+        self.firewalls[node] = firewall
         uses_proxy = any(caller == node for caller, _ in proxied)
         names = self._hosts(node, proxied)
         host = firewall.prepare(names, template["HostConfig"], uses_proxy=uses_proxy)
-        config, hostname = (
-            self._own_config(namespace.COMMAND, host),
-            template["Config"]["Hostname"],
-        )
+        config = self._own_config(namespace.COMMAND, host)
+        hostname = template["Config"]["Hostname"]
         config["Hostname"] = node if template["Id"].startswith(hostname) else hostname
         firewall.names |= {config["Hostname"].lower(), "localhost"}
         config["Domainname"] = template["Config"].get("Domainname", "")
@@ -185,11 +187,11 @@ class Replica:
         template = self.templates[service]
         mounts = {mount.target: mount for mount in self._project.services[service].mounts}
         in_memory = template["HostConfig"].get("Tmpfs") or ()
-        for each in template["Mounts"]:
-            target = os.path.normpath(each["Destination"])
-            if each["Type"] == "bind":
-                mounts[target] = Mount("bind", each["Source"], target, not each["RW"])
-            elif each["Type"] != "tmpfs" and each["Destination"] not in in_memory:
+        for entry in template["Mounts"]:
+            target = os.path.normpath(entry["Destination"])
+            if entry["Type"] == "bind":
+                mounts[target] = Mount("bind", entry["Source"], target, not entry["RW"])
+            elif entry["Type"] != "tmpfs" and entry["Destination"] not in in_memory:
                 mounts.setdefault(target, Mount("volume", "", target))
         return list(mounts.values())
 
@@ -221,7 +223,8 @@ class Replica:
             aliases = services[service].aliases
             names = [name for network in own.aliases for name in aliases.get(network, ())]
             names += (alias for alias, linked in own.links.items() if linked == service)
-            address = (router.alias if (caller, callee) in proxied else router.address)(callee)
+            is_proxied = (caller, callee) in proxied
+            address = router.alias(callee) if is_proxied else router.address(callee)
             yield from ((name, address) for name in dict.fromkeys(names))
 
     async def close(self) -> None:

@@ -30,7 +30,8 @@ class Router:
             raise RequestError(
                 f"the project has {len(nodes)} containers; the limit is {NODES_MAX}"
             )
-        self._subnet, self.nodes = ipaddress.IPv4Network(subnet), list(nodes)
+        self._subnet = ipaddress.IPv4Network(subnet)
+        self.nodes = list(nodes)
         self.namespace = Namespace(directory)
         self.own_address = str(self._subnet[_ROUTER])
 

@@ -30,9 +30,15 @@ def unix_sockets(pid: int) -> tuple[set[str], set[str]]:
     bound, accepted = set[str](), set[str]()
     for line in _lines(pid, "unix")[1:]:
         fields = line.split(maxsplit=7)
-        if len(fields) == 8 and not fields[7].startswith("@"):
-            is_accepted = fields[4] != _DATAGRAM and fields[5] != _UNCONNECTED
-            (accepted if is_accepted else bound).add(fields[7])
+        if len(fields) < 8:  # it has no path
+            continue
+        *_, kind, state, _inode, path = fields
+        if path.startswith("@"):  # an abstract address
+            continue
+        if kind == _DATAGRAM or state == _UNCONNECTED:
+            bound.add(path)
+        else:
+            accepted.add(path)
     return bound, accepted - bound
 
 

@@ -88,7 +88,8 @@ class Volumes:
     _keeper: Container
 
     def __init__(self, engine: Engine, label: str) -> None:
-        self._engine, self._label = engine, label
+        self._engine = engine
+        self._label = label
         self._volumes: dict[str, Mapping[str, str]] = {}
         """Docker's description of the volume at each path in the keeper."""
         self._sources: list[str] = []
@@ -101,21 +102,22 @@ class Volumes:
         self, mounts: Mapping[str, Sequence[Mount]]
     ) -> dict[str, list[dict[str, Any]]]:
         """Return Docker's descriptions of the mounts that take the place of each node's."""
-        every = [(node, mount) for node, own in mounts.items() for mount in own]
-        sources = _canonical([mount.source for _, mount in every if mount.kind == "bind"])
+        all_mounts = [(node, mount) for node, own in mounts.items() for mount in own]
+        sources = _canonical([mount.source for _, mount in all_mounts if mount.kind == "bind"])
         self._sources = sorted(set(sources.values()).difference(HARMLESS_DEVICES))
         numbers: dict[tuple[str, str], int] = {}
         replaced: dict[str, list[dict[str, Any]]] = {node: [] for node in mounts}
-        for node, mount in every:
+        for node, mount in all_mounts:
             if mount.kind == "volume":
                 key = ("", mount.source) if mount.source else (node, mount.target)
                 path = f"/live/{numbers.setdefault(key, len(numbers))}"
                 source = (await self._volume(path))["Name"]
-            elif (source := sources[mount.source]) in HARMLESS_DEVICES:
+            elif sources[mount.source] in HARMLESS_DEVICES:
                 path = ""
+                source = sources[mount.source]
             else:
-                path = _BINDS + source
-                source = (await self._volume(_BINDS))["Mountpoint"] + source
+                path = _BINDS + sources[mount.source]
+                source = (await self._volume(_BINDS))["Mountpoint"] + sources[mount.source]
             if path:
                 self.views.append(View(node, PurePosixPath(path), mount))
             description = _mount(
@@ -155,8 +157,8 @@ class Volumes:
             await keeper.restart()
         if self._sources:
             await self._run(_COPY + _CHECK, [_BINDS + path for path in self._sources])
-            found = await keeper.output_of(("cat", "/endpoints"))
-            self.endpoints = sorted(path.removeprefix(_BINDS) for path in _split(found))
+            listing = await keeper.output_of(("cat", "/endpoints"))
+            self.endpoints = sorted(path.removeprefix(_BINDS) for path in _split(listing))
 
     def _changeable(self) -> list[str]:
         """Docker also writes to a read-only volume, when it adds the image's files."""
@@ -194,10 +196,13 @@ class Volumes:
         output = _split(await self._keeper.output_of(argv))
         if not output:
             raise HostError("cannot list the sockets in the project's volumes")
+        mount_option, *lines = output
         sockets = []
-        for line in output[1:]:
+        for line in lines:
             accessed_s, modified_s, path = line.split(" ", 2)
-            was_used = float(accessed_s) > float(modified_s) if output[0] == "atime" else None
+            was_used = (
+                float(accessed_s) > float(modified_s) if mount_option == "atime" else None
+            )
             sockets.append(SocketFile(PurePosixPath(path), was_used))
         return sockets
 
@@ -224,9 +229,8 @@ def _canonical(sources: Collection[str]) -> dict[str, str]:
     outermost = _outermost(real.values())
     known: dict[tuple[int, int], PurePosixPath] = {}
     result = {}
-    for source in sorted(
-        real, key=lambda each: real[each] in outermost
-    ):  # nested ones stay nested
+    # Nested sources come first, so that they stay nested.
+    for source in sorted(real, key=lambda path: real[path] in outermost):
         canonical = PurePosixPath("/")
         for part in PurePosixPath(real[source]).parts[1:]:
             canonical /= part
