@@ -25,7 +25,7 @@ option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`,
 """
 FAULTS_INTRODUCTION = """
 Pass these names to `--nemesis`, or use them in a [schedule](../reference/fault-timing.md#schedules).
-See [Choosing faults](../guides/faults.md) for targets and timing, and
+See [Fault targets and timing](fault-timing.md) for where and when they strike, and
 [Fault models](../reference/fault-models.md#proof-of-effect) for how a fault is proven.
 If your system or substrate
 does not support a fault, the run is rejected with the reason before it starts.

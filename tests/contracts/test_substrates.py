@@ -28,9 +28,6 @@ ALLOWED = {
     # These create the local substrate themselves, so they reject every other name.
     "pytest_items.py",
     "systems/minitikv/up/cluster.py",
-    # These adapt a server's configuration to one substrate.
-    "systems/mysql/oracle/system.py",
-    "systems/rabbitmq/settings.py",
 }
 """The files that may contain one comparison each."""
 

@@ -2,6 +2,6 @@
 
 ``parts`` has the method. ``keys``, ``rounds`` and ``objects`` define the parts of registers, of
 transactions and of other data.
-``sampler`` keeps what the other checkers and the report need. docs/guides/long-runs.md explains why
+``sampler`` keeps what the other checkers and the report need. ``parts`` and ``rounds`` explain why
 the verdict is that of the whole history.
 """

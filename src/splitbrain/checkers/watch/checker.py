@@ -39,7 +39,7 @@ class WatchChecker:
     def __init__(self, guarantee: str = "ordered") -> None:
         if guarantee not in GUARANTEES:
             raise RequestError(
-                f"the system's level method returned {guarantee!r}, which is not a guarantee "
+                f"the system's consistency method returned {guarantee!r}, which is not a guarantee "
                 f"of watches. For the watch workload, return one of {', '.join(GUARANTEES)}"
             )
         self.guarantee = guarantee

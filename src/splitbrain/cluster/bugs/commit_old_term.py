@@ -4,7 +4,7 @@ A correct leader commits an entry from an earlier term only together with an ent
 term. With this bug, it commits the old entry as soon as a majority has it, although a later leader
 can still overwrite that entry.
 
-Triggering the bug takes a scripted sequence of faults. First, the leader is isolated while it has
+Exposing the bug takes a scripted sequence of faults. First, the leader is isolated while it has
 an unreplicated entry, and is later elected again. Next, that old entry is allowed to reach a
 majority, but the first entry of the new term is not (``entries-per-append=1`` keeps them in
 separate messages). Finally, the leader is isolated again.

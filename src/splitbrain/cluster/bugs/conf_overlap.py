@@ -5,7 +5,7 @@ overlaps every new majority. With this bug, two changes can be pending at once. 
 join nodes 1, 2 and 3, then the old majority {2, 3} and the new majority {1, 4, 5} have no node in
 common. Both groups can elect a leader, commit entries and serve requests.
 
-Triggering the bug takes a scripted sequence of faults in which two voters are added in a row. One
+Exposing the bug takes a scripted sequence of faults in which two voters are added in a row. One
 of the original voters lags behind. Another receives both membership changes, but is partitioned
 from the leader before it learns that they are committed.
 

@@ -8,7 +8,7 @@ The bug causes a lost write or a stale read. It can also stop a follower that ha
 leader's entry and then receives a different entry for the same index (the ``conflict-below-commit``
 assertion).
 
-Triggering the bug takes a scripted sequence of faults. Nodes A and B are partitioned from each
+Exposing the bug takes a scripted sequence of faults. Nodes A and B are partitioned from each
 other, but both can reach node C. C votes for A and loses power before it syncs the vote. After
 restarting, C votes for B in the same term. Killing C's process would not reveal the bug, because
 unsynced writes survive a kill. A partition alone does not reveal it either.

@@ -139,7 +139,7 @@ async def settings_of(node: Node, *, name: str, port: str) -> Mapping[str, str]:
 def member_name(node: str, address: str, spec: TestSpec) -> str:
     """Return a node's Erlang name. On ``local``, each node has its own loopback address."""
     host, port = split_address(address)
-    if spec.substrate == "local":
+    if spec.traits.shares_ip_address:
         host = f"127.{port >> 8}.{port & 255}.1"
     return f"{node}@{host}"
 

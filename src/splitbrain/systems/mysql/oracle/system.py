@@ -245,7 +245,7 @@ class OracleMySqlSystem(MySqlSystem):
             super().validate(spec)
             return
         reject_read_from(spec, self.name)
-        if spec.substrate == "docker" and not StandardOptions.of(spec).image:
+        if spec.traits.builds_images and not StandardOptions.of(spec).image:
             raise Unsupported(
                 "splitbrain cannot build an image with Oracle MySQL, because Debian does "
                 "not package it. Select an image that has mysqld with --option image=NAME"
