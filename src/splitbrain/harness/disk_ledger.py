@@ -27,39 +27,42 @@ class DiskLedger(Ledger):
     def __init__(self, durability: Durability) -> None:
         super().__init__(durability)
         self._tables: Scratch | None = None
-        self._room, self._has_reads = WRITES_FIRST, False
+        self._room = WRITES_FIRST
+        self._has_reads = False
 
     def _after_write(self) -> None:
         super()._after_write()
         if self._tables and self._has_reads:
             self._tables.execute("DELETE FROM reads")
-        self._room, self._has_reads = self._room - 1, False
+        self._room -= 1
+        self._has_reads = False
         if self._room:
             return
         from splitbrain.history.scratch import Scratch  # short runs do not need SQLite
 
-        self._tables, self.is_on_disk = self._tables or Scratch(_SCHEMA), True
+        if self._tables is None:
+            self._tables = Scratch(_SCHEMA)
+        self.is_on_disk = True
         for key, history in self.keys.items():
             writes = [
                 (
-                    it.value,
-                    it.invoke.f,
-                    it.invoke.node,
-                    it.invoke.index,
-                    it.end and it.end.index,
+                    write.value,
+                    write.invoke.f,
+                    write.invoke.node,
+                    write.invoke.index,
+                    None if write.end is None else write.end.index,
                 )
-                for it in history.writes
+                for write in history.writes
             ]
             data = pickle.dumps((writes, history.first_seen))
             self._tables.execute("INSERT INTO writes VALUES (?, ?)", repr(key), data)
-        self.keys, self._room = {}, WRITES_MAX
+        self.keys = {}
+        self._room = WRITES_MAX
 
     def _load(self, query: str, key: Any) -> list[Any]:
-        rows = (
-            self._tables.execute(f"{query} WHERE key = ? ORDER BY rowid", repr(key))
-            if self._tables
-            else ()
-        )
+        if self._tables is None:
+            return []
+        rows = self._tables.execute(f"{query} WHERE key = ? ORDER BY rowid", repr(key))
         return [pickle.loads(data) for (data,) in rows]  # noqa: S301 - our own file
 
     def _all_writes(self, key: Any) -> KeyHistory:
@@ -69,7 +72,7 @@ class DiskLedger(Ledger):
                 Write(
                     value,
                     Op(index=begin, process=0, type="invoke", f=f, node=node),
-                    end and Op(index=end, process=0, type="ok", f=f),
+                    None if end is None else Op(index=end, process=0, type="ok", f=f),
                 )
                 for value, f, node, begin, end in rows
             ]
@@ -86,9 +89,8 @@ class DiskLedger(Ledger):
                 repr(key),
                 pickle.dumps(self.reads.popitem()),
             )
-            if (
-                key in self.keys and not self.keys[key].writes
-            ):  # only later writes need the rest
+            # Only later writes need the rest of the key's history.
+            if key in self.keys and not self.keys[key].writes:
                 del self.keys[key]
 
     def _all_reads(self) -> Iterator[tuple[Any, dict[str | None, FinalRead]]]:

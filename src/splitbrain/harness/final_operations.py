@@ -1,4 +1,8 @@
-"""Lets a workload's final operations run for as long as they make progress."""
+"""Lets a workload's final operations run for as long as they make progress.
+
+A fixed time limit would cut off the final reads of a large or slow system, and leave lost writes
+unnoticed. Without any limit, a system that never recovers would keep the run from ending.
+"""
 
 from __future__ import annotations
 
@@ -36,15 +40,19 @@ class FinalProgress:
 
     def __init__(self, answers: Container[str], limit: int, pause_ns: int) -> None:
         self.is_exhausted = False
-        self._answers, self._limit = answers, limit
+        self._answers = answers
+        self._limit = limit
         self._requests: dict[int, Any] = {}
         self._succeeded: dict[Any, int] = {}
         """For each attempted request, a bit for each worker that has succeeded with it."""
         self._results: set[Any] = set()
-        self._forgotten, self._forget_at = 0, _REQUESTS_MAX
+        self._forgotten = 0
+        self._forget_at = _REQUESTS_MAX
         self._progress_ns = -1
         self._is_advancing = False
-        self._pause_ns, self._invoked_ns, self._failures = pause_ns, 0, 0
+        self._pause_ns = pause_ns
+        self._invoked_ns = 0
+        self._failures = 0
 
     @property
     def next_ns(self) -> int:
@@ -61,20 +69,25 @@ class FinalProgress:
             if len(self._succeeded) > self._forget_at:
                 self._forget_successes()
         elif (request := self._requests.pop(thread, None)) is not None:
-            code = (event.error or "").partition(":")[0]
-            workers = self._succeeded[request]
+            self._observe_completion(event, thread, request)
+
+    def _observe_completion(self, event: Op, thread: int, request: Any) -> None:
+        code = (event.error or "").partition(":")[0]
+        earlier_workers = self._succeeded[request]
+        if event.type == "ok" or code in self._answers or code == "no-dump":
+            self._succeeded[request] |= 1 << thread
+            self._failures = 0
+        else:
             self._failures += 1
-            if event.type == "ok" or code in self._answers or code == "no-dump":
-                self._succeeded[request] |= 1 << thread
-                self._failures = 0
-            is_new = self._succeeded[request] != workers
-            if event.type == "ok" and not is_new:
-                result = request, freeze(event.value)
-                is_new = result not in self._results
-                self._results.add(result)
-            self._is_advancing = is_new and self._limit > 0
-            if self._is_advancing:
-                self._progress_ns, self._limit = event.time_ns, self._limit - 1
+        is_new = self._succeeded[request] != earlier_workers
+        if event.type == "ok" and not is_new:
+            result = request, freeze(event.value)
+            is_new = result not in self._results
+            self._results.add(result)
+        self._is_advancing = is_new and self._limit > 0
+        if self._is_advancing:
+            self._progress_ns = event.time_ns
+            self._limit -= 1
 
     def _forget_successes(self) -> None:
         for request in self._succeeded.keys() - self._requests.values():

@@ -39,7 +39,8 @@ class LoadGate:
         self.is_closed = False
 
     def set_load(self, load: Load | None) -> None:
-        self._load, self._due_ns = load, 0
+        self._load = load
+        self._due_ns = 0
         self._mask = sum(
             context.thread_bit(thread)
             for thread, node in enumerate(self._worker_nodes)
@@ -59,9 +60,8 @@ class LoadGate:
             offer = generator.op(test, ctx)
             if not isinstance(offer, Emit):
                 return offer
-            if not load.prefers or (is_write if load.prefers == "writes" else is_read)(
-                offer.op
-            ):
+            is_preferred = is_write if load.prefers == "writes" else is_read
+            if not load.prefers or is_preferred(offer.op):
                 break
         assert isinstance(offer, Emit)
         op = at_time(offer.op, max(offer.op.time_ns, self._due_ns))
@@ -69,19 +69,32 @@ class LoadGate:
 
     def observe(self, op: Op) -> None:
         """Count a client's invocation or completion."""
-        if op.type != "invoke":
-            if (load := self._loads_by_process.pop(op.process, None)) is None:
-                return
-            code = (op.error or "").partition(":")[0]
-            load.completed += 1
-            load.served[op.node] += op.type == "ok" or code in self._answers
-            load.acknowledged_writes += op.type == "ok" and is_write(op)
-        elif (load := self._load) is None:
-            return
+        if op.type == "invoke":
+            self._count_invocation(op)
         else:
-            self._loads_by_process[op.process] = load
-            self._due_ns = op.time_ns + (round(1e9 / load.rate_hz) if load.rate_hz else 0)
-            load.invoked += 1
+            self._count_completion(op)
+
+    def _count_invocation(self, op: Op) -> None:
+        load = self._load
+        if load is None:
+            return
+        self._loads_by_process[op.process] = load
+        self._due_ns = op.time_ns
+        if load.rate_hz:
+            self._due_ns += round(1e9 / load.rate_hz)
+        load.invoked += 1
+        load.on_change()
+
+    def _count_completion(self, op: Op) -> None:
+        load = self._loads_by_process.pop(op.process, None)
+        if load is None:
+            return
+        code = (op.error or "").partition(":")[0]
+        load.completed += 1
+        if op.type == "ok" or code in self._answers:
+            load.served[op.node] += 1
+        if op.type == "ok" and is_write(op):
+            load.acknowledged_writes += 1
         load.on_change()
 
 

@@ -262,7 +262,7 @@ def catch_up_rounds(
     pause_s = 0.0
     while True:
         began_ns = now_ns()
-        needed = (it for it in ledger.reads_to_repeat() if it[0] in workers.values())
+        needed = (read for read in ledger.reads_to_repeat() if read[0] in workers.values())
         size = _BATCH_READS if ledger.is_on_disk else None
         if not (batch := list(islice(needed, size))):
             return

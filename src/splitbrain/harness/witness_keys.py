@@ -62,9 +62,12 @@ class WitnessKeys:
         plan, nodes = setup.test.workload.witness_keys, setup.test.client_nodes
         self._plan = plan if isinstance(plan, WitnessPlan) else None
         self._nodes = [nodes[i % len(nodes)] for i in range(setup.test.spec.concurrency)]
-        self._workers, self._is_stopped = workers, is_stopped
-        self._now_ns, self._limit_s = setup.testbed.time_ns, setup.op_limit_ns / 1e9
-        self._start_s, self._record_message = setup.recovery_s, setup.record_message
+        self._workers = workers
+        self._is_stopped = is_stopped
+        self._now_ns = setup.testbed.time_ns
+        self._limit_s = setup.op_limit_ns / 1e9
+        self._start_s = setup.recovery_s
+        self._record_message = setup.record_message
         self._used_keys = 0
         self._written: list[Witness] = []
         self._problem = ""
@@ -93,7 +96,8 @@ class WitnessKeys:
         if last_reader is None:
             return
         if await self._shares_storage(plan, last_reader, len(acknowledged)):
-            self._written, self._is_unsupported = [], True
+            self._written = []
+            self._is_unsupported = True
 
     async def read(self, unserved_mask: int) -> None:
         """Read the keys through the workers that have recovered, until one remains undecided."""
@@ -120,11 +124,8 @@ class WitnessKeys:
                 elif not record.is_lost(witness):
                     break
             await self._repeat_reads(plan, record, record.written, workers)
-        if (
-            record.written
-            and all(map(record.is_lost, record.written))
-            and not plan.is_requested
-        ):
+        are_all_lost = bool(record.written) and all(map(record.is_lost, record.written))
+        if are_all_lost and not plan.is_requested:
             record.expiry_s = await self._expiry_s(plan, record, workers)
         if workers and not (record.written or plan.why_not or self._is_unsupported):
             record.is_temporary = await self._works_now(plan, workers)
@@ -149,7 +150,8 @@ class WitnessKeys:
             return Witness(key=key, node=self._nodes[worker], written_ns=self._now_ns())
         self._problem = _error_of(completion)
         if self._problem.startswith(NO_WITNESS):
-            self._problem, self._is_unsupported = self._problem.partition(": ")[2], True
+            self._problem = self._problem.partition(": ")[2]
+            self._is_unsupported = True
         return None
 
     async def _write_all(self, plan: WitnessPlan, workers: Sequence[int]) -> list[Witness]:
@@ -226,8 +228,10 @@ class WitnessKeys:
         control = await self._write_one(plan, workers[0])
         if control is None or await self._read_back(plan, control, workers, 0) is None:
             return None
-        if plan.reads_consume and (control := await self._write_one(plan, workers[0])) is None:
-            return None
+        if plan.reads_consume:  # reading it back has removed the value
+            control = await self._write_one(plan, workers[0])
+            if control is None:
+                return None
         self._record_message(
             f"all witness keys are missing; waiting {wait_s:.1f} s to see whether keys expire"
         )
@@ -260,11 +264,14 @@ class WitnessKeys:
         pause_s = _FIRST_PAUSE_S
         while not self._is_stopped():
             # Only the reads of one round count, so that each of them follows the whole wait.
-            witness.misses, witness.waited_s = [], (self._now_ns() - since_ns) / 1e9
+            witness.misses = []
+            witness.waited_s = (self._now_ns() - since_ns) / 1e9
             for worker in workers:
                 completion = await self._execute(worker, operations.read)
                 if _has_result(completion, operations.result, plan):
-                    witness.is_found, witness.misses, witness.error = True, [], ""
+                    witness.is_found = True
+                    witness.misses = []
+                    witness.error = ""
                     return
                 if completion.type == "ok":
                     value = _value_of(completion)
@@ -273,9 +280,8 @@ class WitnessKeys:
                     witness.misses.append(read)
                 else:
                     witness.error = _error_of(completion)
-                if record.is_lost(witness) or (
-                    plan.reads_consume and completion.type == "info"
-                ):
+                may_be_consumed = plan.reads_consume and completion.type == "info"
+                if record.is_lost(witness) or may_be_consumed:
                     return
             if witness.waited_s >= max(_READ_S, plan.catch_up_s or 0.0):
                 return
@@ -307,7 +313,8 @@ class WitnessKeys:
                 if completion.type != "ok":
                     return  # more timeouts would only delay the verdict
                 if _has_result(completion, operations.result, plan):
-                    witness.is_found, witness.reappeared_ns = True, self._now_ns()
+                    witness.is_found = True
+                    witness.reappeared_ns = self._now_ns()
 
     def _invocation(self, worker: int, request: Request) -> Op:
         return Op(

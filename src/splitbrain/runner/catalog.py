@@ -182,8 +182,11 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         # The lookups import the test's packages, which declare their options.
         _ = spec.system in self.systems, spec.workload in self.workloads
         # A plugin that builds on a bundled system or workload may repeat that one's options.
-        shared = ("systems.",) * (spec.system in self.plugin_systems)
-        shared += ("workloads.",) * (spec.workload in self.plugin_workloads)
+        shared: tuple[str, ...] = ()
+        if spec.system in self.plugin_systems:
+            shared += ("systems.",)
+        if spec.workload in self.plugin_workloads:
+            shared += ("workloads.",)
         names = {
             name
             for module, declared in builtin_options().imported().items()
@@ -316,7 +319,7 @@ def with_system_options(catalog: Catalog, factories: Iterable[object]) -> Catalo
         from splitbrain.systems.stack.definition import Stack  # loads asyncio
 
         services = (
-            [it.system for it in factory.services.values()]
+            [service.system for service in factory.services.values()]
             if isinstance(factory, Stack)
             else []
         )

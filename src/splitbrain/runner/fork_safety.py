@@ -45,8 +45,10 @@ def require_faithful_fork() -> None:
         os._exit(0)
     wait_for_exit(pid)
     deadline = time.monotonic() + _EXIT_WAIT_S
-    while (names := _other_threads()) and time.monotonic() < deadline:
+    names = _other_threads()
+    while names and time.monotonic() < deadline:
         time.sleep(0.02)
+        names = _other_threads()
     names += [child.name for child in multiprocessing.active_children()]
     if names:
         raise unsupported(names)

@@ -45,7 +45,9 @@ def uninitialized(factory: object) -> SystemUnderTest | None:
 
 def base_classes(factory: object) -> Iterator[type]:
     """Yield the classes that a system extends, with descriptions in place of their old forms."""
-    for base in factory.__mro__ if isinstance(factory, type) else ():
+    if not isinstance(factory, type):
+        return
+    for base in factory.__mro__:
         yield vars(base).get("_current_class", base)
 
 

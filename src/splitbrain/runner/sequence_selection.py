@@ -1,4 +1,9 @@
-"""Selects the sequences that apply to a test, and the faults that they may use."""
+"""Selects the sequences that apply to a test, and the faults that they may use.
+
+A sequence uses a fault only if the user has named it, or the system claims to withstand it. A
+claim with a limit counts only if a play can keep to that limit. Otherwise, a correct system could
+be reported for a failure that its fault model allows.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,9 @@ class SequenceSupport:
 
     def __init__(self, spec: TestSpec, catalog: Catalog, *, all_withstood: bool) -> None:
         spec = replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
-        self._spec, self._catalog, self._all_withstood = spec, catalog, all_withstood
+        self._spec = spec
+        self._catalog = catalog
+        self._all_withstood = all_withstood
         system = self._system = make_system(spec, catalog)
         self._faults = faults_of(spec, system, catalog.families)
         for name in spec.nemesis:
@@ -48,10 +55,14 @@ class SequenceSupport:
         named = {name: self._faults.nemeses[name] for name in spec.nemesis}
         withstood = withstood_faults(spec, catalog, system) if all_withstood else {}
         unsuitable = self._faults.system.unsuitable(spec)
-        self._nemeses = {k: v for k, v in withstood.items() if k not in unsuitable} | named
+        self._nemeses = {
+            name: fault for name, fault in withstood.items() if name not in unsuitable
+        } | named
         substrate = make_substrate(spec, catalog)
         available, self._reasons = abilities_of(spec, system, substrate, catalog)
-        promised = [self._nemeses[it] for it in system.faults(spec).also if it in self._nemeses]
+        promised = [
+            self._nemeses[name] for name in system.faults(spec).also if name in self._nemeses
+        ]
         # Sequences choose their own magnitudes, which could exceed a limit.
         kinds = {
             kind for kind, limit in system.faults(spec).kinds.items() if limit.size is None
@@ -61,9 +72,9 @@ class SequenceSupport:
         for service in services_of(system, spec):
             if service.is_entry:  # bundled sequences strike the nodes that clients use
                 kinds &= service.model.keys()
-        self._kinds = available & kinds.union(
-            *(it.kinds for it in (*named.values(), *promised))
-        )
+        for fault in (*named.values(), *promised):
+            kinds.update(fault.kinds)
+        self._kinds = available & kinds
 
     def why_not(self, name: str) -> str:
         """Return why a hunt or ``--sequence all`` leaves a sequence out, or ""."""
@@ -77,21 +88,23 @@ class SequenceSupport:
         sequence = sequence_named(name, self._catalog)
         for need in (*sequence.needs, *sequence.uses):
             self._check_name(need, name)
-        missing = (need for need in sequence.needs if not self._matches(need))
         faults = [fault for need in sequence.needs for fault in self._matches(need)]
-        return why_unsuitable(sequence, self._spec, self._system, faults) or next(
-            (f"it needs {need_text(need)}, {self._why_missing(need)}" for need in missing), ""
-        )
+        if reason := why_unsuitable(sequence, self._spec, self._system, faults):
+            return reason
+        for need in sequence.needs:
+            if not self._matches(need):
+                return f"it needs {need_text(need)}, {self._why_missing(need)}"
+        return ""
 
     def faults_for(self, names: Sequence[str]) -> tuple[str, ...]:
         """Return the value of ``TestSpec.nemesis`` for a run of these sequences."""
         sequences = [sequence_named(name, self._catalog) for name in names]
-        needs = [need for each in sequences for need in (*each.needs, *each.uses)]
-        faults = (
-            fault if fault in self._faults.nemeses and need not in self._nemeses else group
-            for need in needs
-            for fault, group in self._matches(need).items()
-        )
+        needs = [need for sequence in sequences for need in (*sequence.needs, *sequence.uses)]
+        faults = []
+        for need in needs:
+            for fault, group in self._matches(need).items():
+                uses_own_name = fault in self._faults.nemeses and need not in self._nemeses
+                faults.append(fault if uses_own_name else group)
         return tuple(dict.fromkeys(faults))
 
     def _matches(self, need: str) -> dict[str, str]:
@@ -147,11 +160,13 @@ def with_sequences(
             raise Unsupported(f"cannot play the sequence {name}: {reason}")
     if "all" in names:
         reasons = {name: support.why_not(name) for name in catalog.sequences}
-        if not (names := [name for name, reason in reasons.items() if not reason]):
+        names = [name for name, reason in reasons.items() if not reason]
+        if not names:
             name, reason = next(iter(reasons.items()))
             raise Unsupported(f"no sequence applies to this test. For {name}, {reason}")
         spec = replace(
             spec, options=RotationOptions.named(required_faults="none") | dict(spec.options)
         )
-    nemesis = dict.fromkeys((*named, *(support.faults_for(names) if all_withstood else ())))
+    needed = support.faults_for(names) if all_withstood else ()
+    nemesis = dict.fromkeys((*named, *needed))
     return replace(spec, sequences=tuple(dict.fromkeys(names)), nemesis=tuple(nemesis))

@@ -44,13 +44,12 @@ def matching_faults(need: str, nemeses: Faults, kinds: Collection[Fault]) -> dic
     Args:
         kinds: the kinds of faults that may be injected.
     """
-    members = {
-        fault.name: (fault, name)
-        # A fault's own name takes priority over that of its group.
-        for name, group in sorted(nemeses.items(), key=lambda item: not item[1].members)
-        for fault in group.members or (group,)
-        if fault.kind is None or fault.kind in kinds
-    }
+    members = {}
+    # Groups come first, so that a fault's own name replaces that of its group.
+    for name, group in sorted(nemeses.items(), key=lambda item: not item[1].members):
+        for fault in group.members or (group,):
+            if fault.kind is None or fault.kind in kinds:
+                members[fault.name] = (fault, name)
     if need == Fault.ONE_WAY:
         wanted = ["partition"] if Fault.ONE_WAY in kinds else []
     elif need in nemeses:
@@ -110,11 +109,10 @@ def program_of(
         for need in (*sequence.needs, *sequence.uses)
     }
     for name, sequence in sequences.items():
-        reasons = [
-            why_unsuitable(
-                sequence, spec, system, [it for need in sequence.needs for it in usable[need]]
-            )
-        ]
+        needed_faults = [fault for need in sequence.needs for fault in usable[need]]
+        reasons = []
+        if unsuitable := why_unsuitable(sequence, spec, system, needed_faults):
+            reasons.append(unsuitable)
         reasons += [
             f"it needs {need_text(need)}; add it to --nemesis"
             for need in sequence.needs
@@ -122,15 +120,16 @@ def program_of(
         ]
         if sequence.requests and (why := why_impossible(REQUESTS[0])):
             reasons.append(f"it waits for requests, but {why}")
-        for reason in filter(None, reasons):
-            raise Unsupported(f"cannot play the sequence {name}: {reason}")
+        if reasons:
+            raise Unsupported(f"cannot play the sequence {name}: {reasons[0]}")
     roles = () if faults.system.missing(spec, system) else faults.system.roles
     return Program(
         sequences=sequences,
         options=SequenceOptions.of(spec),
         usable=usable,
         leader_roles=(*(role for role in roles if role.endswith("-leader")), "leader"),
-        sees_disk_calls=sees_disk_calls and any(it.crash_points for it in sequences.values()),
+        sees_disk_calls=sees_disk_calls
+        and any(sequence.crash_points for sequence in sequences.values()),
         why_impossible=why_impossible,
         names_any_leader=spec.is_simulated
         and PythonOptions.of(spec).sim_version < _UNNAMED_LEADER_VERSION,
@@ -150,8 +149,9 @@ def reject_conflicts(spec: TestSpec) -> None:
         "option at": TriggerOptions.of(spec).at,
         "option trigger-points": TriggerOptions.of(spec).moments,
     }
-    for name in filter(conflicts.get, conflicts):
-        raise RequestError(
-            f"{name} cannot be used with --sequence, because a sequence decides when and where "
-            "faults strike and clients work. Remove one of them"
-        )
+    for name, is_set in conflicts.items():
+        if is_set:
+            raise RequestError(
+                f"{name} cannot be used with --sequence, because a sequence decides when and "
+                "where faults strike and clients work. Remove one of them"
+            )

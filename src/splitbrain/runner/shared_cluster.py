@@ -100,7 +100,8 @@ class SharedCluster:
 
     async def _open(self, substrate: Substrate, run: RunInfo) -> Testbed:
         assert run.directory is not None
-        logs, self._events = Path(run.directory) / "logs", run.events
+        logs = Path(run.directory) / "logs"
+        self._events = run.events
         if self._testbed is None:
             self._logs = logs
             self._testbed = await substrate.open(self._cluster_info(run, logs.parent))

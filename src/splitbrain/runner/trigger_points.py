@@ -142,7 +142,9 @@ class TriggerSupport:
                 )
             if name and name not in known:
                 return str(UnknownName("service" if services else "node", name, known))
-        caller, callee = (service_of(it, services) for it in (pattern.caller, pattern.callee))
+        caller, callee = (
+            service_of(name, services) for name in (pattern.caller, pattern.callee)
+        )
         if caller is None or callee is None or callee.name in caller.calls:
             return None
         if caller is not callee or not caller.is_replicated:
@@ -177,9 +179,9 @@ class TriggerSupport:
             value = parameters.get(name, 0)
             if isinstance(value, bool) or not isinstance(value, int | float) or not value >= 0:
                 yield f"parameter {name} is {value!r}; expected a number of at least 0"
-        if parameters.get("delay_s") and any(it and it.is_disk_call for it in events):
+        if parameters.get("delay_s") and any(event and event.is_disk_call for event in events):
             yield "parameter delay_s cannot be used with a disk call, which holds the node"
-        if parameters.get("delay_s") and any(it and it.is_request for it in events):
+        if parameters.get("delay_s") and any(event and event.is_request for event in events):
             yield "parameter delay_s cannot be used with a request, which is held"
 
 

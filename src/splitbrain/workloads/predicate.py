@@ -181,8 +181,10 @@ class _Group(DataType):
 
 def _writes(op: Op) -> list[Access]:
     """Return the well-formed writes of a transaction. The isolation checker rejects the rest."""
+    if not isinstance(op.value, list):
+        return []
     writes: list[Access] = []
-    for step in op.value if isinstance(op.value, list) else ():
+    for step in op.value:
         try:
             group, *write = write_of(step)
         except ValueError:
@@ -192,8 +194,10 @@ def _writes(op: Op) -> list[Access]:
 
 
 def _accesses(op: Op) -> list[Access]:
+    if not isinstance(op.value, list):
+        return []
     accesses = _writes(op)
-    for step in op.value if isinstance(op.value, list) else ():
+    for step in op.value:
         match step:
             case ["select", [group, "all"], list(rows)]:
                 accesses.append(("r", group, sorted(rows)))

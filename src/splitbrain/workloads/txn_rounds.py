@@ -71,23 +71,21 @@ class _Rounds(msgspec.Struct, frozen=True):
             offer = self.work.op(test, ctx)
             if not isinstance(offer, Emit):
                 return offer
-            return Emit(
-                offer.op,
-                replace(
-                    self, work=offer.next, remaining=self.remaining - 1, open=self.open + 1
-                ),
+            rest = replace(
+                self, work=offer.next, remaining=self.remaining - 1, open=self.open + 1
             )
-        offer = PENDING if self.open else self.closing.op(test, ctx)
+            return Emit(offer.op, rest)
+        if self.open:
+            return PENDING
+        offer = self.closing.op(test, ctx)
         if offer is None:
             first = self.first + self.blank.round_keys
-            return _Rounds(
-                self.work.starting_at(first), self.blank, self.blank, TRANSACTIONS, first
-            ).op(test, ctx)
-        return (
-            Emit(offer.op, replace(self, closing=offer.next))
-            if isinstance(offer, Emit)
-            else offer
-        )
+            work = self.work.starting_at(first)
+            next_round = _Rounds(work, self.blank, self.blank, TRANSACTIONS, first)
+            return next_round.op(test, ctx)
+        if isinstance(offer, Emit):
+            return Emit(offer.op, replace(self, closing=offer.next))
+        return offer
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
         if event.type == "invoke":

@@ -177,6 +177,9 @@ def watch(spec: TestSpec) -> Workload:
     is_older_simulation = (
         spec.is_simulated and PythonOptions.of(spec).sim_version < _NEW_SESSIONS_VERSION
     )
+    functions: tuple[str, ...] = ("write", "delete", "poll")
+    if options.reconnect_share > 0:
+        functions += ("resume",)
     workload = Workload(
         name="watch",
         vocabulary="watch",
@@ -189,7 +192,7 @@ def watch(spec: TestSpec) -> Workload:
             renews_sessions=not is_older_simulation,
         ),
         checkers={"watch": checker},
-        functions=("write", "delete", "poll", *["resume"] * (options.reconnect_share > 0)),
+        functions=functions,
         methods=("put", "delete", "watch"),
         answers=frozenset({"compacted", "write-conflict", NO_EVENTS, NO_WRITE_MANY}),
         wait_s=catch_up_s,

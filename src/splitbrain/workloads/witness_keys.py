@@ -59,7 +59,8 @@ def with_witness_keys(
     if may_lag is None:
         may_lag = workload.vocabulary == "txn" and not Guarantee.of(spec).reads_are_current
     count = 1 if reads_consume else _count(spec)  # a queue is expensive to create and drain
-    own_keys, reserved = int(reads_consume), range(0)
+    own_keys = 1 if reads_consume else 0
+    reserved = range(0)
     if window is not None:
         count = min(count, window.keys)  # so that each has its own slot in any suitable system
         own_keys = _own_keys(spec, window)

@@ -24,15 +24,16 @@ _WHOLE_BYTES_MAX: Final = 400_000_000
 def capacity_warnings(parts: Parts, store: Path) -> Iterator[str]:
     spec = parts.spec
     rate_hz = min(spec.rate_hz or _FASTEST_HZ, _FASTEST_HZ)
-    each = _TRANSACTION_BYTES if parts.workload.vocabulary == "txn" else _OPERATION_BYTES
-    size = round(rate_hz * spec.time_limit_s * each)
+    operation_bytes = (
+        _TRANSACTION_BYTES if parts.workload.vocabulary == "txn" else _OPERATION_BYTES
+    )
+    size = round(rate_hz * spec.time_limit_s * operation_bytes)
     if size <= streaming.LONG_BYTES or spec.operations or spec.sequences:
         return
     estimate = f"at {rate_hz:,.0f} operations per second, the history will have about {size_text(size)}"
     path = store.absolute()
-    free = shutil.disk_usage(
-        next(it for it in (path, *path.parents) if os.path.exists(it))
-    ).free
+    existing_path = next(parent for parent in (path, *path.parents) if os.path.exists(parent))
+    free = shutil.disk_usage(existing_path).free
     if size * _ARCHIVE_FACTOR > free:
         yield (
             f"{estimate}, but the disk of {store} has {size_text(free)} free. Lower --rate or "

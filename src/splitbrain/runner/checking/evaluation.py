@@ -94,7 +94,7 @@ def expectation(parts: Parts) -> Expectation:
         fault: name
         # A fault can be in several groups, and counts for the requested one.
         for name, nemesis in sorted(
-            faults.nemeses.items(), key=lambda it: it[0] in spec.nemesis
+            faults.nemeses.items(), key=lambda entry: entry[0] in spec.nemesis
         )
         if nemesis.members or name in parts.catalog.families
         for fault in nemesis.faults

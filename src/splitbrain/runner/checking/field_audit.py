@@ -2,6 +2,9 @@
 
 Each such field is counted in the result's ``unused_fields``. It is an error if it might stand for a
 standard field that is missing (see ``history.stand_ins``), and so is a write without a value.
+
+Ignoring such a field would check a different history from the one that was recorded. For example,
+an overlooked key would merge all registers into one, and make a correct system appear invalid.
 """
 
 from __future__ import annotations
@@ -112,7 +115,9 @@ class FieldAudit:
         catalog: Catalog,
         used: Sequence[str] = (),
     ) -> None:
-        self._file, self._format, self._fields = file, format_, options.fields
+        self._file = file
+        self._format = format_
+        self._fields = options.fields
         self._model = _fields_of(model, options, catalog)
         used = (*used, *_READER_FIELDS, *self._model.used, *self._fields.ignored)
         self._tally = FieldTally(used, self._model.members)
@@ -145,28 +150,29 @@ class FieldAudit:
         if model.sees_events:
             self._assumed = ()
             return
-        found = stand_ins(self._tally, has_keys=model.has_keys, is_custom=model.is_custom)
-        if not any(stand_in.option.startswith("value=") for stand_in in found):
+        candidates = stand_ins(self._tally, has_keys=model.has_keys, is_custom=model.is_custom)
+        if not any(stand_in.option.startswith("value=") for stand_in in candidates):
             self._assumed = self._require_values()
         if self._format == OPERATIONS:
-            _reject(found)
+            _reject(candidates)
             return
-        found = [
-            one
-            for one in found
-            if not (one.is_outcome and describes_earlier_attempts(one.path))
+        candidates = [
+            stand_in
+            for stand_in in candidates
+            if not (stand_in.is_outcome and describes_earlier_attempts(stand_in.path))
         ]
-        if not all(stand_in.is_outcome for stand_in in found):
-            _reject(found)
+        if not all(stand_in.is_outcome for stand_in in candidates):
+            _reject(candidates)
         if "observed" in model.used and self._format not in JEPSEN:
-            found += absences(self._tally, self._fields.words.get("error", {}))
-        self._outcomes = found
+            candidates += absences(self._tally, self._fields.words.get("error", {}))
+        self._outcomes = candidates
 
     def outcome_readings(self) -> Iterator[Reading]:
         """Yield the readings in which unused fields override the types of completions."""
         if not self._outcomes:
             return
-        op, problem = self._outcomes[0].op, _refusal(self._outcomes)
+        op = self._outcomes[0].op
+        problem = _refusal(self._outcomes)
         options = _options(self._outcomes)
         yield with_options(op, problem, options)
         as_errors = [option.replace("output=cas:", "outcome=cas:") for option in options]
@@ -185,7 +191,8 @@ class FieldAudit:
         """
         self.reject_stand_ins()
         if self._model.has_keys and not self._model.sees_events:
-            is_valid, has_events = result.verdict == VALID, self._format != OPERATIONS
+            is_valid = result.verdict == VALID
+            has_events = self._format != OPERATIONS
             _reject(list(possible_keys(self._tally, is_valid=is_valid, has_events=has_events)))
         remarks = remarks or Remarks()
         counts = self._tally.counts + Counter(remarks.unused)
@@ -240,30 +247,36 @@ def _no_value(tally: FieldTally, f: str) -> str:
     return f'this {f} has no value. If it is in the field "{path}", add --field {option}'
 
 
-def _reject(found: Sequence[StandIn]) -> None:
-    if found:
-        raise Contradiction(found[0].op, _refusal(found))
+def _reject(candidates: Sequence[StandIn]) -> None:
+    if candidates:
+        raise Contradiction(candidates[0].op, _refusal(candidates))
 
 
-def _options(found: Sequence[StandIn]) -> list[str]:
-    return [*dict.fromkeys(text for one in found for text in (one.option, *one.other_options))]
+def _options(candidates: Sequence[StandIn]) -> list[str]:
+    return [
+        *dict.fromkeys(
+            text
+            for stand_in in candidates
+            for text in (stand_in.option, *stand_in.other_options)
+        )
+    ]
 
 
-def _refusal(found: Sequence[StandIn]) -> str:
-    found = found[:_STAND_INS_MAX]
-    problems = found[0].problem
-    mapped = " ".join(f"--field {shlex.quote(option)}" for option in _options(found))
-    if found[0].option.startswith("output=cas:"):
-        failure = shlex.quote(f"outcome={found[0].path}")
+def _refusal(candidates: Sequence[StandIn]) -> str:
+    candidates = candidates[:_STAND_INS_MAX]
+    problems = candidates[0].problem
+    mapped = " ".join(f"--field {shlex.quote(option)}" for option in _options(candidates))
+    if candidates[0].option.startswith("output=cas:"):
+        failure = shlex.quote(f"outcome={candidates[0].path}")
         mapped += (
             f". If false means an error and not another value, add --field {failure} instead"
         )
-    paths = ",".join(stand_in.path for stand_in in found)
-    subject, pronoun = (
-        ("this field", "it is") if len(found) == 1 else ("these fields", "they are")
-    )
-    if len(found) > 1:
-        others = ", ".join(f'"{stand_in.path}"' for stand_in in found[1:])
+    paths = ",".join(stand_in.path for stand_in in candidates)
+    if len(candidates) == 1:
+        subject, pronoun = "this field", "it is"
+    else:
+        subject, pronoun = "these fields", "they are"
+        others = ", ".join(f'"{stand_in.path}"' for stand_in in candidates[1:])
         problems += f". A standard field may also be in {others}"
     return (
         f"{problems}. To use {subject}, add {mapped}. If {pronoun} harmless, add --field "

@@ -139,8 +139,10 @@ class Follower:
         seeks_violation: bool = False,
         finishes_play: bool = False,
     ) -> None:
-        self._parts, self._file = parts, directory / "history.jsonl"
-        self._seeks_violation, self._finishes_play = seeks_violation, finishes_play
+        self._parts = parts
+        self._file = directory / "history.jsonl"
+        self._seeks_violation = seeks_violation
+        self._finishes_play = finishes_play
         self._at_violation: Progress | None = None
         self._resources = ExitStack()
         self._has_started = False
@@ -176,7 +178,9 @@ class Follower:
         """Whether the play that was in progress at the violation may still continue."""
         if not self._finishes_play:
             return False
-        first = self._at_violation = self._at_violation or state
+        if self._at_violation is None:
+            self._at_violation = state
+        first = self._at_violation
         sequence, _, step = state.step.partition(": ")  # there is no step between two plays
         is_same_play = bool(step) and first.step.startswith(f"{sequence}: ")
         has_time = state.time_s - first.time_s < _PLAY_PATIENCE_S
@@ -331,7 +335,9 @@ class _Reader:
     """Reads a growing history, searches it for a violation, and reports the status."""
 
     def __init__(self, task: _Task, status: _Status, check: SplitCheck | None) -> None:
-        self._file, self._check, self.status = task.file, check, status
+        self._file = task.file
+        self._check = check
+        self.status = status
         self._reported_s = self._recheck_s = -math.inf
         self._early: EarlyCheck | None = None
         if task.seeks_violation:
@@ -364,7 +370,8 @@ class _Reader:
 
     def _note_violation(self, violation: str | None) -> None:
         if violation is not None and self.status.violation is None:
-            self.status, self._early = replace(self.status, violation=violation), None
+            self.status = replace(self.status, violation=violation)
+            self._early = None
             report_status(self.status)
 
     def _note_parts(self) -> None:
@@ -374,9 +381,8 @@ class _Reader:
         if check.has_anomaly:
             self._note_violation("a part of the history is invalid")
         # The run receives one status per poll, so more would queue up.
-        if time.monotonic() < self._reported_s + 2 * _POLL_S or not _is_growing_long(
-            self._file
-        ):
+        is_too_soon = time.monotonic() < self._reported_s + 2 * _POLL_S
+        if is_too_soon or not _is_growing_long(self._file):
             return
         checked_s = self.status.checked_s or 0.0
         if check.has_checked:
@@ -384,10 +390,8 @@ class _Reader:
                 checked_s = waiting.time_ns / 1e9
             if self._early is not None:  # the parts find the same anomalies in bounded memory
                 self._early.forget_history()
-        self.status, self._reported_s = (
-            replace(self.status, checked_s=checked_s),
-            time.monotonic(),
-        )
+        self.status = replace(self.status, checked_s=checked_s)
+        self._reported_s = time.monotonic()
         report_status(self.status)
 
 

@@ -1,4 +1,8 @@
-"""Checks a run or a file in parts. ``ways`` decides when, and ``checkers.split`` has the method."""
+"""Checks a run or a file in parts. ``ways`` decides when, and ``checkers.split`` has the method.
+
+An anomaly in one part is an anomaly of the history, so it is reported even if the budget runs out
+later. A valid verdict requires all parts.
+"""
 
 from __future__ import annotations
 
@@ -100,31 +104,28 @@ def splitting_of(
 ) -> Splitting:
     """Return how to check a long run, or raise Unsplittable."""
     workload = parts.workload
-    checkers = {
-        name: checker.inner
-        if type(checker) is Except and checker.functions == {REPLICAS}
-        else checker
-        for name, checker in workload.checkers.items()
-    }
-    checkers = {
-        name: checker
-        for name, checker in checkers.items()
-        if scope_of(checker).split != "excerpt"
-    }
+    checkers: dict[str, Checker] = {}
+    for name, declared in workload.checkers.items():
+        checker = declared
+        if type(declared) is Except and declared.functions == {REPLICAS}:
+            checker = declared.inner
+        if scope_of(checker).split != "excerpt":
+            checkers[name] = checker
     if parts.spec.topology:
         raise Unsplittable("the figures of its sites need all of it")
-    kind, spec = kind_for(checkers, options), parts.spec
-    scope = (
-        ""
-        if workload.final_generator is None or FINAL_READS in checkers
-        else workload.final_reads
-    )
-    if scope and (kind not in (KeyCheck, RoundCheck) or scope == "every-node"):
-        checkers[FINAL_READS], scope = FinalReadsChecker(scope, spec.nodes), ""
-        kind = kind_for(checkers, options)
+    kind = kind_for(checkers, options)
+    spec = parts.spec
+    has_final_reads = False
+    scope = workload.final_reads
+    if scope and workload.final_generator is not None and FINAL_READS not in checkers:
+        if kind in (KeyCheck, RoundCheck) and scope != "every-node":
+            has_final_reads = True  # these kinds check the final reads themselves
+        else:
+            checkers[FINAL_READS] = FinalReadsChecker(scope, spec.nodes)
+            kind = kind_for(checkers, options)
     options = {**options, "may-lag": reads_may_lag(workload.durability)}
     part_s = part_s or RunOptions.of(spec).check_seconds
-    return Splitting(kind, checkers, options, part_s, spec.concurrency, bool(scope))
+    return Splitting(kind, checkers, options, part_s, spec.concurrency, has_final_reads)
 
 
 def is_checked_in_parts(parts: Parts) -> bool:
@@ -183,13 +184,14 @@ def check_file_in_parts(
         return CheckedHistory(result, checked.excerpt, checked.notes), blocks
 
     if options.nil_reads is not None or given.get("nil_reads") != "wildcard":
-        return check()[0]
+        outcome, _ = check()
+        return outcome
     # An order that explains nil as a value also explains it as a wildcard. One pass is therefore
     # enough for a valid history, unless it would be vacuous without its reads of nil.
     strict, blocks = check(nil_reads="value")
     if strict.result.verdict == VALID and blocks.has_read_value:
         return strict
-    outcome = check()[0]
+    outcome, _ = check()
     if outcome.result.verdict == VALID or outcome.result.reason == "vacuous":
         return with_nil_note(outcome, strict.result)
     return outcome
@@ -206,7 +208,8 @@ class _AuditedBlocks(Blocks):
         self, file: str | os.PathLike[str], options: CheckOptions, audit: FieldAudit
     ) -> None:
         super().__init__(file, options.format, options.independent, options.fields)
-        self.audit, self.has_read_value = audit, False
+        self.audit = audit
+        self.has_read_value = False
 
     def __iter__(self) -> Iterator[Sequence[Op]]:
         for ops in super().__iter__():

@@ -1,4 +1,9 @@
-"""The isolation levels of a Plume file, which include the session order but never real time."""
+"""The isolation levels of a Plume file, which include the session order but never real time.
+
+The tools that use this format include the session order in every level, so checking the plain
+level of the same name would accept histories that they reject. The format records no times, so a
+real-time level would hold without evidence. Such a level cannot be requested, and is not reported.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +63,11 @@ def check_with_sessions(
 
 
 def _check_by_neighbors(level: str, check_level: _CheckLevel) -> CheckedHistory:
-    """Decide a level that has no session variant by the nearest levels that have one."""
+    """Decide a level that has no session variant by the nearest levels that have one.
+
+    The history is invalid if it violates a weaker session level, or the level without sessions. It
+    is valid if it satisfies a stronger session level. Otherwise, the verdict is unknown.
+    """
     above = _SESSION_LEVELS[weakest(stronger([level]) & _SESSION_LEVELS.keys())[0]]
     below = _PREFIX + strongest(weaker(level) & _SESSION_LEVELS.keys())[0]
     for other, decisive in ((below, INVALID), (above, VALID), (level, INVALID)):

@@ -100,7 +100,8 @@ def _quoted(ops: Sequence[Op]) -> tuple[str, str]:
     listed = ", ".join(f'"{text:.80}"' for text in texts[:_TEXTS_MAX])
     if len(texts) > _TEXTS_MAX:
         listed += f" and {len(texts) - _TEXTS_MAX:,} more"
-    return listed, max(texts[0].split(","), key=len).strip()[:80]
+    longest_part = max(texts[0].split(","), key=len)
+    return listed, longest_part.strip()[:80]
 
 
 def with_options(first: Op, problem: str, options: Sequence[str]) -> Reading:
@@ -145,7 +146,8 @@ def stricter_readings(recorded: Recorded, fields: FieldMap) -> Iterator[Reading]
     reads = [op for op in _uncertain_errors(recorded, fields) if op.f in READS]
     if not reads:
         return
-    texts, absent = {op.error for op in reads}, recorded.options.get("initial")
+    texts = {op.error for op in reads}
+    absent = recorded.options.get("initial")
 
     def change(op: Op, _invoke: Op, _end: Op) -> Op:
         if op.f in READS and op.type in ("fail", "info") and op.error in texts:
@@ -165,11 +167,9 @@ def weaker_readings(
     recorded: Recorded, fields: FieldMap, unused: Iterable[str], *, has_keys: bool
 ) -> Iterator[Reading]:
     """Yield the readings under which an invalid history may be valid."""
-    if failed := [
-        op
-        for op in _uncertain_errors(recorded, fields)
-        if op.type == "fail" and op.f not in READS
-    ]:
+    uncertain = _uncertain_errors(recorded, fields)
+    failed = [op for op in uncertain if op.type == "fail" and op.f not in READS]
+    if failed:
         yield _unknown_failures(failed)
     paths = [*unused]
     if not paths:
@@ -240,9 +240,10 @@ def _as_outcome(
         if _is_left_unset(path, ends):
             return None
         usual = {"true", "null"}
-    elif counts and not usual:
-        usual = {counts.most_common(1)[0][0]}
-    if not is_flag:
+    else:
+        if counts and not usual:
+            most_common, _ = counts.most_common(1)[0]
+            usual = {most_common}
         usual |= _usual_with_results(path, ends)
     usual.add("null")
 
@@ -262,7 +263,8 @@ def _as_outcome(
     if has_types:
         is_likely = is_named or has_errors
     else:
-        is_likely = is_named or has_errors or is_flag or 4 * len(unusual) <= len(ends)
+        is_rare = 4 * len(unusual) <= len(ends)
+        is_likely = is_named or has_errors or is_flag or is_rare
     if not is_likely:
         return None
     first = unusual[0]
@@ -323,10 +325,13 @@ def _as_key(
     ):
         return None
     groups = [group_of(invoke, end) for invoke, end in operations]
-    if not set(map(type, groups)) <= {int, str} or not 1 < len(set(groups)) <= len(groups) // 2:
+    if not set(map(type, groups)) <= {int, str}:
+        return None
+    if not 1 < len(set(groups)) <= len(groups) // 2:  # a constant, or an ID of each request
         return None
     functions = [invoke.f for invoke, _ in operations]
-    if len(set(zip(functions, groups, strict=True))) == len(set(functions)):
+    follows_function = len(set(zip(functions, groups, strict=True))) == len(set(functions))
+    if follows_function:
         return None
 
     def change(op: Op, invoke: Op, end: Op) -> Op:

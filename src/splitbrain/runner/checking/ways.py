@@ -45,7 +45,9 @@ def estimated_bytes(size: int, format_: str, model: str | None) -> int:
     """Estimate the memory for checking a file of ``size`` bytes whole."""
     if model == "list-append" and format_ in ("jsonl", "edn"):
         return size * _IN_COLUMNS
-    return size * _BY_TRANSACTIONS.get(model or "", _BY_FORMAT.get(format_, _OTHER_FORMATS))
+    if model is not None and model in _BY_TRANSACTIONS:
+        return size * _BY_TRANSACTIONS[model]
+    return size * _BY_FORMAT.get(format_, _OTHER_FORMATS)
 
 
 def choose_ways(
@@ -87,7 +89,8 @@ def try_ways(
         try:
             outcome = whole() if way == "whole" else in_parts()
             # A part that exceeds the memory would do so in the whole history as well.
-            if way in ("parts", ways[-1]) or not _ran_out_of_memory(outcome.result, budget):
+            is_final = way == "parts" or way == ways[-1]
+            if is_final or not _ran_out_of_memory(outcome.result, budget):
                 return outcome
             del outcome
         except Unsplittable as reason:
