@@ -53,9 +53,10 @@ class RoutineFault(FaultInjector):
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
         if undeclared := [name for name in cls.methods if name not in cls.routines]:
+            noun = "operations" if len(undeclared) > 1 else "operation"
             return (
                 f"is not supported for {spec.system}, which does not declare the "
-                f"operation{'s' * (len(undeclared) > 1)} {', '.join(undeclared)}. Remove "
+                f"{noun} {', '.join(undeclared)}. Remove "
                 f"the fault, or see {GUIDE}"
             )
         for name in cls.methods:

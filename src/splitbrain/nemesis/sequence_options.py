@@ -45,7 +45,7 @@ def crash_points_text(points: Mapping[str, Sequence[str]]) -> str:
     >>> SequenceOptions(tried_crash_points=text).crash_points["blackout"]
     ['after-rename(a,b)']
     """
-    return ",".join(f"{name}:{point}" for name, each in points.items() for point in each)
+    return ",".join(f"{name}:{point}" for name, tried in points.items() for point in tried)
 
 
 OPTIONS = SequenceOptions.declarations()

@@ -52,7 +52,9 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
 
     def update(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
         """Take in the reply to the latest task. ``failures`` are those of the run in the reply."""
-        failure = next((each for each in failures if each.shows(self.finding)), None)
+        failure = next(
+            (candidate for candidate in failures if candidate.shows(self.finding)), None
+        )
         if isinstance(reply.value, Shrunk):
             self.finding = replace(self.finding, small=reply.value)
         elif isinstance(reply.value, SmallRun):
@@ -90,7 +92,8 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
             self.finding = replace(self.finding, confirmation=text)
             return
         assert isinstance(reply.value, RunResult)
-        self.run, shown = reply.value, failure.finding
+        self.run = reply.value
+        shown = failure.finding
         self.finding = replace(
             self.finding,
             spec=shown.spec,
@@ -114,7 +117,7 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
         self.finding = replace(
             finding,
             tried=finding.tried + 1,
-            failed=finding.failed + (failure is not None),
+            failed=finding.failed if failure is None else finding.failed + 1,
             # An abandoned run has no digest, because its history is incomplete.
             identical=failure is not None and finding.digest in ("", failure.finding.digest),
         )

@@ -114,12 +114,15 @@ class ProgramChooser:
     def choose(self, number: int, knowledge: HuntTotals) -> Choice:
         """Follow the plan. A simulated program's random run may be a crash loop at one of its calls."""
         stream = self._random.stream(number)
-        seed, trigger = stream.randrange(SEEDS), ""
+        seed = stream.randrange(SEEDS)
+        trigger = ""
         tallies = knowledge.sequences.get(self._example.system, {})
         goal, later = self._plan.next_goals(seed, stream, tallies, self.skipped)
         if goal is None and self._example.is_simulated and stream.random() < _CRASH_LOOPS:
             code = knowledge.code.get(self._example.system, CodeCoverage())
-            calls = sorted(it for it in code.runs if it in EVENTS and Event(it).is_disk_call)
+            calls = sorted(
+                name for name in code.runs if name in EVENTS and Event(name).is_disk_call
+            )
             triggers = [
                 trigger
                 for trigger in (f"{call}#1" for call in calls)
@@ -133,7 +136,9 @@ class ProgramChooser:
             hints=hints,
             goal=goal,
             step="each workload" if later else str(goal or "random runs"),
-            later=tuple(Choice(number, hints, each) for number, each in later.items()),
+            later=tuple(
+                Choice(number, hints, later_goal) for number, later_goal in later.items()
+            ),
         )
 
     def learn(

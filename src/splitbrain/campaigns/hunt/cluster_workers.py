@@ -4,6 +4,10 @@ A client or its driver can block a run in ways that the run's own process cannot
 hung, or still running at the end of the hunt, is therefore stopped from outside: it is interrupted,
 then aborted, and then killed. If a run ends without a verdict for any reason, a worker cleans up
 after it and checks its history.
+
+An interrupted run heals its faults and checks its history. After 8 s it is aborted, and only
+cleans up. After 23 s its process is killed, and its nodes are removed. If a check or a cleanup is
+still unfinished 52 s after the end of the hunt, the hunt prints the commands that complete it.
 """
 
 from __future__ import annotations

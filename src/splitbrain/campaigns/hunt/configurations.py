@@ -128,7 +128,7 @@ class Target:
     def faults(self) -> tuple[str, ...]:
         """The faults that the hunt can inject. Some need a certain workload, size or option."""
         return tuple(
-            dict.fromkeys(name for it in self._samples for name in self._faults_for(it))
+            dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
         )
 
     @cached_property
@@ -151,7 +151,8 @@ class Target:
             workloads = self._simulated_scope.left_out_workloads()
             reasons = self._simulated_scope.left_out_sequences
         richest = max(
-            self._samples, key=lambda it: (len(set(self._faults_for(it))), len(it.nodes))
+            self._samples,
+            key=lambda sample: (len(set(self._faults_for(sample))), len(sample.nodes)),
         )
         faults = left_out_faults(richest, self.faults, self._catalog)
         sequences = {name: text for name, text in reasons.items() if name not in self.sequences}

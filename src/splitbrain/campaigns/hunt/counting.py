@@ -22,12 +22,14 @@ def totals_of(
     Args:
         doubt: why the run's failure does not count, or "".
     """
-    run, seen = reply.value, reply.observation
+    run, observation = reply.value, reply.observation
     run_tally = Tally(runs=1, configurations=(spec,))
-    tried = tried_in(spec, None if seen is None else seen.faults)
+    tried = tried_in(spec, None if observation is None else observation.faults)
     counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried)
-    if seen is not None:
-        counted += HuntTotals(faults=len(seen.faults), sequences=played_in(spec, seen.plays))
+    if observation is not None:
+        counted += HuntTotals(
+            faults=len(observation.faults), sequences=played_in(spec, observation.plays)
+        )
     if doubt:
         seconds = run.seconds if isinstance(run, RunResult) else 0.0
         counted += HuntTotals(simulated_s=seconds, undecided={doubt: run_tally})
@@ -35,11 +37,12 @@ def totals_of(
         counted += HuntTotals(undecided={WORKER_LOST: run_tally})
     elif isinstance(run, RunResult):
         is_exception = any(failure.finding.sentence in run.exceptions for failure in failures)
+        undecided = {}
+        if run.unknown and not is_exception:
+            undecided[unknown_reason(run, observation)] = run_tally
         counted += HuntTotals(
             simulated_s=run.seconds,
-            undecided={unknown_reason(run, seen): run_tally}
-            if run.unknown and not is_exception
-            else {},
+            undecided=undecided,
             places={
                 name: run_tally
                 for name, count in run.places.items()
@@ -54,13 +57,13 @@ def totals_of(
 
 def warnings_of(reply: Reply) -> Iterator[str]:
     """Explain why a run tested nothing, if the user may be able to correct that."""
-    run, seen = reply.value, reply.observation
+    run, observation = reply.value, reply.observation
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
-    if seen and seen.obstacle and not seen.unimplemented:
-        yield f"no operation succeeded in a run: {seen.obstacle}"
+    if observation and observation.obstacle and not observation.unimplemented:
+        yield f"no operation succeeded in a run: {observation.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:
-        clients = _never_served(run) if seen and not seen.unimplemented else ""
+        clients = _never_served(run) if observation and not observation.unimplemented else ""
         for text in filter(None, (clients, run.cause)):
             yield f"a run had no verdict: {text}"
 
@@ -75,12 +78,14 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
         yield outside_files.written_text(names[:1])
 
 
-def unknown_reason(run: RunResult, seen: Observation | None) -> str:
+def unknown_reason(run: RunResult, observation: Observation | None) -> str:
     """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
     if outside_files.is_cause(run.result.summary):
         return MISPLACED_DATA
     is_stopped = run.reason == "unfinished" and _never_served(run)
-    return "vacuous" if is_stopped or (seen and seen.obstacle) else run.reason or ""
+    if is_stopped or (observation and observation.obstacle):
+        return "vacuous"
+    return run.reason or ""
 
 
 def _never_served(run: RunResult) -> str:

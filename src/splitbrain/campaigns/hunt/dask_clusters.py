@@ -55,11 +55,13 @@ class _Link:
         worker: str,
         events: SimpleQueue[tuple[_Link, Response | Exception]],
     ) -> None:
-        self.worker, self.machine = worker, urlsplit(worker).hostname
+        self.worker = worker
+        self.machine = urlsplit(worker).hostname
         self.tasks: dict[int, RealTask] = {}
         self.state = Response()
         self.has_verdict = self.has_retried = False
-        self._dask, self._events = dask, events
+        self._dask = dask
+        self._events = events
         self._name = secrets.token_hex(8)
         self._requests: SimpleQueue[Request] = SimpleQueue()
         self._sent = 0
@@ -128,7 +130,9 @@ class DaskClusters:
         complain: Callable[[str], None],
     ) -> None:
         self._dask = DaskConnection(address, load)
-        self._catalogs, self._jobs, self._complain = catalogs, jobs, complain
+        self._catalogs = catalogs
+        self._jobs = jobs
+        self._complain = complain
         self._links: dict[str, _Link] = {}
         self._events: SimpleQueue[tuple[_Link, Response | Exception]] = SimpleQueue()
         self._waiting: deque[RealTask] = deque()
@@ -158,7 +162,7 @@ class DaskClusters:
 
     @property
     def free(self) -> int:
-        return int(any(map(self._has_room, self._unreserved_links())))
+        return 1 if any(map(self._has_room, self._unreserved_links())) else 0
 
     def start(self, task: Task) -> None:
         assert isinstance(task, RealTask)
@@ -173,7 +177,8 @@ class DaskClusters:
     def _has_room(self, link: _Link) -> bool:
         if not link.has_room:
             return False
-        tasks, limit = self._machine_tasks(link), self._jobs or link.state.clusters_max
+        tasks = self._machine_tasks(link)
+        limit = self._jobs or link.state.clusters_max
         return len(tasks) < limit and not any(map(_is_alone, tasks))
 
     def _unreserved_links(self) -> list[_Link]:
@@ -210,7 +215,8 @@ class DaskClusters:
             if time.monotonic() >= self._reconnect_s.get(worker, 0.0):
                 self._links[worker] = _Link(self._dask, worker, self._events)
         self._assign()
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         return replies
 
     def _receive(self, timeout_s: float) -> None:
@@ -235,8 +241,10 @@ class DaskClusters:
 
     def _accept(self, link: _Link, packed: Packed[Reply]) -> None:
         """Save a reply, unless it shows that the worker is not set up for the test."""
-        task, run = link.tasks.pop(packed.content.number), packed.content.value
-        link.has_verdict |= isinstance(run, RunResult)
+        task = link.tasks.pop(packed.content.number)
+        run = packed.content.value
+        if isinstance(run, RunResult):
+            link.has_verdict = True
         if isinstance(run, BrokenRun) and (
             run.unsupported or not (run.depends_on_seed or link.has_verdict)
         ):
@@ -283,7 +291,8 @@ class DaskClusters:
             )
         self._links.clear()
         self._waiting.clear()
-        replies, self._replies = self._replies, []
+        replies = self._replies
+        self._replies = []
         return replies
 
     def _polling_links(self) -> list[_Link]:

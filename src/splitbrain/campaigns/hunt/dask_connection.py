@@ -1,4 +1,8 @@
-"""Connects a hunt to a Dask cluster, and checks that the workers have the same code."""
+"""Connects a hunt to a Dask cluster, and checks that the workers have the same code.
+
+A finding from a worker with different code might not reproduce on this machine. A remote scheduler
+requires TLS, because workers run any code that they receive.
+"""
 
 from __future__ import annotations
 
@@ -165,7 +169,8 @@ def _versions_of(host: dict[str, Any]) -> str:
     """Format the versions that must match: splitbrain's, and Python's minor version."""
     python = ".".join(host["host"]["python"].split(".")[:2])
     version = host["packages"]["splitbrain"]
-    return f"{f'splitbrain {version}' if version else 'no splitbrain'} on Python {python}"
+    package = f"splitbrain {version}" if version else "no splitbrain"
+    return f"{package} on Python {python}"
 
 
 # --- on a Dask worker ---------------------------------------------------------------------------

@@ -77,7 +77,8 @@ class _Supervisor:
 
     def serve(self, connection: Connection) -> None:
         """Run tasks until the hunt ends or is lost, and then stop all clusters."""
-        signals, heard_s = worker_signals(), time.monotonic()
+        signals = worker_signals()
+        heard_s = time.monotonic()
         with self._workers as workers:
             while not signals.count and time.monotonic() - heard_s < LEASE_S:
                 if self._waiting and workers.free:
@@ -105,7 +106,9 @@ class _Supervisor:
             received=self._received,
             has_room=bool(self._workers.free) and not self._waiting,
             clusters_max=self._clusters_max,
-            replies=[pack_reply(each, self._tasks.pop(each.number)) for each in self._replies],
+            replies=[
+                pack_reply(reply, self._tasks.pop(reply.number)) for reply in self._replies
+            ],
             steps={number: self._workers.step_of(number) for number in self._tasks},
             complaints=tuple(self._complaints),
         )

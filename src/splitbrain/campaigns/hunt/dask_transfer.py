@@ -49,12 +49,13 @@ def unpack_task(packed: Packed[RealTask], store: Path) -> RealTask:
 
 def pack_reply(reply: Reply, task: RealTask) -> Packed[Reply]:
     """Pack a reply, and delete its files from the worker. Those of a valid run are not sent."""
-    later = tuple(pack_reply(each, task) for each in reply.later)
+    later = tuple(pack_reply(later_reply, task) for later_reply in reply.later)
     run = reply.value.finished if isinstance(reply.value, SmallRun) else reply.value
     directory = run.directory if isinstance(run, RunResult | BrokenRun) else None
     original = task.first.directory if isinstance(task, ShrinkConfiguration) else None
     archive = b""
-    if directory and directory != original and not (isinstance(run, RunResult) and run.valid):
+    is_valid = isinstance(run, RunResult) and run.valid
+    if directory and directory != original and not is_valid:
         archive = _archive(directory)
     for path in filter(None, (directory, original)):
         shutil.rmtree(path, ignore_errors=True)
@@ -91,7 +92,9 @@ def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Ca
     elif isinstance(value, RunResult | BrokenRun):
         sentence = value.sentence.replace(str(value.directory), str(directory))
         value = replace(value, directory=directory, sentence=sentence)
-    later = tuple(unpack_reply(each, task, worker, catalog) for each in packed.later)
+    later = tuple(
+        unpack_reply(later_reply, task, worker, catalog) for later_reply in packed.later
+    )
     return replace(packed.content, value=value, later=later)
 
 

@@ -74,5 +74,7 @@ def _excerpts(one: str, other: str) -> Iterator[str]:
     column = next(i for i, (a, b) in enumerate(zip_longest(one, other)) if a != b)
     start, end = max(0, column - _CONTEXT), column + _CONTEXT
     for number, line in enumerate((one, other), start=1):
-        text = f"{'...' * bool(start)}{line[start:end].strip()}{'...' * (len(line) > end)}"
+        prefix = "..." if start else ""
+        suffix = "..." if len(line) > end else ""
+        text = f"{prefix}{line[start:end].strip()}{suffix}"
         yield f"    run {number}: {text if line else '(end of file)'}"

@@ -241,7 +241,7 @@ class Draws:
     ) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
         options = _knobs(spec, system, choices) if spec.is_simulated else {}
-        if sizes := [it for it in self._values.burst_sizes if spec.nemesis or it > 1]:
+        if sizes := [size for size in self._values.burst_sizes if spec.nemesis or size > 1]:
             options |= RunOptions.named(burst_size=choices.choice("burst", sizes))
         if spec.nemesis:
             options |= self._stall_option(spec, choices)

@@ -28,7 +28,8 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, Evidence]:
         return {}
     evidence = {}
     for position, kind in enumerate(kinds_of(run.result)):
-        text = run.text_of(kind) if position else run
+        # The run's own verdict already describes the first kind.
+        text = run if position == 0 else run.text_of(kind)
         repeats = () if run.spec.is_simulated else repeats_of(run, kind.example, catalog)
         evidence[kind.id] = Evidence(text.sentence, text.details, repeats)
     return evidence

@@ -51,7 +51,8 @@ class _ExtremeChoices(Choices):
         self, random: Random, ends: Mapping[str, Sequence[Any]], names: Sequence[str]
     ) -> None:
         super().__init__(random)
-        self._ends, self._names = ends, names
+        self._ends = ends
+        self._names = names
         self.candidates: set[str] = set()
 
     def without_new_values(self) -> _ExtremeChoices:
@@ -60,7 +61,10 @@ class _ExtremeChoices(Choices):
         return limited
 
     def choice(self, name: str, values: Sequence[T]) -> T:
-        if name in self._ends and (ends := self._ends[name] or _numeric_ends(values)):
+        if name not in self._ends:
+            return super().choice(name, values)
+        ends = self._ends[name] or _numeric_ends(values)
+        if ends:
             self.candidates.add(name)
             if name in self._names:
                 values = ends

@@ -7,6 +7,10 @@ The kinds come from three groups, and the size of one group does not affect the 
     mild    the remaining faults, which rarely reveal a bug alone but make races more likely
 
 If the clients' driver retries, half of the runs also lose replies, which makes it retry.
+
+Half of the runs with faults add the system's own operations. Some runs have no faults, and on real
+nodes no rate limit either: 1 in 20, or 1 in 6 with transactions, or every second run with
+transactions on a single server.
 """
 
 from __future__ import annotations
@@ -87,7 +91,12 @@ def _calm_draws(spec: TestSpec) -> Sequence[bool]:
 
     Isolation can fail under load alone, and it is most of what a single server can get wrong.
     """
-    one_in = 20 if spec.vocabulary != "txn" else 6 if len(spec.nodes) > 1 else 2
+    if spec.vocabulary != "txn":
+        one_in = 20
+    elif len(spec.nodes) > 1:
+        one_in = 6
+    else:
+        one_in = 2
     return (True, *[False] * (one_in - 1))
 
 

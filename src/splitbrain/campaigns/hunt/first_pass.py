@@ -10,6 +10,7 @@ A single server with transactions starts with two of its runs at full load.
 
 from __future__ import annotations
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, cycle, zip_longest
@@ -106,7 +107,10 @@ def _sequence_rounds(inventory: Inventory) -> tuple[list[Goal], list[Goal]]:
             needs = inventory.sequences[workload][goal.names[0]]
             # Any workload exercises the log.
             tests_log = needs.has_crash_points or not _LOG_PRESETS.isdisjoint(needs.presets)
-            (second_round if tests_log else early).append(goal)
+            if tests_log:
+                second_round.append(goal)
+            else:
+                early.append(goal)
     early.sort(key=lambda goal: -len(inventory.sequences[goal.workload][goal.names[0]].presets))
     return list(alternate(cheap, early)), second_round
 
@@ -133,7 +137,9 @@ def groups_of(sequences: Mapping[str, ClusterNeeds]) -> dict[ClusterNeeds, list[
 
     def priority(needs: ClusterNeeds) -> tuple[int, ...]:
         size = len(groups[needs])
-        rarity = len(needs.presets - {"many-keys"}) + 2 * needs.has_crash_points
+        rarity = len(needs.presets - {"many-keys"})
+        if needs.has_crash_points:
+            rarity += 2
         return needs.is_leaderless, not needs.is_secondary, size > PLAYS_PER_RUN, rarity, size
 
     return {needs: groups[needs] for needs in sorted(groups, key=priority, reverse=True)}
@@ -149,5 +155,5 @@ def _chunks(names: Sequence[str], size: int) -> list[tuple[str, ...]]:
     >>> _chunks("abcde", 4)
     [('a', 'c', 'e'), ('b', 'd')]
     """
-    count = -(-len(names) // size)
+    count = math.ceil(len(names) / size)
     return [tuple(names[start::count]) for start in range(count)]

@@ -35,7 +35,8 @@ class FollowUps:
     """The findings whose follow-up has not finished."""
 
     def __init__(self, state: HuntState, policy: Policy) -> None:
-        self._state, self._policy = state, policy
+        self._state = state
+        self._policy = policy
         self.cases: list[Case] = []
         self._started: dict[int, _Started] = {}
         self._spent_s = 0.0
@@ -57,11 +58,12 @@ class FollowUps:
 
     def start_next(self, *, is_first_pass: bool, running_tasks: int) -> Task | None:
         """Return the most urgent task that may start now, and record it as running."""
-        proposals = [
-            (follow_up, case)
-            for case in self._waiting()
-            if (follow_up := self._policy.follow_up(case)) is not None
-        ]
+        proposals = []
+        for case in self._waiting():
+            follow_up = self._policy.follow_up(case)
+            if follow_up is not None:
+                proposals.append((follow_up, case))
+        # Confirmations come first, and within each group, the most harmful finding.
         proposals.sort(
             key=lambda pair: (pair[0].purpose != "confirming", harm_of(pair[1].finding))
         )
@@ -79,7 +81,7 @@ class FollowUps:
 
     def _fits_first_pass(self, follow_up: FollowUp) -> bool:
         limit_s = self._state.request.seconds
-        running_s = sum(each.follow_up.seconds for each in self._started.values())
+        running_s = sum(started.follow_up.seconds for started in self._started.values())
         allowed_s = max(0.0, _FIRST_PASS_SHARE * limit_s - self._spent_s - running_s)
         if follow_up.purpose == "confirming":
             return follow_up.seconds <= allowed_s
@@ -98,9 +100,8 @@ class FollowUps:
         for number, started in self._started.items():
             kinds = " and ".join(case.finding.kind for case in started.cases)
             descriptions[number] = f"{started.follow_up.purpose} {kinds}"
-            if not started.follow_up.task.spec.is_simulated and isinstance(
-                started.follow_up.task, Run
-            ):
+            task = started.follow_up.task
+            if isinstance(task, Run) and not task.spec.is_simulated:
                 descriptions[number] += f", run {len(started.cases[0].reruns) + 1}"
         return descriptions
 

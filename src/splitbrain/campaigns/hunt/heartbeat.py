@@ -39,7 +39,9 @@ def silence_limit_s(task: Task) -> float:
     options = RunOptions.of(task.spec)
     waits_s = (options.ready_seconds, options.recovery_seconds, options.check_seconds)
     limit_s = max(_SILENCE_S, 1.5 * max(waits_s), 4 * (options.op_timeout or 0))
-    return limit_s + (task.seconds if isinstance(task, ShrinkConfiguration) else 0)
+    if isinstance(task, ShrinkConfiguration):
+        limit_s += task.seconds
+    return limit_s
 
 
 class ReportingObserver(Observer):
@@ -68,10 +70,12 @@ class ReportingObserver(Observer):
     def progress(self, state: Progress) -> None:
         """Send a heartbeat. After the run's time limit, a running event loop is not enough."""
         super().progress(state)
-        self._main_end_s = self._main_end_s or state.time_s + self._time_limit_s
+        if not self._main_end_s:
+            self._main_end_s = state.time_s + self._time_limit_s
         current = (min(state.time_s, self._main_end_s), state.phase, state.ops, state.faults)
         if current != self._reported and time.monotonic() >= self._next_s:
-            self._reported, self._next_s = current, time.monotonic() + _PERIOD_S
+            self._reported = current
+            self._next_s = time.monotonic() + _PERIOD_S
             report_status(
                 Heartbeat(
                     state.phase,

@@ -110,7 +110,7 @@ class Survey:
             leads=self._leads,
             plugin_leads=self._plugin_leads,
             sequences={
-                workload: {name: each for name, each in needs.items() if name != COMPOSED}
+                workload: {name: cluster for name, cluster in needs.items() if name != COMPOSED}
                 for workload, (needs, _) in self._results.items()
             },
             needs_faults=needs_faults,

@@ -61,5 +61,8 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
     hidden = set(used)
     for name, fault in nemeses.items():
         members = {member.name for member in fault.members}
-        hidden |= members if name in used or members.isdisjoint(used) else {name}
+        if name in used or members.isdisjoint(used):
+            hidden |= members
+        else:  # only some members are used, so the others are listed by their own names
+            hidden.add(name)
     return {name: reason_for(fault) for name, fault in nemeses.items() if name not in hidden}

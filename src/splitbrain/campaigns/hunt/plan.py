@@ -66,7 +66,8 @@ class Plan:
         seconds: float = math.inf,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._inventory, self._clock = inventory, clock
+        self._inventory = inventory
+        self._clock = clock
         self._end_s = clock() + seconds
         self._head_start_end_s = clock() + min(_HEAD_START_SHARE * seconds, _HEAD_START_MAX_S)
         self._batches = deque(first_pass(inventory))
@@ -155,13 +156,11 @@ class Plan:
 
         def weight(name: str) -> float:
             tally = tallies.get(name, SequenceTally())
-            has_new_points = tally.crash_points[-1:] not in ((), (NO_NEW_CALL,))
+            points = tally.crash_points
             share = (1 + tally.counted) / (1 + tally.plays)
-            return (
-                share
-                * (_NEW_POINTS_WEIGHT if has_new_points else 1)
-                / (2 + self._variants[name])
-            )
+            if points and points[-1] != NO_NEW_CALL:
+                share *= _NEW_POINTS_WEIGHT
+            return share / (2 + self._variants[name])
 
         workload = stream.choice(workloads)
         name = stream.weighted({name: weight(name) for name in sequences[workload]})
@@ -178,7 +177,8 @@ class Plan:
             batch.later.pop(spec.seed, None)
         if (started := self._started.pop(spec.seed, None)) is None:
             return
-        goal, duration_s = started.goal, self._clock() - started.began_s
+        goal = started.goal
+        duration_s = self._clock() - started.began_s
         self._durations_s.append(duration_s)
         self._composed.add(duration_s - started.expected_s, is_own=isinstance(goal, Composed))
         if isinstance(goal, Sequences) and not goal.is_varied:

@@ -58,7 +58,8 @@ _NEW_KEYS = MicroOptions.named(key_life=3)
 _ONE_KEY = KeyCount.named(keys=1)
 _MANY_KEYS = KeyCount.named(keys=50)
 _RETRIES = DriverOptions.named(driver_retries=True)
-_OPERATIONS_PER_T, _RATE_RANGE_HZ = 40.0, (20.0, 100.0)
+_OPERATIONS_PER_T = 40.0
+_RATE_RANGE_HZ = (20.0, 100.0)
 _PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
 """A run may take this long for each play. It normally ends much sooner, after its last round."""
 _SHORTEST_LIMIT_T = 10.0
@@ -73,12 +74,13 @@ class PlanDraws(Draws):
         presets: list[str] = []
         if isinstance(goal, Sequences):
             sequences = [self._catalog.sequences[name] for name in goal.names]
-            presets = [_ALWAYS, *(name for each in sequences for name in each.presets)]
+            presets = [_ALWAYS, *(name for sequence in sequences for name in sequence.presets)]
         elif isinstance(goal, Composed):
             choices = Choices(Random(seed).child("composed"))
             workloads = [name for name in self._scope.plain if name not in hints.skipped]
             workload = probe_workload(workloads or list(self._scope.plain), choices)
-            goal, presets = replace(goal, workload=workload), [_ALWAYS, *probe_presets(choices)]
+            goal = replace(goal, workload=workload)
+            presets = [_ALWAYS, *probe_presets(choices)]
         for attempt, (spec, system, choices) in enumerate(
             self._clusters(goal, seed, hints, presets)
         ):
@@ -150,8 +152,10 @@ class PlanDraws(Draws):
             counts = list(dict.fromkeys(scope.node_counts(plain)))
             is_default = not is_varied and attempt < len(counts)
             drawn = {"seed": seed, "nodes": choices.choice("nodes", scope.node_counts(plain))}
-            if is_default or (isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2):
-                drawn["nodes"] = counts[attempt if is_default else 0]
+            if is_default:
+                drawn["nodes"] = counts[attempt]
+            elif isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2:
+                drawn["nodes"] = counts[0]
             per_node = self._values.sequence_clients if presets else 1
             drawn["concurrency"] = max(10, per_node * drawn["nodes"])
             if isinstance(goal, Smoke) and goal.has_two_clients:
@@ -182,24 +186,18 @@ class PlanDraws(Draws):
         self, spec: TestSpec, system: SystemUnderTest, presets: Sequence[str]
     ) -> TestSpec:
         """Set those options of the presets that the test accepts and the system's tables allow."""
-        for name, options in system.variations.presets.items():
-            if name not in (_ALWAYS, *PRESETS):
-                raise UnknownName("preset in the system's presets", name, (_ALWAYS, *PRESETS))
-            for option in self._catalog.stored_options(options):
-                if option not in self._catalog.options:
-                    raise UnknownName(
-                        "option in the system's presets", option, self._catalog.options
-                    )
+        self._check_preset_names(system)
         tables = {**system.variations.options, **system.variations.client_options}
         wanted: dict[str, Scalar] = {}
         if "many-keys" in presets:
             wanted |= self._declared(spec, _MANY_KEYS)
         if "retries" in presets:  # they are correct only if the system lists them
-            wanted |= {
-                k: v for k, v in _RETRIES.items() if v in values_for(spec, k, tables.get(k, ()))
-            }
-        for preset in () if RunOptions.of(spec).endpoints else presets:
-            wanted |= self._own(spec, system.variations.presets.get(preset, {}))
+            for name, value in _RETRIES.items():
+                if value in values_for(spec, name, tables.get(name, ())):
+                    wanted[name] = value
+        if not RunOptions.of(spec).endpoints:
+            for preset in presets:
+                wanted |= self._own(spec, system.variations.presets.get(preset, {}))
         for name, value in wanted.items():
             is_ruled_out = name in tables and not values_for(spec, name, tables[name])
             if name not in self._scope.given and not is_ruled_out:
@@ -208,9 +206,24 @@ class PlanDraws(Draws):
                     spec = resolve(changed, self._catalog).spec
         return spec
 
+    def _check_preset_names(self, system: SystemUnderTest) -> None:
+        for name, options in system.variations.presets.items():
+            if name not in (_ALWAYS, *PRESETS):
+                raise UnknownName("preset in the system's presets", name, (_ALWAYS, *PRESETS))
+            for option in self._catalog.stored_options(options):
+                if option not in self._catalog.options:
+                    raise UnknownName(
+                        "option in the system's presets", option, self._catalog.options
+                    )
+
     def _declared(self, spec: TestSpec, options: Mapping[str, Scalar]) -> dict[str, Scalar]:
-        declared = WORKLOADS.get(spec.workload, (1, Options))[1].declarations()
-        return {k: v for k, v in self._scope.builtin(options).items() if k in declared}
+        _, options_class = WORKLOADS.get(spec.workload, (1, Options))
+        declared = options_class.declarations()
+        return {
+            name: value
+            for name, value in self._scope.builtin(options).items()
+            if name in declared
+        }
 
     def _with_defaults(self, spec: TestSpec, options: Mapping[str, Scalar]) -> TestSpec:
         return replace(spec, options={**self._scope.builtin(options), **spec.options})
@@ -266,9 +279,8 @@ class PlanDraws(Draws):
     def _on_each_service(self, fault: str, spec: TestSpec, system: SystemUnderTest) -> TestSpec:
         """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""
         election_s = system.timeouts(spec).election_s
-        interval_s = spec.nemesis_interval_s or election_s * (
-            _SILENT_T if fault in SILENT else 1
-        )
+        interval_t = _SILENT_T if fault in SILENT else 1
+        interval_s = spec.nemesis_interval_s or interval_t * election_s
         nemesis = tuple(dict.fromkeys((fault, *self._scope.named_faults)))
         spec = replace(spec, nemesis=nemesis, nemesis_interval_s=interval_s)
         length_s = _SERVICE_T * election_s * len(services_of(system, spec))

@@ -148,7 +148,8 @@ class SimulationPolicy(Policy):
         if case.needs_only_report or finding.small is not None:
             return None
         is_shrinkable = is_violation(finding.cause) and finding.failed >= finding.tried
-        if is_shrinkable and (limit_s := self._shrink_s) > 0:
+        limit_s = self._shrink_s
+        if is_shrinkable and limit_s > 0:
             shrink = Shrink(state.next_number(), finding.spec, finding.kind, limit_s)
             return FollowUp(shrink, "shrinking")
         return None
@@ -183,7 +184,9 @@ class SimulatedProgramPolicy(SimulationPolicy):
         if not isinstance(task, Run | RunTwice):
             return False
         self._may_preload = False
-        options = {name: it for name, it in options.items() if name not in self._preloading}
+        options = {
+            name: value for name, value in options.items() if name not in self._preloading
+        }
         self._state.queue.append(replace(task, spec=replace(task.spec, options=options)))
         return True
 
@@ -191,16 +194,17 @@ class SimulatedProgramPolicy(SimulationPolicy):
         return super().may_start_run() and not self._has_only_errors
 
     def extra_tasks(self, spec: TestSpec) -> Iterable[Task]:
-        is_first, self._has_started = not self._has_started, True
+        is_first = not self._has_started
+        self._has_started = True
         if self._has_checked_faults or self.nondeterminism or not (is_first or spec.nemesis):
             return ()
         self._has_checked_faults = bool(spec.nemesis)
         return (RunTwice(self._state.next_number(), spec),)
 
     def intercept(self, task: Task, reply: Reply) -> bool:
-        value, seen = reply.value, reply.observation
-        if seen is not None and seen.preloads and not self._preloading:
-            self._preloading = PythonOptions.named(sim_preload=",".join(seen.preloads))
+        value, observation = reply.value, reply.observation
+        if observation is not None and observation.preloads and not self._preloading:
+            self._preloading = PythonOptions.named(sim_preload=",".join(observation.preloads))
         if isinstance(value, BrokenRun) and self._retries_without_preloads(task, value):
             self._state.add(HuntTotals(processor_s=reply.processor_s))
             return True
@@ -210,8 +214,8 @@ class SimulatedProgramPolicy(SimulationPolicy):
         if isinstance(value, BrokenRun) and value.unsupported:
             if value.error == Overloaded.__name__:
                 self._abandon(task, value, reply.processor_s)
-            else:
-                self.unsupported = self.unsupported or self._with_command(value, task.spec)
+            elif not self.unsupported:
+                self.unsupported = self._with_command(value, task.spec)
         elif isinstance(task, RunTwice):  # an error also occurs in the ordinary run of the spec
             self._state.add(HuntTotals(processor_s=reply.processor_s))
             if isinstance(value, str) and value and not self.nondeterminism:
@@ -287,7 +291,9 @@ class RealPolicy(Policy):
     def note_failures(self, spec: TestSpec, failures: Sequence[Failure]) -> None:
         """A violation is expected to recur if it is already known, or needed no fault."""
         groups = {
-            group_of(each.finding) for each in failures if is_violation(each.finding.cause)
+            group_of(failure.finding)
+            for failure in failures
+            if is_violation(failure.finding.cause)
         }
         known = {group_of(finding) for finding in self._state.total.findings.values()}
         if groups and (groups <= known or not spec.nemesis):
@@ -299,7 +305,8 @@ class RealPolicy(Policy):
     def begin(self, case: Case) -> None:
         """One bug often shows in several workloads, so each kind of anomaly is followed up once."""
         finding = case.finding
-        case.needs_only_report |= group_of(finding) in self._followed_groups
+        if group_of(finding) in self._followed_groups:
+            case.needs_only_report = True
         self._followed_groups.add(group_of(finding))
         if case.run is None or finding.tried > 1:
             case.repeats = ()
@@ -313,8 +320,10 @@ class RealPolicy(Policy):
             return None
         if case.repeats:
             return self._rerun(case, case.repeats[0], "confirming")
-        if run is not None and (limit_s := self._shrink_s) > _SHRINK_RUNS_MIN * run.seconds:
-            number, store = state.next_number(), str(state.records.runs)
+        limit_s = self._shrink_s
+        if run is not None and limit_s > _SHRINK_RUNS_MIN * run.seconds:
+            number = state.next_number()
+            store = str(state.records.runs)
             shrink = ShrinkConfiguration(number, run, finding, limit_s, store, self._fixed)
             return FollowUp(shrink, "shrinking")
         if max(finding.tried, 1 + len(case.reruns)) >= self.attempts:
@@ -349,7 +358,9 @@ class RealPolicy(Policy):
         if not isinstance(task, Run):
             return ""
         if doubt := self._doubt(task, reply, findings[0]):
-            new = [each for each in findings if each.key not in self._state.own.findings]
+            new = [
+                finding for finding in findings if finding.key not in self._state.own.findings
+            ]
             if new:
                 self._confirm(new[0])
         return doubt
@@ -358,9 +369,9 @@ class RealPolicy(Policy):
         if reply.observation is not None and reply.observation.overloaded:
             return OVERLOADED
         is_new = failure.key not in self._state.total.findings
-        return (
-            BROKE_ONCE if failure.cause.checker == HARNESS and is_new and not task.alone else ""
-        )
+        if failure.cause.checker == HARNESS and is_new and not task.alone:
+            return BROKE_ONCE
+        return ""
 
     def _confirm(self, failure: Finding) -> None:
         """Queue a rerun of a doubtful failure, with no other run on the machine."""

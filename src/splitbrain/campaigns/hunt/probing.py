@@ -1,4 +1,10 @@
-"""The clients of a run of composed faults, which must be ready to probe either side at any time."""
+"""The clients of a run of composed faults, which must be ready to probe either side at any time.
+
+Such a run has two or three keys and six clients per node, with a timeout of 0.75 election
+timeouts, so that clients are free for each probe. A third of the runs instead have eight clients
+per node that wait for four election timeouts. Transactions get twice as long, and on real nodes
+the timeout is at least 0.5 s.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +78,8 @@ def with_probes(
     if not spec.is_simulated:
         timeout_s = max(timeout_s, _REAL_TIMEOUT_MIN_S)
     options: dict[str, Scalar] = RunOptions.named(op_timeout=round(timeout_s, 3))
-    declared = WORKLOADS.get(spec.workload, (1, Options))[1].declarations()
+    _, options_class = WORKLOADS.get(spec.workload, (1, Options))
+    declared = options_class.declarations()
     keys = KeyCount.named(keys=choices.choice("probe keys", _KEYS))
     options |= {name: value for name, value in keys.items() if name in declared}
     options = {name: value for name, value in options.items() if name not in fixed}

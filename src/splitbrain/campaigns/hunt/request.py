@@ -117,11 +117,18 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         driver tends to crash in just those runs in which a fault has an effect.
         """
         undecided = sum(tally.runs for tally in self.own.undecided.values())
-        codes = [3 if undecided == self.own.runs else 0, 0 if self.saved else 4]
-        codes.append(4 if self.unsupported else 0)
-        if self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided:
-            codes.append(3)
+        valid, invalid, unknown, error = 0, 1, 3, 4
+        codes = [valid]
+        if not self.saved or self.unsupported:
+            codes.append(error)
+        may_hide_bug = self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided
+        if undecided == self.own.runs or may_hide_bug:
+            codes.append(unknown)
         for finding in self.findings:
-            harness, stuck = finding.cause.checker == HARNESS, finding.cause.kind in STUCK
-            codes.append(4 if harness else 3 if stuck else 1)
+            if finding.cause.checker == HARNESS:
+                codes.append(error)
+            elif finding.cause.kind in STUCK:
+                codes.append(unknown)
+            else:
+                codes.append(invalid)
         return worst_exit(codes)

@@ -1,4 +1,9 @@
-"""The workloads, nodes and faults that a hunt of a program may use, given the user's settings."""
+"""The workloads, nodes and faults that a hunt of a program may use, given the user's settings.
+
+The user's settings take priority over drawn ones. A drawn configuration may leave the fault model
+no further than those settings do, because the hunt would otherwise report failures that the system
+never promised to avoid.
+"""
 
 from __future__ import annotations
 
@@ -81,13 +86,15 @@ class Scope:
     def __init__(
         self, workloads: Sequence[str], settings: Mapping[str, Any], catalog: Catalog
     ) -> None:
-        self.settings, self.catalog = settings, catalog
+        self.settings = settings
+        self.catalog = catalog
         self.substrate: str = settings["on"]
         self.is_simulated = traits_of(self.substrate).is_simulated
         self.given = catalog.stored_options(options_of(settings.get("options", {})))
         selectors = ("endpoints", *node_settings())
         existing = {name for name in selectors if settings.get(name) or name in self.given}
-        self.has_existing_nodes, self._has_endpoints = bool(existing), "endpoints" in existing
+        self.has_existing_nodes = bool(existing)
+        self._has_endpoints = "endpoints" in existing
         self.has_running_servers = not existing.isdisjoint(server_settings())
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
@@ -117,9 +124,8 @@ class Scope:
             if name in self.plain:
                 continue
             try:
-                if not (
-                    reason := missing_operations(replace(plain, workload=name), self.catalog)
-                ):
+                reason = missing_operations(replace(plain, workload=name), self.catalog)
+                if not reason:
                     self._plain_spec(name)
             except (RequestError, Unsupported) as error:
                 reason = str(error)
@@ -135,12 +141,14 @@ class Scope:
         if not self.draws_faults or self._has_endpoints:
             return []
         test = resolve(next(iter(self.plain.values())), self.catalog)
-        spec, model = test.spec, test.system.faults(test.spec).kinds
+        spec = test.spec
+        model = test.system.faults(test.spec).kinds
         available, reasons = abilities_of(
             spec, test.system, test.substrate, self.catalog, clocks=False
         )
         kinds = [Fault.KILL, Fault.POWER]
-        kinds += [Fault.PARTITION, Fault.PAUSE] if len(spec.nodes) > 1 else []
+        if len(spec.nodes) > 1:
+            kinds += [Fault.PARTITION, Fault.PAUSE]
         notes = [
             f"the hunt omits the {kind} fault: {reasons[kind]}"
             for kind in kinds
@@ -181,7 +189,7 @@ class Scope:
         if any(plain.vocabulary == "txn" for plain in self.plain.values()):
             # Without replication, the other workloads check little that transactions do not.
             weights |= {
-                name: weights.get(name, 1) // 3 or 1
+                name: max(1, weights.get(name, 1) // 3)
                 for name, plain in self.plain.items()
                 if len(plain.nodes) == 1 and plain.vocabulary == "kv" and name not in own
             }

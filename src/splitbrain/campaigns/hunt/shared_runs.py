@@ -1,4 +1,8 @@
-"""Performs a ``Run`` task that has later runs, on one cluster."""
+"""Performs a ``Run`` task that has later runs, on one cluster.
+
+The series ends after an invalid run, an error or a node's crash, because a further run could be
+blamed for the damage. The plan gives the remaining runs another cluster.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +146,8 @@ class _Relay(Observer):
         on_directory: Callable[[Path], None],
     ) -> None:
         super().__init__()
-        self._pass_progress, self._pass_directory = progress, on_directory
+        self._pass_progress = progress
+        self._pass_directory = on_directory
         self.has_crashes = False
 
     def on_directory(self, directory: Path) -> None:

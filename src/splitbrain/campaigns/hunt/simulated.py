@@ -2,6 +2,9 @@
 
 The system contributes its own options (``draw_options``) and its fault preferences
 (``SystemFaults``).
+
+A random run has either faults with many short delays, or faults with contention and at most one
+long delay. Some runs with transactions have only contention.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ Three *tracks* share the CPU time from the start, so that even a short hunt reac
 - a short run of each workload, two clients at full speed, and then random runs
 - composed faults
 - each other fault sequence, once
+
+Composed faults get a third of the time, the other sequences an eighth until all have been played,
+and the first track the rest.
 """
 
 from __future__ import annotations

@@ -109,12 +109,14 @@ class SimulatedScope:
     @property
     def sequences(self) -> Mapping[str, Cluster]:
         """The fault sequences that apply, each with its cluster."""
-        return self._survey[0]
+        clusters, _ = self._survey
+        return clusters
 
     @property
     def left_out_sequences(self) -> Mapping[str, str]:
         """The reason why each other sequence cannot be played."""
-        return self._survey[1]
+        _, reasons = self._survey
+        return reasons
 
     @cached_property
     def _survey(self) -> tuple[dict[str, Cluster], dict[str, str]]:

@@ -45,7 +45,7 @@ def preferred_workloads(sequence: FaultSequence, workloads: Sequence[str]) -> li
 def sequence_run(plain: TestSpec, goal: Sequences, catalog: Catalog) -> TestSpec:
     """Add the presets of the goal's sequences to a spec with default settings."""
     system = make_system(plain, catalog)
-    presets = [name for each in goal.names for name in catalog.sequences[each].presets]
+    presets = [name for sequence in goal.names for name in catalog.sequences[sequence].presets]
     options: dict[str, Scalar] = {}
     for preset in presets:
         options |= catalog.stored_options(system.variations.presets.get(preset, {}))

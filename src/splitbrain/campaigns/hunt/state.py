@@ -29,7 +29,9 @@ class HuntState:
     def __init__(
         self, request: Request, complain: Callable[[str], None], clock: Callable[[], float]
     ) -> None:
-        self.request, self.complain, self._clock = request, complain, clock
+        self.request = request
+        self.complain = complain
+        self._clock = clock
         self.records = Records(request.directory)
         # Write once now, so that an unwritable directory is reported before the hunt starts.
         self.total = self.records.add(HuntTotals())
@@ -82,7 +84,8 @@ class HuntState:
             self.save_error = str(error)
             self.complain_once(self.save_error)
         else:
-            self._unsaved, self.save_error = HuntTotals(), ""
+            self._unsaved = HuntTotals()
+            self.save_error = ""
 
     def complain_once(self, text: str) -> None:
         if without_numbers(text) not in self._complaints:

@@ -1,4 +1,9 @@
-"""Turns the failures of a hunt's runs into findings, and reports each finding once."""
+"""Turns the failures of a hunt's runs into findings, and reports each finding once.
+
+A finding from an earlier hunt is gone only after ``Policy.attempts`` retries have not shown it,
+because an intermittent failure may pass by chance. A stuck cluster becomes a finding only with the
+full recovery limit, since it may just have been slow.
+"""
 
 from __future__ import annotations
 
@@ -42,8 +47,12 @@ class Triage:
         catalogs: Catalogs,
         show_progress: Callable[[], None],
     ) -> None:
-        self._state, self._policy, self._follow_ups = state, policy, follow_ups
-        self._reporter, self._catalogs, self._show_progress = reporter, catalogs, show_progress
+        self._state = state
+        self._policy = policy
+        self._follow_ups = follow_ups
+        self._reporter = reporter
+        self._catalogs = catalogs
+        self._show_progress = show_progress
         self._pass_counts: Counter[str] = Counter()
         """The number of retries that passed, by finding key."""
         self.reported: set[str] = set()
@@ -82,18 +91,16 @@ class Triage:
     ) -> Sequence[Failure]:
         """Update the finding of an earlier hunt, and return the run's other failures."""
         # An error or a stuck cluster does not show that the finding is gone.
-        same = next(
-            (
-                each
-                for each in failures
-                if each.shows(finding) or not is_violation(each.finding.cause)
-            ),
-            None,
-        )
-        self._pass_counts[finding.key] += same is None
-        if same is None and self._pass_counts[finding.key] < self._policy.attempts:
-            self._state.retry(finding, spec)
-            return failures
+        same = None
+        for failure in failures:
+            if failure.shows(finding) or not is_violation(failure.finding.cause):
+                same = failure
+                break
+        if same is None:
+            self._pass_counts[finding.key] += 1
+            if self._pass_counts[finding.key] < self._policy.attempts:
+                self._state.retry(finding, spec)
+                return failures
         if same is not None and is_violation(finding.cause) and not finding.kind_id:
             has_same_name = same.finding.cause.kind == finding.cause.kind
             kind_id = same.finding.kind_id if has_same_name else finding.identity

@@ -26,7 +26,7 @@ def untried(
     groups = [
         name
         for name, fault in nemeses.items()
-        if any(it.name in faults for it in fault.members)
+        if any(member.name in faults for member in fault.members)
     ]
     applicable_and_tried = {
         "workloads": (target.workloads, {*totals.tried.get("workloads", ())}),

@@ -7,6 +7,9 @@ combines the reductions with the highest expected gain: many at first, and fewer
 
 This is probabilistic delta debugging (Wang et al., ESEC/FSE 2021), extended with an estimate of the
 failure rate. The module does no I/O.
+
+Reductions that make most failures rarer, such as fewer clients or a run of less than 15 s, are
+tried only while at least half of the runs are estimated to fail.
 """
 
 from __future__ import annotations

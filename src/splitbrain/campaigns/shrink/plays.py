@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 
 import msgspec
@@ -46,7 +47,8 @@ def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[Repe
         return ()
     suspect = suspect_of(anomaly, run.history, plays, bands_of(run.history))
     candidates = (suspect.play, *suspect.alternatives) if suspect else plays[:1]
-    first, last = plays.index(candidates[0]), plays.index(candidates[-1])
+    first = plays.index(candidates[0])
+    last = plays.index(candidates[-1])
     repeats = [_single_play(run, plays, index, catalog) for index in (first, last)]
     if suspect is None:
         last = len(plays) - 1
@@ -76,7 +78,7 @@ def _first_plays(
 ) -> Repeat:
     """Repeat at least the first ``count`` plays. After the first round, only whole rounds fit."""
     names = run.spec.sequences[:count]
-    rounds = -(-count // len(names))
+    rounds = math.ceil(count / len(names))
     spec = with_sequences(run.spec, names, SequenceOptions.of(run.spec).crash_points, catalog)
     return Repeat(
         replace(

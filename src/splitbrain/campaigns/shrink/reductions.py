@@ -162,9 +162,10 @@ class Reductions:
 
     def _of_sequences(self, spec: TestSpec) -> Iterator[Reduction]:
         share = 0.3 if self._suspect in spec.sequences else 1.0
-        for name in spec.sequences if len(spec.sequences) > 1 else ():
-            risk = 0.85 if name == self._suspect else share / len(spec.sequences)
-            yield Reduction(setting="sequence", value=name, risk=risk, gain=4.0)
+        if len(spec.sequences) > 1:
+            for name in spec.sequences:
+                risk = 0.85 if name == self._suspect else share / len(spec.sequences)
+                yield Reduction(setting="sequence", value=name, risk=risk, gain=4.0)
 
     def _of_size(self, spec: TestSpec) -> Iterator[Reduction]:
         if self._is_scripted:  # a script refers to nodes, workers and times

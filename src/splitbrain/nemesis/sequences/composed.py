@@ -58,7 +58,8 @@ class _Performance:
     """
 
     def __init__(self, play: Play, composition: Composition) -> None:
-        self._play, self._composition = play, composition
+        self._play = play
+        self._composition = composition
         self._leader = self._former_leader = play.random.choice(play.nodes)
         self._is_electing = self._is_transferring = False
         self._expects_successor = True
@@ -267,8 +268,13 @@ class _Performance:
         if outage not in ("crash", "pause") and not play.may_isolate(leaving):
             await play.heal(None, *self._cuts)
             leaving = leaving[: self._side_size("minority")]
-        returning, ending, crashed = self._out, [*self._cuts, *self._pauses], self._crashed
-        self._out, self._cuts, self._pauses, self._crashed = list(leaving), [], [], []
+        returning = self._out
+        ending = [*self._cuts, *self._pauses]
+        crashed = self._crashed
+        self._out = list(leaving)
+        self._cuts = []
+        self._pauses = []
+        self._crashed = []
         if leaving:
             await self._begin_outage(leaving, outage, returning)
         if outage == "restart-isolated":
@@ -282,7 +288,8 @@ class _Performance:
         # On fast links, a node that has returned or restarted may be elected while the old leader
         # still holds a lease, so the search for it must begin at once.
         may_be_early = bool(returning or restarted) and not self._composition.hop
-        self._is_electing |= self._leader in (*leaving, *restarted)
+        if self._leader in (*leaving, *restarted):
+            self._is_electing = True
         if may_be_early and self._leader in leaving:
             self._is_electing = False
         self._expects_successor = outage != "bridge" and 2 * len(leaving) < len(play.nodes)
@@ -306,7 +313,9 @@ class _Performance:
         if self._recovering:
             await play.reads(self._recovering, count=2)
             self._recovering = []
-        return (leaving[:1] if play.may_stop(fault, leaving[0]) else ()), outage
+        if play.may_stop(fault, leaving[0]):
+            return leaving[:1], outage
+        return (), outage
 
     async def _begin_outage(
         self, nodes: Sequence[str], outage: Outage, returning: Sequence[str]
@@ -378,7 +387,8 @@ class _Performance:
 
     async def _probe_sides(self, writes: int, has_leader: bool) -> None:
         """Write through the majority, and read through the other nodes as soon as that succeeds."""
-        play, side = self._play, self._majority_side()
+        play = self._play
+        side = self._majority_side()
         if has_leader:
             await play.probe(_READS, side, of="reads")  # a write could hide a loss
         await play.probe(writes, side, of="writes", within=None if has_leader else 0.5)

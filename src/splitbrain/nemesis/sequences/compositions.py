@@ -142,7 +142,7 @@ class Strike(msgspec.Struct, frozen=True, kw_only=True):
             comes first, so that it certainly precedes the transfer's first message.
         delay: the time after the anchor.
         probe_writes: the writes after which the other nodes are read, before an acknowledgment
-            triggers the strike. With 0, they are not read.
+            starts the strike. With 0, they are not read.
         writes_before: the writes that are in flight during the delay.
         target: the nodes that leave the majority. With ``none``, only the nodes that have just
             returned restart, if there are any. ``successor`` is the target of a transfer.
@@ -203,12 +203,14 @@ def draw_composition(stream: Stream, faults: Collection[str], nodes: int) -> Com
 
 class _Draws:
     def __init__(self, stream: Stream, faults: Collection[str]) -> None:
-        self._stream, self._faults = stream, faults
+        self._stream = stream
+        self._faults = faults
         self._hop = stream.choice(_HOPS) if "delay" in faults else 0.0
         self._is_changing_members = False
 
     def composition(self, nodes: int) -> Composition:
-        stream, weights = self._stream, dict(_TRANSITIONS)
+        stream = self._stream
+        weights = dict(_TRANSITIONS)
         if self._hop and self._sometimes("partition", _PLAIN_SHARE):
             return self._plain_failovers()
         if nodes >= _LARGE_CLUSTER:

@@ -23,6 +23,7 @@ _POINTS_PER_TIER: Final = 8
 def current_pass(results: Sequence[str]) -> Sequence[str]:
     """Return the results since all points were last exhausted. They are then tried again."""
     misses = [index for index, point in enumerate(results) if point == NO_NEW_CALL]
+    # Each miss admits one more tier, so a pass ends after as many misses as there are tiers.
     ends = misses[len(_TIERS) - 1 :: len(_TIERS)]
     return results[ends[-1] + 1 :] if ends else results
 
@@ -51,5 +52,7 @@ def point_to_repeat(results: Sequence[str]) -> str:
     >>> point_to_repeat(["a", "a", "b"]), point_to_repeat(["a", "a"])
     ('b', '')
     """
-    latest = results[-1] if results else NO_NEW_CALL
-    return latest if latest != NO_NEW_CALL and latest not in results[-2:-1] else ""
+    if not results or results[-1] == NO_NEW_CALL:
+        return ""
+    is_repeated = len(results) > 1 and results[-2] == results[-1]
+    return "" if is_repeated else results[-1]

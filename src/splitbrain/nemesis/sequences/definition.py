@@ -125,7 +125,7 @@ def sequence(
 
 
 def by_name(*sequences: FaultSequence) -> dict[str, FaultSequence]:
-    return {each.script.__name__.replace("_", "-"): each for each in sequences}
+    return {declared.script.__name__.replace("_", "-"): declared for declared in sequences}
 
 
 def _names(names: str | Iterable[str]) -> tuple[str, ...]:

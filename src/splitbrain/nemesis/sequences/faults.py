@@ -1,4 +1,9 @@
-"""Starts and stops the faults of sequences through the nemesis, within the fault model."""
+"""Starts and stops the faults of sequences through the nemesis, within the fault model.
+
+A fault is checked together with those that are still active, because two faults on different
+minorities can affect a majority. A play that would exceed the fault model is abandoned, since an
+anomaly would then be no evidence of a bug.
+"""
 
 from __future__ import annotations
 
@@ -94,7 +99,7 @@ class SequenceFaults:
         self._check_fault_model(injection)
         injection.id = f"{injection.fault}-{next(self._numbers)}"
         is_fresh = self._run.testbed.time_ns() <= self._leaders_until_ns
-        delays = (it.injection.parameters.get("delay_ms", 0) for it in self.active)
+        delays = (fault.injection.parameters.get("delay_ms", 0) for fault in self.active)
         urgent = self.context.urgent[injection.id] = Urgent(
             leaders=self.leaders if is_fresh and "at" not in injection.parameters else None,
             reached=self._reached,
@@ -136,9 +141,8 @@ class SequenceFaults:
             raise Abandoned(f"the fault model allows {fault.name} only on a minority")
         if fault.kind and RotationOptions.of(run.spec).targets:
             for leader in self.leaders:
-                if leader in injection.targets or reaches_no_majority(
-                    leader, cut, run.client_nodes
-                ):
+                is_target = leader in injection.targets
+                if is_target or reaches_no_majority(leader, cut, run.client_nodes):
                     raise Abandoned(f"targets=follower does not allow {fault.name} on a leader")
 
     async def await_effect(self, faults: Iterable[Started]) -> None:
@@ -152,7 +156,8 @@ class SequenceFaults:
     async def stop(self, faults: Iterable[Started]) -> None:
         """Stop the faults together. Those that end on their own are awaited."""
         endings = []
-        for fault in [each for each in dict.fromkeys(faults) if each in self.active]:
+        still_active = [fault for fault in dict.fromkeys(faults) if fault in self.active]
+        for fault in still_active:
             self.active.remove(fault)
             endings.append(fault.completion)
             if not self.context.instance(self.injectors[fault.injection.fault]).one_shot:

@@ -60,14 +60,14 @@ async def divided_writes(play: Play) -> None:
     half = sorted(play.random.sample(play.nodes, len(play.nodes) // 2))
     if not play.may_isolate(half):
         half.pop()
-    sides = half, play.others(half)
+    rest = play.others(half)
     cut = await play.isolate(half)
     for _ in range(play.pick(2, 4)):
-        for writers, readers in (sides, sides[::-1]):
+        for writers, readers in ((half, rest), (rest, half)):
             await play.probe(2, writers, of="writes", within=0.5)
             await play.send(2, readers, of="reads")
     await play.heal(cut)
-    for side in sides:
+    for side in (half, rest):
         await play.probe(_READS, side, of="reads")
 
 

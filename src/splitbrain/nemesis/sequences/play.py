@@ -1,4 +1,9 @@
-"""``Play``: the steps that a fault sequence can take."""
+"""``Play``: the steps that a fault sequence can take.
+
+A step that waits for a state, such as a new leader, abandons the play if the state is not reached
+in time. The later steps would not test what they were written for, so the play must not count.
+``find_leader``, ``send`` and ``probe`` never abandon a play.
+"""
 
 from __future__ import annotations
 
@@ -100,13 +105,18 @@ class Play:
         crash_points: list[str],
         record: Callable[..., None],
     ) -> None:
-        self._stage, self._sequence, self._record = stage, sequence, record
-        self._faults, self._run = stage.faults, stage.faults.context.run
+        self._stage = stage
+        self._sequence = sequence
+        self._record = record
+        self._faults = stage.faults
+        self._run = stage.faults.context.run
         self._crash_points = crash_points
         self.random = self._run.random.stream("play", sequence.script.__name__, variant)
         self._call_fault = ""
         self._parts: dict[str, str] = {}
-        self.nodes, self.variant, self.leader_roles = stage.nodes, variant, stage.leader_roles
+        self.nodes = stage.nodes
+        self.variant = variant
+        self.leader_roles = stage.leader_roles
         self.election_ms = 1000 * self._run.election_s
 
     # --- choices ----------------------------------------------------------------------------------
@@ -171,23 +181,25 @@ class Play:
         a leader, so the step first waits until the other nodes work without ``besides``.
         """
         excluded = self._names([besides])
-        if role == "leader" and not (
-            self._stage.reports_leader or self._stage.names_any_leader
-        ):
+        names_leader = self._stage.reports_leader or self._stage.names_any_leader
+        if role == "leader" and not names_leader:
             return await self._any_node(excluded)
         if excluded and not self.reports_leader:
             await self.sleep(_FAILOVER_T)
         try:
             async with asyncio.timeout(self._stage.limit_s):
                 while True:
-                    if found := [it for it in await self._leaders(role) if it not in excluded]:
+                    leaders = [
+                        node for node in await self._leaders(role) if node not in excluded
+                    ]
+                    if leaders:
                         break
                     await asyncio.sleep(max(_POLL_MIN_S, _POLL_T * self._run.election_s))
         except TimeoutError:
             raise self._timeout(
                 f"no {'other ' if excluded else ''}node became the {role}"
             ) from None
-        node = found[0]
+        node = leaders[0]
         self._parts[node] = part if role == "leader" else f"{part}, {role}"
         verb = "is" if self._stage.reports_leader else "is treated as"
         self._record(text=f"{node} {verb} the {'new ' if excluded else ''}{role}")
@@ -299,7 +311,8 @@ class Play:
         ``of`` selects reads or writes. By default, the clients of all nodes take part.
         """
         self._check_kind(of)
-        rate_hz, nodes = _BURST_FACTOR * self._stage.rate_hz, self._names(via)
+        rate_hz = _BURST_FACTOR * self._stage.rate_hz
+        nodes = self._names(via)
         load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
         through = f" through {self._text(nodes)}" if nodes else ""
         self._record(text=f"clients sent a burst of {of or 'operations'}{through}")
@@ -311,7 +324,10 @@ class Play:
     async def send(self, count: int, *via: Nodes, of: Literal["reads", "writes"]) -> None:
         """Send a burst through the clients of the nodes that are free now, which may be none."""
         self._check_kind(of)
-        if not (count and (nodes := self._with_clients(via))):
+        if not count:
+            return
+        nodes = self._with_clients(via)
+        if not nodes:
             return
         rate_hz = _BURST_FACTOR * self._stage.rate_hz
         load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
@@ -332,8 +348,11 @@ class Play:
         by default after a few.
         """
         self._check_kind(of)
-        if not (count and (nodes := self._with_clients(via))):
-            return not count
+        if not count:
+            return True
+        nodes = self._with_clients(via)
+        if not nodes:
+            return False
         loads: list[Load] = []
 
         def missing() -> int:
@@ -344,7 +363,8 @@ class Play:
         def is_over() -> bool:
             return loads[-1].completed == loads[-1].limit
 
-        patience_s, rate_hz = self._patience_s(within), _BURST_FACTOR * self._stage.rate_hz
+        patience_s = self._patience_s(within)
+        rate_hz = _BURST_FACTOR * self._stage.rate_hz
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(patience_s):
                 while missing() > 0:
@@ -376,7 +396,8 @@ class Play:
 
     async def cut(self, senders: Nodes, receivers: Nodes, *, both_ways: bool = True) -> Started:
         """Cut the links between two groups. Without ``both_ways``, it needs the fault ``one-way``."""
-        sources, targets = self._names([senders]), self._names([receivers])
+        sources = self._names([senders])
+        targets = self._names([receivers])
         if not both_ways:
             self._choose("one-way")
         words = "between {} and {}" if both_ways else "from {} to {}"
@@ -406,10 +427,8 @@ class Play:
     async def crash(self, *nodes: Nodes) -> None:
         """Crash the nodes at the same time, usually by a power loss if the system withstands one."""
         # Every fourth variant prefers a kill, which keeps the writes that were not synced.
-        fault, names = (
-            self._crash_faults()[-1 if self.variant % 4 == 3 else 0],
-            self._names(nodes),
-        )
+        fault = _preferred_crash(self._crash_faults(), prefers_kill=self.variant % 4 == 3)
+        names = self._names(nodes)
         states = {node: self._run.testbed.node(node).state().status for node in names}
         names = tuple(node for node in names if states[node] != "killed")
         started = [self._faults.start(Injection(fault, (node,))) for node in names]
@@ -451,10 +470,13 @@ class Play:
         """
         with contextlib.closing(step):
             at_request = self._waits_for_request("kill", at)
-            if at_request and len(names := self._names([node])) == 1:
+            if at_request:
+                names = self._names([node])
+                if len(names) != 1:
+                    raise self._mistake(
+                        f"passes {node!r} to crash_during, which takes one node"
+                    )
                 node = names[0]
-            elif at_request:
-                raise self._mistake(f"passes {node!r} to crash_during, which takes one node")
             elif not self._sequence.crash_points:
                 raise self._mistake("calls crash_during, so it must declare crash_points=True")
             if not (at_request or self._stage.sees_disk_calls):
@@ -467,19 +489,26 @@ class Play:
         return ""
 
     async def _crash_at_call(self, node: str, step: Coroutine[Any, Any, None], at: str) -> str:
-        faults, repeated = self._crash_faults(), ""
+        """Crash the node at ``at``, or else at the next crash point. Return the point, or "".
+
+        A new point gets a kill, and then a power loss if the test supports both. A crash at a given
+        point uses the same fault as the play's latest new point, if there was one.
+        """
+        faults = self._crash_faults()
+        repeated = ""
         if not at:
-            repeated = point_to_repeat(self._crash_points) if len(faults) > 1 else ""
-            self._call_fault = faults[0 if repeated else -1]
-        calls, tried = (
-            ([at or repeated], []) if at or repeated else next_calls(self._crash_points)
-        )
+            if len(faults) > 1:
+                repeated = point_to_repeat(self._crash_points)
+            self._call_fault = _preferred_crash(faults, prefers_kill=not repeated)
+        tried: list[str] = []
+        if at or repeated:
+            calls = [at or repeated]
+        else:
+            calls, tried = next_calls(self._crash_points)
         trigger = {"at": calls, "except": tried, "node": node, "within_s": WITHIN_S_MAX}
         # A kill keeps an incomplete record, which a power loss would usually discard.
-        fault = (
-            self._call_fault
-            or faults[-1 if at == "after-write" and not self.variant % 2 else 0]
-        )
+        prefers_kill = at == "after-write" and self.variant % 2 == 0
+        fault = self._call_fault or _preferred_crash(faults, prefers_kill=prefers_kill)
         crash = self._faults.start(Injection(fault, self._names([node]), trigger))
         await asyncio.sleep(_ARM_S)
         task = asyncio.create_task(step)
@@ -511,7 +540,8 @@ class Play:
         await self.reads(node, count=3)
         if self.has("transfer"):
             await self.sleep(0.5)
-            if node not in (await self._faults.query_leaders())[:1]:
+            leaders = await self._faults.query_leaders()
+            if not leaders or leaders[0] != node:
                 await self.inject("transfer", to=node)
         await self.reads(node, count=15)
 
@@ -526,23 +556,32 @@ class Play:
         injection = self._faults.draw(self._choose(fault))
         self._check_parameters(fault, injection, parameters)
         injection.parameters |= parameters
-        roles = tuple(it for it in nodes if isinstance(it, str) and {*it} & {":", "/"})
-        is_known = roles == nodes and {*roles} <= {*self._faults.context.system.roles}
+        # In a stack, a target can also be a role such as db:leader, or a link such as web/db.
+        roles = tuple(
+            target
+            for target in nodes
+            if isinstance(target, str) and (":" in target or "/" in target)
+        )
+        are_known_roles = roles == nodes and set(roles) <= set(
+            self._faults.context.system.roles
+        )
         at_request = self._waits_for_request(injection.fault, parameters.get("at", ()))
-        if (names := roles if is_known else self._names(nodes)) or at_request:
+        names = roles if are_known_roles else self._names(nodes)
+        if names or at_request:
             injection.targets = names  # without any, the fault strikes the caller
         elif self._faults.injectors[injection.fault].kind and injection.targets:
             injection.targets = names = (self.random.choice(self.nodes),)
         started = self._faults.start(injection)
         given = ", ".join(f"{name}={value}" for name, value in parameters.items())
         where = f" on {self._text(names)}" if names else ""
-        self._record(text=f"injected {injection.fault}{where}{given and f' with {given}'}")
+        how = f" with {given}" if given else ""
+        self._record(text=f"injected {injection.fault}{where}{how}")
         return started
 
     async def heal(self, *faults: Started | None) -> None:
         """End the faults that the given steps returned, or all faults if there is no argument."""
-        ending = [each for each in self._faults.active if each in faults or not faults]
-        if names := ", ".join(dict.fromkeys(each.injection.fault for each in ending)):
+        ending = [fault for fault in self._faults.active if fault in faults or not faults]
+        if names := ", ".join(dict.fromkeys(fault.injection.fault for fault in ending)):
             self._record(text=f"ended {names}" if faults else "healed all faults")
         await self._faults.stop(ending)
 
@@ -553,15 +592,19 @@ class Play:
     ) -> None:
         injectors = self._faults.injectors
         possible = [injectors[name] for name in self._usable(fault)]
-        for problem in parameter_problems(possible, parameters):
+        if problem := next(parameter_problems(possible, parameters), None):
             raise self._mistake(f"cannot inject {fault}: {problem}")
         if settable_parameters(injectors[drawn.fault]) is not None:
             return
         # A custom fault does not declare its parameters, so only a near miss is certainly wrong.
         known = {*drawn.parameters, *injectors[drawn.fault].parameter_ranges}
         for name in sorted(parameters.keys() - known):
-            for meant in difflib.get_close_matches(name, sorted(known), 1, _MISSPELLING):
-                raise self._mistake(f"passes {name} to {fault}, whose parameter is {meant}")
+            if similar := difflib.get_close_matches(
+                name, sorted(known), n=1, cutoff=_MISSPELLING
+            ):
+                raise self._mistake(
+                    f"passes {name} to {fault}, whose parameter is {similar[0]}"
+                )
 
     def _waits_for_request(self, fault: str, at: str | Sequence[str]) -> bool:
         """Return whether some trigger points are requests, and reject those that cannot work."""
@@ -590,10 +633,13 @@ class Play:
             raise self._mistake(f"passes of={of!r}, but only 'reads' and 'writes' are valid")
 
     def _usable(self, fault: str) -> Sequence[str]:
-        for declared in (fault, *(name for name, each in ALIASES.items() if fault in each)):
+        aliases = [alias for alias, members in ALIASES.items() if fault in members]
+        for declared in (fault, *aliases):
             if declared in (*self._sequence.needs, *self._sequence.uses):
                 usable = self._stage.usable[declared]
-                return usable if declared == fault else [it for it in usable if it == fault]
+                return (
+                    usable if declared == fault else [name for name in usable if name == fault]
+                )
         raise self._mistake(f"uses the fault {fault!r}, so it must list it in needs or uses")
 
     def _choose(self, fault: str) -> str:
@@ -606,7 +652,7 @@ class Play:
     def _crash_faults(self) -> Sequence[str]:
         """Return ``power``, ``kill``, or both in that order."""
         declared = (*self._sequence.needs, *self._sequence.uses)
-        name = next((it for it in ("crash", *_CRASH_TEXTS) if it in declared), "crash")
+        name = next((fault for fault in ("crash", *_CRASH_TEXTS) if fault in declared), "crash")
         self._choose(name)
         return self._usable(name)
 
@@ -617,7 +663,12 @@ class Play:
         return started
 
     def _names(self, groups: Iterable[Nodes]) -> tuple[str, ...]:
-        names = [name for it in groups for name in ((it,) if isinstance(it, str) else it)]
+        names: list[str] = []
+        for group in groups:
+            if isinstance(group, str):
+                names.append(group)
+            else:
+                names.extend(group)
         named_nodes = self._faults.context.system.named_nodes
         names = [node for name in names for node in named_nodes(self._run.spec, name)]
         for name in names:
@@ -633,3 +684,8 @@ class Play:
 
     def _mistake(self, text: str) -> HarnessError:
         return HarnessError(f"the sequence {self._sequence.script.__name__} {text}")
+
+
+def _preferred_crash(faults: Sequence[str], *, prefers_kill: bool) -> str:
+    """Choose from the result of ``Play._crash_faults``, which may have only the other fault."""
+    return faults[-1] if prefers_kill else faults[0]

@@ -1,4 +1,8 @@
-"""Plays the fault sequences of a run in turn, and lets the cluster recover between them."""
+"""Plays the fault sequences of a run in turn, and lets the cluster recover between them.
+
+The next play begins only when the nodes serve reads and acknowledge writes again. Otherwise, its
+faults would add to the damage of the previous play, and could exceed the fault model.
+"""
 
 from __future__ import annotations
 
@@ -49,7 +53,8 @@ class Player:
     """Directs the main phase of one run."""
 
     def __init__(self, program: Program, faults: SequenceFaults, controls: Controls) -> None:
-        self._program, self._controls = program, controls
+        self._program = program
+        self._controls = controls
         run = self._run = faults.context.run
         self._crash_points = program.options.crash_points
         slowest_hz, fastest_hz = _RATE_RANGE_HZ
@@ -88,9 +93,8 @@ class Player:
     async def _warm_up(self) -> None:
         """Store some data, and find out which nodes serve clients and whether one leads."""
         stage = self._stage
-        nodes = [
-            n for n in self._run.client_nodes[: self._run.spec.concurrency] if n in stage.nodes
-        ]
+        nodes_with_clients = self._run.client_nodes[: self._run.spec.concurrency]
+        nodes = [node for node in nodes_with_clients if node in stage.nodes]
         load = Load(rate_hz=2 * stage.rate_hz)
         count = max(map(_reads_per_node, self._program.sequences.values()))
 
@@ -114,9 +118,8 @@ class Player:
         stage.faults.injected.clear()
         play = Play(stage, sequence, variant, self._crash_points[name], record)
         omitted = [fault for fault in sequence.uses if not stage.usable[fault]]
-        omitted += (
-            ["crash points"] if sequence.crash_points and not stage.sees_disk_calls else []
-        )
+        if sequence.crash_points and not stage.sees_disk_calls:
+            omitted.append("crash points")
         record(variant=variant, omitted=omitted)
         problem = ""
         try:
@@ -126,7 +129,11 @@ class Player:
             problem = str(reason)
         await play.heal()
         faults = {
-            need: [it.id for it in stage.faults.injected if it.fault in stage.usable[need]]
+            need: [
+                injection.id
+                for injection in stage.faults.injected
+                if injection.fault in stage.usable[need]
+            ]
             for need in sequence.needs
         }
         record(problem=problem, faults=faults)
@@ -188,7 +195,9 @@ def _every_step_awaited(play: Play, sequence: str) -> Iterator[None]:
     for name, method in inspect.getmembers(play, inspect.iscoroutinefunction):
         setattr(play, name, partial(call, method))
     yield
-    skipped = [it for it in steps if inspect.getcoroutinestate(it) == inspect.CORO_CREATED]
+    skipped = [
+        step for step in steps if inspect.getcoroutinestate(step) == inspect.CORO_CREATED
+    ]
     for step in skipped:
         step.close()
     if skipped:

@@ -33,16 +33,18 @@ async def crash_while_writing(play: Play) -> None:
 @sequence(needs="crash", presets="snapshots", crash_points=True, stops_majority=True)
 async def crash_during_recovery(play: Play) -> None:
     """Crashes all nodes, and then a majority again at the same disk call of their recovery."""
-    first, *rest = majority = play.nodes[: len(play.nodes) // 2 + 1]
+    majority = play.nodes[: len(play.nodes) // 2 + 1]
+    first, *rest = majority
     await play.writes(20)
     with play.optional("an incomplete last write"):
         await play.crash_during(first, play.writes(5), at="after-write")
     await play.crash(play.nodes)
     point = await play.crash_during(first, play.recover(play.nodes))
     with play.optional(_MAJORITY):
-        for node in rest if point else ():
-            await play.crash(node)
-            await play.crash_during(node, play.recover(node), at=point)
+        if point:
+            for node in rest:
+                await play.crash(node)
+                await play.crash_during(node, play.recover(node), at=point)
         await play.crash(play.others(majority))
         await play.recover(majority)
     await play.recover(play.nodes)

@@ -53,13 +53,14 @@ class _BetweenServices(FaultInjector):
         """
         spec = self.run.spec
         services = self._targets.services(spec)
-        nodes = {each.name: each.nodes for each in services}
-        callers = (each for each in self._targets.eligible(spec, fault) if not each.is_spared)
-        pairs = (
-            calls_matching(targets, services)
-            if targets
-            else [(caller.name, callee) for caller in callers for callee in caller.calls]
+        nodes = {service.name: service.nodes for service in services}
+        callers = (
+            service for service in self._targets.eligible(spec, fault) if not service.is_spared
         )
+        if targets:
+            pairs = calls_matching(targets, services)
+        else:
+            pairs = [(caller.name, callee) for caller in callers for callee in caller.calls]
         calls = {
             f"{caller}/{callee}": cut_between(nodes[caller], nodes[callee], both_ways=False)
             for caller, callee in pairs
@@ -71,9 +72,9 @@ class _BetweenServices(FaultInjector):
     def _named_targets(self, injection: Injection) -> list[str]:
         services = self._targets.services(self.run.spec)
         return [
-            it
-            for it in self._targets.requested(self.run, injection)
-            if service_of(it, services)
+            target
+            for target in self._targets.requested(self.run, injection)
+            if service_of(target, services)
         ]
 
 
@@ -97,7 +98,7 @@ class StackPartition(Partition, _BetweenServices):
                 cut = await self._next_cut(injection, shape)
             injection.parameters["cut"] = cut
         proofs = await super().start(injection)
-        if any(each.effective or each.masked for each in proofs):
+        if any(proof.effective or proof.masked for proof in proofs):
             return proofs
         links = tuple((a, b) for a, b in injection.parameters["cut"])
         if links and len(await undialled(self.run.testbed.net, links)) == len(set(links)):
@@ -108,22 +109,22 @@ class StackPartition(Partition, _BetweenServices):
 
     async def _around(self, injection: Injection, targets: Sequence[str]) -> Cut:
         pairs = [target for target in targets if "/" in target]
-        calls = [await self._calls(self.name, [pair]) for pair in pairs]
-        links = [link for each in calls for cut in each.values() for link in cut]
+        links: list[tuple[str, str]] = []
+        for pair in pairs:
+            calls = await self._calls(self.name, [pair])
+            for cut in calls.values():
+                links += cut
         group: list[str] = []
         for target in targets:
-            group += (
-                ()
-                if target in pairs
-                else await self._targets.nodes(self.run, injection, target)
-            )
+            if target not in pairs:
+                group += await self._targets.nodes(self.run, injection, target)
         rest = [node for node in self.run.spec.nodes if node not in group]
         return (*links, *((b, a) for a, b in links), *cut_between(group, rest))
 
     async def _next_cut(self, injection: Injection, shape: str) -> Cut:
         calls = await self._calls(self.name, ())
         eligible = self._targets.eligible(self.run.spec, self.name)
-        clusters = {each.name: each for each in eligible if each.is_replicated}
+        clusters = {service.name: service for service in eligible if service.is_replicated}
         name = self._targets.in_turn(self.run, injection, [*calls, *clusters])
         if links := calls.get(name):
             return links if shape in ONE_WAY_SHAPES else (*links, *((b, a) for a, b in links))
@@ -142,7 +143,8 @@ class _CallTraps(ActiveFault):
     def __init__(self, fault: MessageFault, injection: Injection, links: Cut) -> None:
         super().__init__(injection, fault.ledger.event_count)
         self.target = ", ".join(injection.targets)
-        self._fault, self._links = fault, links
+        self._fault = fault
+        self._links = links
         self._count = 0
         self.tasks.append(asyncio.create_task(self._catch()))
 
@@ -151,11 +153,10 @@ class _CallTraps(ActiveFault):
 
     async def _catch(self) -> None:
         run, holds, parameters = self._fault.run, self._fault.holds, self.injection.parameters
-        net, stream = (
-            cast("LocalNet", run.testbed.net),
-            run.random.stream("calls", self.injection.id),
-        )
-        after_ms, ending = parameters["after_ms"], parameters.get("ending", "mixed")
+        net = cast("LocalNet", run.testbed.net)
+        stream = run.random.stream("calls", self.injection.id)
+        after_ms = parameters["after_ms"]
+        ending = parameters.get("ending", "mixed")
         skip_max = _SKIP_MAX
         while not self.is_stopping:
             stalls = ending == "stall" or (ending == "mixed" and stream.random() < 0.25)
@@ -173,7 +174,9 @@ class _CallTraps(ActiveFault):
             while not report.is_over:
                 await asyncio.sleep(_POLL_S)
                 report = await disarm()
-            self._count += report.answered or report.rejected
+            if report.answered or report.rejected:
+                self._count += 1
+            # A trap that caught nothing has skipped too many exchanges for this link's traffic.
             skip_max = min(_SKIP_MAX, skip_max + 1 if report.caught else report.exchanges // 2)
 
     def observation(self) -> tuple[bool | None, str]:
@@ -190,10 +193,10 @@ class _CallFault(MessageFault, _BetweenServices):
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        starts = (each for each in spec.schedule if each.f == f"start-{cls.name}")
+        starts = (fault for fault in spec.schedule if fault.f == f"start-{cls.name}")
         targets = {
             *(RotationOptions.of(spec).targets or ()),
-            *(t for it in starts for t in it.targets),
+            *(target for start in starts for target in start.targets),
         }
         named = targets.intersection(system.targets) - {*client_nodes_of(system, spec)}  # type: ignore[attr-defined]
         if named and not _has_link_proxies(spec):
@@ -207,11 +210,9 @@ class _CallFault(MessageFault, _BetweenServices):
         """Without targets, or with the entry's nodes, the fault affects the clients as usual."""
         if not set(injection.targets) <= set(self.run.client_nodes):
             targets = self._named_targets(injection)
-            calls = (
-                await self._calls("partition", targets)
-                if _has_link_proxies(self.run.spec)
-                else {}
-            )
+            calls = {}
+            if _has_link_proxies(self.run.spec):
+                calls = await self._calls("partition", targets)
             names = [*calls] if targets and calls else [*calls, _CLIENTS]
             name = self._targets.in_turn(self.run, injection, names)
             injection.targets = () if name == _CLIENTS else (name,)
@@ -223,12 +224,12 @@ class _CallFault(MessageFault, _BetweenServices):
         return injection.targets
 
     def _activate(self, injection: Injection) -> ActiveFault:
-        if "/" not in "".join(injection.targets):
+        if not any("/" in target for target in injection.targets):
             return super()._activate(injection)
         injection.parameters.pop("share", None)  # a recorded schedule must not claim one
         ends = (
-            self._targets.named_nodes(self.run.spec, it)
-            for it in injection.targets[0].split("/")
+            self._targets.named_nodes(self.run.spec, service)
+            for service in injection.targets[0].split("/")
         )
         return _CallTraps(self, injection, cut_between(*ends, both_ways=False))
 

@@ -41,36 +41,42 @@ class _ServiceRoutine(RoutineFault):
         if service.is_spared:
             return f"belongs to the service {service.name!r}, which has faults=False"
         reason = cls.owners[service.name].missing(service.spec, service.system)
-        return (
-            reason
-            and f"of the service {service.name!r} {reason.replace('--nodes', 'its nodes')}"
-        )
+        if not reason:
+            return reason
+        return f"of the service {service.name!r} {reason.replace('--nodes', 'its nodes')}"
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        reasons = [cls._reason(it) for it in services_of(system, spec) if it.name in cls.owners]
+        reasons = [
+            cls._reason(service)
+            for service in services_of(system, spec)
+            if service.name in cls.owners
+        ]
         return reasons[0] if all(reasons) else None
 
     @cached_property
     def _services(self) -> list[ServiceView]:
         services = cast("StackTargets", self.context.system).services(self.run.spec)
         return [
-            each for each in services if each.name in self.owners and not self._reason(each)
+            service
+            for service in services
+            if service.name in self.owners and not self._reason(service)
         ]
 
     @cached_property
     def _injectors(self) -> Mapping[str, FaultInjector]:
         return {
-            each.name: self.owners[each.name](
-                FaultContext(narrowed(self.run, each), SystemFaults(), self.ledger)
+            service.name: self.owners[service.name](
+                FaultContext(narrowed(self.run, service), SystemFaults(), self.ledger)
             )
-            for each in self._services
+            for service in self._services
         }
 
     def draw(self, stream: Stream) -> Injection:
         name = stream.choice(list(self._injectors))
         injection = self._injectors[name].draw(stream)
-        injection.parameters["service"], injection.aimed = name, True
+        injection.parameters["service"] = name
+        injection.aimed = True
         return injection
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
@@ -79,7 +85,9 @@ class _ServiceRoutine(RoutineFault):
         service = next(filter(None, named), self._services[0])
         injection.parameters["service"] = service.name
         targets = (target.removeprefix(f"{service.name}:") for target in injection.targets)
-        injection.targets = tuple(it for it in targets if it in (*service.nodes, *ROLES))
+        injection.targets = tuple(
+            target for target in targets if target in (*service.nodes, *ROLES)
+        )
         return await self._injectors[service.name].start(injection)
 
     async def stop(self, injection: Injection) -> Sequence[Proof]:
@@ -94,8 +102,8 @@ class _ServiceRoutine(RoutineFault):
 def stack_faults(system: Composite, generic: FaultSet) -> FaultSet:
     """Return the generic faults, adapted to a stack."""
     owners = defaultdict[str, dict[str, type[FaultInjector]]](dict)
-    for service, each in system.systems.items():
-        for name, fault in routine_faults(each).items():
+    for service, service_system in system.systems.items():
+        for name, fault in routine_faults(service_system).items():
             owners[name][service] = fault
     own: dict[str, type[FaultInjector]] = {
         fault.name: fault for fault in (StackPartition, StackLostReply, StackLateRequest)

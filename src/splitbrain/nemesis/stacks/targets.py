@@ -50,10 +50,11 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
         if named and named.is_replicated and target != named.name and "/" not in target:
             _require_inner_partitions(spec, named, target)
         least = _LEAST_NODES.get(target.rpartition(":")[2], 1)
-        if least > 1 and not any(
-            len(it.nodes) >= least and not it.is_spared
-            for it in ([named] if named else services)
-        ):
+        candidates = [named] if named else services
+        has_enough_nodes = any(
+            len(service.nodes) >= least and not service.is_spared for service in candidates
+        )
+        if least > 1 and not has_enough_nodes:
             raise Unsupported(
                 f"the target {target} needs a service with at least {least} nodes. Set nodes= for "
                 "the service, or choose another target"
@@ -62,11 +63,10 @@ def check_targets(spec: TestSpec, services: Sequence[ServiceView]) -> None:
 
 def _require_inner_partitions(spec: TestSpec, service: ServiceView, target: str) -> None:
     """Reject a partition of some of a service's nodes if the links between them cannot be cut."""
-    is_random = "partition" in spec.nemesis and target in (
-        RotationOptions.of(spec).targets or ()
-    )
+    random_targets = RotationOptions.of(spec).targets or ()
+    is_random = "partition" in spec.nemesis and target in random_targets
     is_scheduled = any(
-        it.f == "start-partition" and target in it.targets for it in spec.schedule
+        fault.f == "start-partition" and target in fault.targets for fault in spec.schedule
     )
     reason = service.impossible.get(Fault.PARTITION)
     if reason and (is_random or is_scheduled):
@@ -77,7 +77,11 @@ def calls_matching(
     targets: Collection[str], services: Sequence[ServiceView]
 ) -> list[tuple[str, str]]:
     """Return each caller and callee that a target names, alone or as ``caller/callee``."""
-    named = {it.name for t in targets if "/" not in t and (it := service_of(t, services))}
+    named = set()
+    for target in targets:
+        service = service_of(target, services)
+        if service and "/" not in target:
+            named.add(service.name)
     return [
         (caller.name, callee)
         for caller in services
@@ -109,13 +113,14 @@ class StackTargets(SystemFaults):
     ) -> None:
         self.services = system.services
         self.roles = system.targets  # type: ignore[misc]
-        self._kinds, self._independent = kinds, independent
+        self._kinds = kinds
+        self._independent = independent
         self._turns = Counter[tuple[str, str]]()
 
     def in_turn(self, run: RunContext, injection: Injection, names: Sequence[str]) -> str:
         """Choose the name that this fault has chosen least often."""
         shuffled = run.random.stream("service", injection.id).shuffled(names)
-        name = min(shuffled, key=lambda each: self._turns[injection.fault, each])
+        name = min(shuffled, key=lambda candidate: self._turns[injection.fault, candidate])
         self._turns[injection.fault, name] += 1
         return name
 
@@ -123,41 +128,57 @@ class StackTargets(SystemFaults):
         """Return the services that withstand a fault. If none does, it was requested anyway."""
         kind = self._kinds.get(fault)
         if kind == Fault.CLIENT_LINKS:
-            return [each for each in self.services(spec) if each.is_entry]
-        exposed = [each for each in self.services(spec) if not each.is_spared]
-        return [each for each in exposed if kind in each.model] or exposed
+            return [service for service in self.services(spec) if service.is_entry]
+        exposed = [service for service in self.services(spec) if not service.is_spared]
+        return [service for service in exposed if kind in service.model] or exposed
 
     def named_nodes(self, spec: TestSpec, name: str) -> Sequence[str]:
-        return next((each.nodes for each in self.services(spec) if each.name == name), (name,))
+        return next(
+            (service.nodes for service in self.services(spec) if service.name == name), (name,)
+        )
 
     def services_by_node(self, spec: TestSpec) -> Mapping[str, str]:
-        return {node: each.name for each in self.services(spec) for node in each.nodes}
+        return {node: service.name for service in self.services(spec) for node in service.nodes}
 
     def spared_nodes(self, spec: TestSpec) -> Collection[str]:
-        return {node for each in self.services(spec) if each.is_spared for node in each.nodes}
+        return {
+            node
+            for service in self.services(spec)
+            if service.is_spared
+            for node in service.nodes
+        }
 
     def trigger_nodes(self, spec: TestSpec, injection: Injection) -> Sequence[str]:
         if any(service_of(target, self.services(spec)) for target in injection.targets):
             return spec.nodes
-        return [node for each in self.eligible(spec, injection.fault) for node in each.nodes]
+        return [
+            node for service in self.eligible(spec, injection.fault) for node in service.nodes
+        ]
 
     def requested(self, run: RunContext, injection: Injection) -> tuple[str, ...]:
         """Return the targets, except nodes outside the fault model that a random schedule chose."""
         spec = run.spec
         if spec.sequences or injection.id in map(scheduled_id, spec.schedule):
             return injection.targets
-        allowed = {node for each in self.eligible(spec, injection.fault) for node in each.nodes}
+        allowed = {
+            node for service in self.eligible(spec, injection.fault) for node in service.nodes
+        }
         allowed.update(RotationOptions.of(spec).targets or ())
-        return tuple(it for it in injection.targets if it in allowed or it not in spec.nodes)
+        return tuple(
+            target
+            for target in injection.targets
+            if target in allowed or target not in spec.nodes
+        )
 
     async def resolve(self, run: RunContext, injection: Injection) -> None:
         if injection.fault in self._independent:
             return
-        if injection.targets or (
-            injection.fault in self._kinds and "links" not in injection.parameters
-        ):
+        needs_nodes = injection.fault in self._kinds and "links" not in injection.parameters
+        if injection.targets or needs_nodes:
             targets = self.requested(run, injection) or ("one",)
-            groups = await asyncio.gather(*(self.nodes(run, injection, it) for it in targets))
+            groups = await asyncio.gather(
+                *(self.nodes(run, injection, target) for target in targets)
+            )
             injection.targets = tuple(dict.fromkeys(node for nodes in groups for node in nodes))
 
     async def nodes(self, run: RunContext, injection: Injection, target: str) -> Sequence[str]:
@@ -177,17 +198,22 @@ class StackTargets(SystemFaults):
         self, run: RunContext, injection: Injection, role: str
     ) -> tuple[ServiceView, str]:
         """Choose a service for a role. A random role gives way if the service is too small."""
-        spec, least = run.spec, _LEAST_NODES.get(role, 1)
+        spec = run.spec
+        least = _LEAST_NODES.get(role, 1)
         services = self.eligible(spec, injection.fault)
         if RotationOptions.of(spec).targets or injection.id in map(scheduled_id, spec.schedule):
             large = [
-                it for it in self.services(spec) if len(it.nodes) >= least and not it.is_spared
+                service
+                for service in self.services(spec)
+                if len(service.nodes) >= least and not service.is_spared
             ]
-            names = {each.name for each in services}
-            services = [each for each in large if each.name in names] or large or services
+            names = {service.name for service in services}
+            services = (
+                [service for service in large if service.name in names] or large or services
+            )
         elif "at" in injection.parameters:  # stay in the service in which the event occurred
             node = injection.parameters.get("node")
-            services = [each for each in services if node in each.nodes] or services
-        by_name = {each.name: each for each in services}
+            services = [service for service in services if node in service.nodes] or services
+        by_name = {service.name: service for service in services}
         service = by_name[self.in_turn(run, injection, list(by_name))]
         return service, role if len(service.nodes) >= least else "one"

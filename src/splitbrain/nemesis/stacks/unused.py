@@ -1,4 +1,8 @@
-"""Finds the options and parameters of faults that cannot have their effect in a stack."""
+"""Finds the options and parameters of faults that cannot have their effect in a stack.
+
+They are rejected, because the run would otherwise inject a different fault from the requested one,
+and might pass for that reason.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ def why_unused_shapes(
 ) -> str | None:
     """Return why a test's random partitions cannot take these shapes, or None."""
     targets = RotationOptions.of(spec).targets or ()
-    reasons = [_why_unused(services, shapes, [each]) for each in targets]  # they take turns
+    reasons = [_why_unused(services, shapes, [target]) for target in targets]  # they take turns
     if reasons:
         return reasons[0] if all(reasons) else None
     return _why_unused(services, shapes, ())
@@ -29,11 +33,10 @@ def why_unused_shapes(
 def unused_parameter(fault: ScheduledFault, services: Sequence[ServiceView]) -> str | None:
     """Return an error message if a scheduled fault has a parameter that it would ignore."""
     parameters = fault.parameters
-    if fault.f == "start-partition" and parameters.keys() & {"shape", "cut", "grudge"} == {
-        "shape"
-    }:
+    has_explicit_cut = "cut" in parameters or "grudge" in parameters
+    if fault.f == "start-partition" and "shape" in parameters and not has_explicit_cut:
         why = _why_unused(services, [str(parameters["shape"])], fault.targets)
-        return why and f"parameter shape has no effect, because {why}"
+        return f"parameter shape has no effect, because {why}" if why else None
     if (
         fault.f in ("start-lost-reply", "start-late-request")
         and "share" in parameters
@@ -52,7 +55,9 @@ def _why_unused(
     for target in targets:
         if service_of(target, services):
             return f"the target {target} determines which links are cut. Remove one of the two"
-    if not services or any(each.is_replicated and not each.is_spared for each in services):
+    if not services or any(
+        service.is_replicated and not service.is_spared for service in services
+    ):
         return None
     for shape in shapes:
         if shape not in _BETWEEN_SERVICES:
@@ -65,5 +70,5 @@ def _why_unused(
 
 def _affects_only_calls(targets: Collection[str], services: Sequence[ServiceView]) -> bool:
     """Whether the targets select calls between services rather than those of the clients."""
-    client_nodes = {node for each in services if each.is_entry for node in each.nodes}
+    client_nodes = {node for service in services if service.is_entry for node in service.nodes}
     return not set(targets) <= client_nodes and bool(calls_matching(targets, services))

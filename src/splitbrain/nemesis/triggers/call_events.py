@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _SIDES: Final = {held: side for side, held in PROXY_SIDES.items()}
 _FORMERLY_BYTES: Final = ("grpc", "amqp", "mongodb")
-"""Schedules of version 0.1.0 wait for the calls of these protocols by the shape ``bytes``."""
+"""Schedules of version 0.1.0 wait for the calls of these protocols by the signature ``bytes``."""
 
 
 class _Call(NamedTuple):
@@ -36,7 +36,7 @@ class _Call(NamedTuple):
     side: str
     caller: str
     callee: str
-    shape: str
+    signature: str
     outcome: str
     protocol: str
 
@@ -50,7 +50,8 @@ class CallGates:
 
     def __init__(self, run: RunContext, services: Mapping[str, str]) -> None:
         self.testbed = cast("LocalTestbed", run.testbed)
-        self._net, self._services = self.testbed.net, services
+        self._net = self.testbed.net
+        self._services = services
         self.links = {
             proxy_name(link, port): link
             for link in itertools.permutations(run.spec.nodes, 2)
@@ -80,7 +81,9 @@ class CallGates:
 
     async def _watch(self) -> None:
         links = {link for wait in self._waits for link in wait.links}
-        self._net.proxies.set_triggers([each for wait in self._waits for each in wait.triggers])
+        self._net.proxies.set_triggers(
+            [trigger for wait in self._waits for trigger in wait.triggers]
+        )
         await self._net.proxies.watch(sorted(links), self._on_call)
 
     @contextlib.contextmanager
@@ -130,7 +133,8 @@ class Hold:
     """One fault's hold on a call, which ends by itself after ``limit_s``."""
 
     def __init__(self, gates: CallGates, held: HeldCall, limit_s: float) -> None:
-        self._gates, self._held = gates, held
+        self._gates = gates
+        self._held = held
         self.caller, self.callee = gates.links[held.link]
         self.services = gates.service(self.caller), gates.service(self.callee)
         self.accepts_error = held.accepts_error
@@ -173,17 +177,18 @@ class CallWait:
         accepts: Callable[[str, str], bool],
         hold_s: float,
     ) -> None:
-        self._gates, self._nodes, self._hold_s = gates, nodes, hold_s
+        self._gates = gates
+        self._nodes = nodes
+        self._hold_s = hold_s
         self._patterns = {event: event.call_pattern for event in events}
         services = set(map(gates.service, nodes))
-        self.links = {
-            name
-            for name, (a, b) in gates.links.items()
-            if gates.service(a) in services and accepts(a, b)
-            if any(
-                it.may_match(gates.names(a), gates.names(b)) for it in self._patterns.values()
-            )
-        }
+        self.links: set[str] = set()
+        for name, (caller, callee) in gates.links.items():
+            if gates.service(caller) not in services or not accepts(caller, callee):
+                continue
+            ends = gates.names(caller), gates.names(callee)
+            if any(pattern.may_match(*ends) for pattern in self._patterns.values()):
+                self.links.add(name)
         self.triggers = [
             Trigger(id=next(gates.trigger_ids), links=frozenset(self.links), side=side)
             for side in {PROXY_SIDES[event.side] for event in events}
@@ -218,34 +223,38 @@ class CallWait:
         service = self._gates.service(call.caller)
         self._calls[call] += 1
         self._counts.update((event, service) for event in events)
-        if (
-            all(self._counts[event, service] < event.count for event in events)
-            or call.caller not in self._nodes
-            or self._gates.testbed.node(call.caller).state().status != "running"
-            or not self._gates.take_hold(held)
-        ):
+        is_due = any(self._counts[event, service] >= event.count for event in events)
+        if not is_due or call.caller not in self._nodes:
+            return
+        is_running = self._gates.testbed.node(call.caller).state().status == "running"
+        if not is_running or not self._gates.take_hold(held):
             return
         self.hold = Hold(self._gates, held, self._hold_s)
         self._occurrence.set_result(Occurrence(self._point(call), call.caller, _text(call)))
 
     def _matches(self, event: Event, call: _Call) -> bool:
-        pattern, names = self._patterns.get(event) or event.call_pattern, self._gates.names
-        shapes = [call.shape, "bytes"] if call.protocol in _FORMERLY_BYTES else [call.shape]
+        pattern = self._patterns.get(event) or event.call_pattern
+        names = self._gates.names
+        signatures = (
+            [call.signature, "bytes"] if call.protocol in _FORMERLY_BYTES else [call.signature]
+        )
         return event.side == call.side and any(
-            pattern.matches(names(call.caller), names(call.callee), shape, call.outcome)
-            for shape in shapes
+            pattern.matches(names(call.caller), names(call.callee), signature, call.outcome)
+            for signature in signatures
         )
 
     def _point(self, call: _Call) -> str:
         """Return the trigger point with which a replay waits for the same call."""
         caller, callee = map(self._gates.service, (call.caller, call.callee))
-        first = Point(call.side, Name(caller, callee, call.shape), call.outcome, 1)
+        first = Point(call.side, Name(caller, callee, call.signature), call.outcome, 1)
         exact = Event.parse(str(first))
-        count = sum(count for seen, count in self._calls.items() if self._matches(exact, seen))
+        count = sum(
+            count for earlier, count in self._calls.items() if self._matches(exact, earlier)
+        )
         return str(first._replace(occurrence=count))
 
 
 def _text(call: _Call) -> str:
     if call.side == "before":
-        return f"{call.caller} was sending {call.shape} to {call.callee}"
-    return f"{call.caller} was about to receive the reply of {call.callee} to {call.shape}"
+        return f"{call.caller} was sending {call.signature} to {call.callee}"
+    return f"{call.caller} was about to receive the reply of {call.callee} to {call.signature}"

@@ -47,8 +47,12 @@ def is_targeted(
     False
     """
     names = {*callers, *callees, *(f"{a}/{b}" for a in callers for b in callees)}
-    named = [it.partition(":")[0] for it in targets]
-    return not named or any(it in names or it.partition("/")[0] not in known for it in named)
+    for target in targets:
+        name = target.partition(":")[0]
+        is_role = name.partition("/")[0] not in known
+        if is_role or name in names:
+            return True
+    return not targets
 
 
 async def strike_call(injection: Injection, hold: Hold, election_s: float) -> Sequence[Proof]:
@@ -85,7 +89,8 @@ class _SingleCallFault(FaultInjector):
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        for start in (it for it in spec.schedule if it.f == f"start-{cls.name}"):
+        starts = [fault for fault in spec.schedule if fault.f == f"start-{cls.name}"]
+        for start in starts:
             at = start.parameters.get("at")
             points = at if at and isinstance(at, list | tuple) else [at]
             if not all(is_request(str(point)) for point in points):

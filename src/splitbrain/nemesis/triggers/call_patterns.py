@@ -22,16 +22,19 @@ _SQL_ASTERISK: Final = re.compile(r"(?<=SELECT )\*(?= FROM )|(?<=\w\()\*(?=\))")
 
 
 def split_call(text: str) -> tuple[str, str, str, str]:
-    """Return the caller, the callee, the shape and the outcome. Any of them may be missing.
+    """Return the caller, the callee, the signature and the outcome. Any of them may be missing.
 
     >>> split_call("web->db INSERT orders => data")
     ('web', 'db', 'INSERT orders', 'data')
     """
     caller = callee = outcome = ""
     if ending := _OUTCOME.search(text):
-        text, outcome = text[: ending.start()], ending[1]
+        text = text[: ending.start()]
+        outcome = ending[1]
     if link := _LINK.match(text):
-        text, caller, callee = text[link.end() :], link[1], link[2]
+        text = text[link.end() :]
+        caller = link[1]
+        callee = link[2]
     return caller, callee, text, outcome
 
 
@@ -81,8 +84,10 @@ class CallPattern(NamedTuple):
         return self.caller in ("", *callers) and self.callee in ("", *callees)
 
     def matches(
-        self, callers: Sequence[str], callees: Sequence[str], shape: str, outcome: str
+        self, callers: Sequence[str], callees: Sequence[str], signature: str, outcome: str
     ) -> bool:
         """Whether a call matches. Each of its ends has the name of a node and of a service."""
-        texts = (shape, *(f"{a}->{b} {shape}" for a in callers for b in callees))
-        return self.outcome in ("", outcome) and any(fnmatchcase(it, self.glob) for it in texts)
+        texts = (signature, *(f"{a}->{b} {signature}" for a in callers for b in callees))
+        return self.outcome in ("", outcome) and any(
+            fnmatchcase(text, self.glob) for text in texts
+        )

@@ -1,6 +1,6 @@
 """The exact trigger point of one call, as runs record it and sweeps plan it.
 
-A call is identified by its caller, its callee, its shape, the class of its reply, and its
+A call is identified by its caller, its callee, its signature, the class of its reply, and its
 occurrence. Callers are services rather than nodes, because either replica may get the work.
 
 >>> point = Point.parse("after-request(worker->bank POST /charges => data)#2")
@@ -26,7 +26,7 @@ _EXCEPT_IDLE: Final = " except idle calls"
 
 
 class Name(NamedTuple):
-    """What is known of a call before its reply."""
+    """What is known of a call before its reply. The field ``shape`` holds its signature."""
 
     caller: str
     callee: str
@@ -58,13 +58,13 @@ class Point(NamedTuple):
         """The inverse of ``str``. Raises RequestError."""
         counted = text.removesuffix(DURING_STARTUP)
         event = Event.parse(counted.removesuffix(_EXCEPT_IDLE))
-        caller, callee, shape, outcome = split_call(event.pattern)
+        caller, callee, signature, outcome = split_call(event.pattern)
         has_outcome_if_needed = bool(outcome) == (event.side == AFTER)
         if not (event.is_request and event.count and caller and has_outcome_if_needed):
             raise RequestError(f"the trigger point '{text}' does not select exactly one call")
         return cls(
             event.side,
-            Name(caller, callee, shape),
+            Name(caller, callee, signature),
             outcome,
             event.count,
             is_startup=counted != text,
@@ -72,7 +72,7 @@ class Point(NamedTuple):
         )
 
     def __str__(self) -> str:
-        outcome = self.outcome and f" => {self.outcome}"
+        outcome = f" => {self.outcome}" if self.outcome else ""
         text = f"{self.side}-request({self.name}{outcome})#{self.occurrence}"
         if self.skips_idle:
             text += _EXCEPT_IDLE

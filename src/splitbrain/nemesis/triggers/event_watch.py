@@ -86,7 +86,9 @@ class EventWatch(ABC):
         self._nodes = self._stream.shuffled(nodes)
         self._within_s = within_s
         self._kills = kills
-        self._disk_points = [point for point, it in self._events.items() if it.is_disk_call]
+        self._disk_points = [
+            point for point, event in self._events.items() if event.is_disk_call
+        ]
 
     @abstractmethod
     def _waits(self) -> list[Wait]:

@@ -68,7 +68,7 @@ class SimulatedEvents:
     ) -> tuple[bool, bool]:
         """Return whether to hold the node, and whether to exempt the call or all log lines."""
         if isinstance(what, str):
-            watches = [it for it in self._watches.values() if it.waits_for_lines]
+            watches = [watch for watch in self._watches.values() if watch.waits_for_lines]
             taken = [watch.take_line(node, what) for watch in watches]
             return any(taken), not watches
 
@@ -104,9 +104,9 @@ class SimulatedEventWatch(EventWatch):
         )
         self._source = source
         self._patterns = {
-            point: re.compile(it.pattern)
-            for point, it in self._events.items()
-            if it.name == LOG
+            point: re.compile(event.pattern)
+            for point, event in self._events.items()
+            if event.name == LOG
         }
         self._line_counts: Counter[tuple[str, str]] = Counter()
         self._observed: asyncio.Future[Occurrence] = asyncio.get_running_loop().create_future()
@@ -143,7 +143,9 @@ class SimulatedEventWatch(EventWatch):
 
     def take_line(self, node: str, line: str) -> bool:
         """Count a log line, and return whether it triggers the fault."""
-        for point, pattern in self._patterns.items() if node in self._nodes else ():
+        if node not in self._nodes:
+            return False
+        for point, pattern in self._patterns.items():
             if match := pattern.search(line):
                 self._line_counts[point, node] += 1
                 if self._line_counts[point, node] >= self._events[point].count:
