@@ -88,8 +88,8 @@ class HealReport(msgspec.Struct, frozen=True, kw_only=True):
     def lines(self) -> tuple[str, ...]:
         """Format the report as lines of text. There is always at least one line."""
         lines = [
-            f"run {it.label}: killed {it.what or 'a child process'} (pid {it.pid})"
-            for it in self.ended
+            f"run {process.label}: killed {process.what or 'a child process'} (pid {process.pid})"
+            for process in self.ended
         ]
         lines += [f"removed {path}" for path in self.removed]
         lines += [f"restored {what}" for what in self.returned]
@@ -291,7 +291,8 @@ def _end_processes(label: str, acts: Mapping[int, Act], report: _ReportBuilder) 
             return
         if elapsed_s > _WAIT_S:
             report.left += [
-                f"pid {it.pid} of run {label} did not exit after SIGKILL" for it, _ in processes
+                f"pid {process.pid} of run {label} did not exit after SIGKILL"
+                for process, _ in processes
             ]
             return
         time.sleep(0.01)
@@ -357,8 +358,12 @@ def _find_processes(label: str, acts: Mapping[int, Act]) -> list[tuple[procfs.Pr
     all_processes = list(procfs.processes())
     own_session = os.getsid(0)  # nodes always run in separate sessions
     by_pid = {process.pid: process for process in all_processes}
-    environments = {it.pid: procfs.environment_of(it.pid) for it in all_processes}
-    labelled_pids = {pid for pid, it in environments.items() if it.get(procfs.LABEL) == label}
+    environments = {
+        process.pid: procfs.environment_of(process.pid) for process in all_processes
+    }
+    labelled_pids = {
+        pid for pid, variables in environments.items() if variables.get(procfs.LABEL) == label
+    }
     processes = []
     for process in all_processes:
         if KEEPER_CGROUP in environments[process.pid]:

@@ -1,4 +1,8 @@
-"""The life cycle of a deployment: starts its servers or attaches to existing ones, and cleans up."""
+"""The life cycle of a deployment: starts its servers or attaches to existing ones, and cleans up.
+
+Existing servers may hold other data. A test on them therefore works in a namespace or under a key
+prefix with a random name, and its cleanup is limited to that name.
+"""
 
 from __future__ import annotations
 
@@ -83,7 +87,9 @@ class Cluster(RunningSystem):
         testbed: Testbed,
         kind: type[Deployment] | None = None,
     ) -> None:
-        self._description, self._spec, self._testbed = system, spec, testbed
+        self._description = system
+        self._spec = spec
+        self._testbed = testbed
         kind = kind or system.Deployment
         self._create = partial(
             new_deployment,
@@ -127,7 +133,10 @@ class Cluster(RunningSystem):
             self._calls = cast("DeploymentCalls", self.client_process)
 
     async def ready(self) -> None:
-        await (self._attach() if self._spec.has_endpoints else self._await_nodes())
+        if self._spec.has_endpoints:
+            await self._attach()
+        else:
+            await self._await_nodes()
 
     def describe_wait(self) -> str:
         return self.deployment._awaited
@@ -190,18 +199,21 @@ class Cluster(RunningSystem):
             HostError: a server does not respond, or rejects the login or the namespace.
         """
         deployment, first = self.deployment, self._spec.nodes[0]
-        has_namespace, node = isinstance(deployment, Namespace), first
+        has_namespace = isinstance(deployment, Namespace)
+        node = first
         self._may_have_data = not has_namespace  # the check may write under the prefix
         try:
             if isinstance(deployment, Preflight):
                 await self._calls.method("check_servers")
             else:
                 for node in self._distinct_nodes():
-                    await (self._calls.server_version if has_namespace else self._try_client)(
-                        node
-                    )
+                    if has_namespace:
+                        await self._calls.server_version(node)
+                    else:
+                        await self._try_client(node)
             if has_namespace:
-                node, self._may_have_data = first, True
+                node = first
+                self._may_have_data = True
                 await self._calls.method("create_namespace")
         except _SERVER_ERRORS as error:
             raise HostError(
@@ -220,8 +232,10 @@ class Cluster(RunningSystem):
         return self._spec.nodes[: len(addresses)] if addresses else self._testbed.nodes
 
     async def _session(self, vocabulary: str, node: str) -> Any:
-        session, deployment = await self._calls.session(vocabulary, node), self.deployment
-        if not (prefix := deployment.namespace) or isinstance(deployment, Namespace):
+        session = await self._calls.session(vocabulary, node)
+        deployment = self.deployment
+        prefix = deployment.namespace
+        if not prefix or isinstance(deployment, Namespace):
             return session
         if vocabulary != "txn":
             is_tracked = self._spec.has_endpoints and not isinstance(deployment, Cleanup)
@@ -247,9 +261,9 @@ class Cluster(RunningSystem):
         return [await self._calls.server_version(node) for node in self._distinct_nodes()]
 
     async def version_on(self, node: str) -> str | None:
-        return (
-            await self._calls.server_version(node) if await self._calls.is_ready(node) else None
-        )
+        if not await self._calls.is_ready(node):
+            return None
+        return await self._calls.server_version(node)
 
     async def server_time(self, node: str) -> Any:
         return await self._calls.server_time(node)

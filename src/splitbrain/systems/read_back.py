@@ -1,4 +1,9 @@
-"""Compares the settings that splitbrain gave a server with those that the server reports."""
+"""Compares the settings that splitbrain gave a server with those that the server reports.
+
+A server may ignore or adjust a setting without an error. The verdict would then describe another
+configuration than the requested one, so a difference in an essential setting stops the test. Any
+other difference causes a warning.
+"""
 
 from __future__ import annotations
 
@@ -54,16 +59,15 @@ class Setting(NamedTuple):
         >>> Setting("time", "90s", "1m30s", units={"m": 60}).is_applied()
         True
         """
-        wanted, reported = self._meaning(self.wanted), self._meaning(self.reported)
+        wanted = self._meaning(self.wanted)
+        reported = self._meaning(self.reported)
         if isinstance(wanted, float) and isinstance(reported, float):
             return math.isclose(wanted, reported, rel_tol=1e-12)
         return self.reported is not None and wanted == reported
 
     def _meaning(self, value: object) -> float | str:
-        text, units = (
-            str(value).strip("\"' ").lower(),
-            {"": 1, **_BYTES, **_SECONDS, **self.units},
-        )
+        text = str(value).strip("\"' ").lower()
+        units = {"": 1, **_BYTES, **_SECONDS, **self.units}
         text = _SYNONYMS.get(text, text)
         terms = _QUANTITY.findall(text)
         if not terms or _QUANTITY.sub("", text) or any(unit not in units for _, unit in terms):
@@ -88,7 +92,7 @@ async def verify_settings(
     problems: dict[str, dict[str, None]] = {}
     for node in testbed.nodes:
         try:
-            settings = [each for each in await read(node) if not each.is_applied()]
+            settings = [setting for setting in await read(node) if not setting.is_applied()]
         except (Definite, Undetermined, HostError, OSError) as error:
             problems.setdefault(f"did not report its settings: {error}", {})[node] = None
             continue

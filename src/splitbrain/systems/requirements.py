@@ -1,4 +1,8 @@
-"""Rejects the tests that a system, its existing servers or this machine cannot run."""
+"""Rejects the tests that a system, its existing servers or this machine cannot run.
+
+Existing servers may hold data that matters. A test on them is rejected before it starts if the
+system's declarations show that it could overwrite that data, or could not delete its own.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,6 @@ import importlib
 import inspect
 import re
 from collections.abc import Mapping, Sequence
-from functools import partial
 from typing import Final
 
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
@@ -47,7 +50,8 @@ def validate_deployment(system: SystemUnderTest, spec: TestSpec) -> None:
         Unsupported: the substrate or a requested fault is not supported.
         NotInstalled: the driver or the server is missing.
     """
-    capabilities, kind = capabilities_of(system), system.Deployment
+    capabilities = capabilities_of(system)
+    kind = system.Deployment
     reject_unused_settings(system.variations, spec)
     is_started = capabilities.has_program and not spec.has_endpoints
     # Unless the deployment confines them, transactions could overwrite existing data.
@@ -61,7 +65,10 @@ def validate_deployment(system: SystemUnderTest, spec: TestSpec) -> None:
     system.validate(spec)
     if is_started:
         if spec.uses_local_programs:
-            (system.server.check_installation or partial(require_programs, system))(spec)
+            if system.server.check_installation:
+                system.server.check_installation(spec)
+            else:
+                require_programs(system, spec)
     elif spec.has_endpoints or capabilities.is_external:
         _validate_endpoints(system, spec, is_unconfined=is_unconfined)
 
@@ -69,11 +76,11 @@ def validate_deployment(system: SystemUnderTest, spec: TestSpec) -> None:
 def _validate_endpoints(
     system: SystemUnderTest, spec: TestSpec, *, is_unconfined: bool
 ) -> None:
-    kind, addresses = system.Deployment, required_addresses(spec)
+    kind = system.Deployment
+    addresses = required_addresses(spec)
     has_namespace = issubclass(kind, Namespace)
-    if not capabilities_of(system).takes_endpoints or (
-        has_namespace and not issubclass(kind, Cleanup)
-    ):
+    leaves_namespace = has_namespace and not issubclass(kind, Cleanup)
+    if not capabilities_of(system).takes_endpoints or leaves_namespace:
         raise RequestError(
             f"system {system.name!r} cannot be used with --endpoints, because it could not "
             "delete the test's data. Define the method drop_namespace(self) in its Deployment."
@@ -96,7 +103,8 @@ def _validate_endpoints(
 
 def _validate_plain_client(system: SystemUnderTest, spec: TestSpec) -> None:
     """Reject a ``client`` that would overwrite existing data, or could not delete the test's."""
-    kind, client = system.Deployment, client_factory(system, spec.vocabulary)
+    kind = system.Deployment
+    client = client_factory(system, spec.vocabulary)
     if client is None:  # a client program replaces it
         return
     if issubclass(kind, Namespace):
@@ -106,9 +114,9 @@ def _validate_plain_client(system: SystemUnderTest, spec: TestSpec) -> None:
             "Define open_client(self, address, vocabulary) and use self.namespace in it, or "
             "remove create_namespace, so that splitbrain adds a prefix to all keys."
         )
+    needs_delete = not issubclass(kind, Cleanup) and spec.vocabulary != "lock"
     if (
-        not issubclass(kind, Cleanup)
-        and spec.vocabulary != "lock"
+        needs_delete
         and inspect.isclass(client)
         and {"delete", "__getattr__"}.isdisjoint(dir(client))
     ):
@@ -237,7 +245,8 @@ def required_addresses(spec: TestSpec) -> tuple[str, ...]:
 
 def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
     """Raise Unsupported if a client fault cannot replace an address that a custom client receives."""
-    for fault in spec.client_faults[:1]:
+    if spec.client_faults:
+        fault = spec.client_faults[0]
         for address in addresses:
             hosts = {match["host"] for match in SERVER_ADDRESS.finditer(address)}
             if not hosts:

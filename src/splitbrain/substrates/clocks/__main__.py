@@ -193,10 +193,11 @@ def _adopt(listener: socket.socket, tracer: Tracer) -> None:
 def _processes_in(container: str) -> set[int]:
     """Return the processes in the cgroup of the container with this ID."""
     pids = set()
-    for process in procfs.processes() if container else ():
-        with contextlib.suppress(OSError):
-            if container.encode() in Path(f"/proc/{process.pid}/cgroup").read_bytes():
-                pids.add(process.pid)
+    if container:
+        for process in procfs.processes():
+            with contextlib.suppress(OSError):
+                if container.encode() in Path(f"/proc/{process.pid}/cgroup").read_bytes():
+                    pids.add(process.pid)
     return pids
 
 

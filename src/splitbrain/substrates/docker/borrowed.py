@@ -216,7 +216,9 @@ def make_targets(
     for node, details in details_by_node.items():
         _check(node, details)
         ips, state = _ips(details), details["State"]
-        network = min(ips, key=lambda it: (bool(networks[it].get("Internal")), -users[it], it))
+        network = min(
+            ips, key=lambda name: (bool(networks[name].get("Internal")), -users[name], name)
+        )
         for name in ips:
             if name == network or users[name] > 1:
                 _check_network(name, networks[name])
@@ -230,7 +232,8 @@ def make_targets(
                 network=network,
                 ip=ips[network],
                 ips=ips,
-                port=port or next((it[0] for it in (exposed, published) if len(it) == 1), 0),
+                port=port
+                or next((ports[0] for ports in (exposed, published) if len(ports) == 1), 0),
                 exposed=exposed or published,
                 state=_STATES[state["Status"]],
                 has_finished=state["Status"] == "exited" and state.get("ExitCode") == 0,
@@ -384,7 +387,9 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
         container = str(act.fields.get("container", ""))
         key = (str(act.fields.get("engine", "")), container)
         if act.name in (PAUSE, PATCH):  # these records do not include the engine
-            key = next((it for it in borrowed_by_key if it[1] == container), key)
+            key = next(
+                (candidate for candidate in borrowed_by_key if candidate[1] == container), key
+            )
         result = act.result or {}
         if act.name == BORROW and not act.undone:
             borrowed_by_key[key] = Borrowed(

@@ -512,12 +512,15 @@ class DryLinks:
             return
         self._agents[node] = new_state
         shapes = [*faults.shape_from.items(), *faults.shape_to.items()]
-        for ip, shape in shapes if self._has_queue else ():
-            sizes = {name: getattr(shape, name) for name in Shape.__struct_fields__}
-            description = ", ".join(f"{name}={size:g}" for name, size in sizes.items() if size)
-            self._print(
-                f"# the agent of {node} shapes packets for {ip} in queue 5151: {description}"
-            )
+        if self._has_queue:
+            for ip, shape in shapes:
+                sizes = {name: getattr(shape, name) for name in Shape.__struct_fields__}
+                description = ", ".join(
+                    f"{name}={size:g}" for name, size in sizes.items() if size
+                )
+                self._print(
+                    f"# the agent of {node} shapes packets for {ip} in queue 5151: {description}"
+                )
         text = restore_text(chains_of(new_state), frozenset(chains_of(old_state)))
         prefix = (
             f"docker exec -i AGENT-OF-{node}"

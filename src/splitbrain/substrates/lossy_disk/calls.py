@@ -256,7 +256,7 @@ class Traps:
             for known in self._counts
             if known == site or (trap.kind in ("", known[0]) and not trap.pattern)
         )
-        excess = max(self._rank(trap, site, side) - fewest, self._is_steady(site))
+        excess = max(self._rank(trap, site, side) - fewest, 1 if self._is_steady(site) else 0)
         share = 1 - 0.5**excess + _jitter(trap.seed, site, side)
         return now_s - watch.serving_since_s >= trap.patience_s * share
 
@@ -264,7 +264,12 @@ class Traps:
         """Return how often a call has been used, plus penalties for being less promising."""
         # Before the next call, the disk is in the same state, and more may have been acknowledged.
         is_redundant = side == "after" and not trap.side
-        return self._uses[site, side] + is_redundant + _STEADY_PENALTY * self._is_steady(site)
+        rank = self._uses[site, side]
+        if is_redundant:
+            rank += 1
+        if self._is_steady(site):
+            rank += _STEADY_PENALTY
+        return rank
 
     def _is_steady(self, site: _Site) -> bool:
         return self._counts[site] * _STEADY_RATIO >= self._top_count
@@ -296,7 +301,9 @@ class Calls(Traps):
     def discard_if_crashing(self, thread: int) -> None:
         """If the node is being killed at an earlier call, wait for that, and raise OSError."""
         with self._lock:
-            names = [name for name, it in self._watches.items() if it.hit and it.hit.killed]
+            names = [
+                name for name, watch in self._watches.items() if watch.hit and watch.hit.killed
+            ]
         if names and _is_program(thread) and self._hold(names[0], thread):
             raise OSError(errno.EIO, os.strerror(errno.EIO))
 

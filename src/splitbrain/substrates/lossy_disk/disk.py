@@ -73,7 +73,7 @@ class LossyDisk:
         while directories:
             directory, path = directories.pop()
             with os.scandir(path) as entries:
-                for entry in sorted(entries, key=lambda it: it.name):
+                for entry in sorted(entries, key=lambda child: child.name):
                     status = entry.stat(follow_symlinks=False)
                     inode = hard_linked.get((status.st_dev, status.st_ino))
                     if inode is None:
@@ -295,7 +295,7 @@ class LossyDisk:
         lost = self._journal.changed_names(paths)
         written, torn = 0, []
         random = Random(seed)
-        for inode, path in sorted(paths.items(), key=lambda it: it[1]):
+        for inode, path in sorted(paths.items(), key=lambda entry: entry[1]):
             if inode.content.is_dirty:
                 lost.add(path)
                 written += inode.content.unsynced_bytes

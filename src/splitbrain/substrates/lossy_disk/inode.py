@@ -54,7 +54,7 @@ class _Cut(NamedTuple):
 
     def clear(self, pages: dict[int, bytes]) -> None:
         """Remove the range from ``pages``."""
-        for number in [it for it in pages if self.start < (it + 1) * PAGE <= self.end]:
+        for number in [page for page in pages if self.start < (page + 1) * PAGE <= self.end]:
             kept = self.start - number * PAGE
             if kept > 0:
                 pages[number] = pages[number][:kept].ljust(PAGE, b"\0")
@@ -103,8 +103,8 @@ class Content:
     @property
     def unsynced_bytes(self) -> int:
         """The number of bytes that have been written but are not yet durable."""
-        batches = (it for it in self._pending if isinstance(it, _Batch))
-        return self._written_bytes + sum(it.written_bytes for it in batches)
+        batches = (change for change in self._pending if isinstance(change, _Batch))
+        return self._written_bytes + sum(batch.written_bytes for batch in batches)
 
     @property
     def needs_blocks(self) -> bool:
@@ -120,7 +120,9 @@ class Content:
         if fd is not None and not self.is_dirty:
             return os.pread(fd, end - offset, offset).ljust(end - offset, b"\0")
         first = offset // PAGE
-        data = b"".join(self._read_page(fd, it) for it in range(first, _page_count(end)))
+        data = b"".join(
+            self._read_page(fd, number) for number in range(first, _page_count(end))
+        )
         return data[offset - first * PAGE : end - first * PAGE]
 
     def write(self, fd: int | None, data: bytes, offset: int) -> None:
@@ -231,7 +233,7 @@ class Content:
 
     def write_back_range(self, fd: int, span: range) -> None:
         """Write only the pages that overlap a range. All cuts must be saved first."""
-        batches = [it.pages for it in self._pending if isinstance(it, _Batch)]
+        batches = [change.pages for change in self._pending if isinstance(change, _Batch)]
         pages: dict[int, bytes] = {}
         for layer in (*batches, self._dirty_pages):
             for number in _overlapping(layer, span):
@@ -311,7 +313,7 @@ class Content:
                     overwritten.append((start, sector))
         if overwritten:
             del overwritten[stream.randrange(len(overwritten))]
-        surviving = [it for it in overwritten if stream.random() < 0.5] + appended
+        surviving = [candidate for candidate in overwritten if stream.random() < 0.5] + appended
         for start, sector in surviving:
             _write_all(fd, sector, start)
         os.ftruncate(fd, new_size)

@@ -266,8 +266,8 @@ class Journal:
         names = set()
         changed_inodes = {
             inode
-            for it in self._changes
-            for inode in (it.inode, it.replaced)
+            for change in self._changes
+            for inode in (change.inode, change.replaced)
             if inode is not None
         }
         old_entries = {entry for inode in changed_inodes for entry in inode.real_entries}

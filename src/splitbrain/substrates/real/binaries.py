@@ -71,7 +71,8 @@ def with_binaries(program: Program, binaries: Binaries, upgrade_id: str = "") ->
         lines += [f"server={shlex.quote(server)}", _REJECT_INSTALLED]
     if upgrade_id or binaries.directory:
         lines.append('export SPLITBRAIN_SERVER_PROGRAM PATH="$directory:$PATH"')
-        lines += ['shift; set -- "$SPLITBRAIN_SERVER_PROGRAM" "$@"'] * is_server
+        if is_server:
+            lines.append('shift; set -- "$SPLITBRAIN_SERVER_PROGRAM" "$@"')
     script = "\n".join((*lines, 'exec "$@"'))
     return msgspec.structs.replace(program, argv=("sh", "-c", script, "sh", *program.argv))
 

@@ -62,7 +62,8 @@ def python_command(
 
 def _interpreter_of(script: str) -> list[str]:
     with contextlib.suppress(OSError), open(script, "rb") as file:
-        if (line := file.readline(256)).startswith(b"#!"):
+        line = file.readline(256)
+        if line.startswith(b"#!"):
             words = os.fsdecode(line[2:]).split()
             return words[1:] if words[:1] == ["/usr/bin/env"] else words
     return []
@@ -94,7 +95,9 @@ class _Zygote:
     """The connection to a zygote."""
 
     def __init__(self, instance: ProcessInstance, listener: socket.socket, cgroup: str) -> None:
-        self.instance, self._listener, self._cgroup = instance, listener, cgroup
+        self.instance = instance
+        self._listener = listener
+        self._cgroup = cgroup
         self._connection: socket.socket | None = None
 
     async def wait_ready(self) -> bool:
@@ -113,7 +116,8 @@ class _Zygote:
         if not await self.wait_ready():
             return None
         assert self._connection is not None
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         try:
             connection.setblocking(False)
             connection.send(b".")
@@ -158,7 +162,8 @@ class Preloader:
 
     async def close(self) -> None:
         """Kill the zygote, and the node's program if it is running."""
-        closing, self._zygote = self._zygote, None
+        closing = self._zygote
+        self._zygote = None
         if closing is not None:
             await closing.close()
 

@@ -550,7 +550,7 @@ class SshTestbed(PacketTestbed[SshHost]):
             exempt_ports=sorted({host_facts.ssh_port for host_facts in facts.values()}),
         )
         await asyncio.gather(
-            *(self.net.set_up_agent(it.name) for it in self._hosts if it.agent)
+            *(self.net.set_up_agent(host.name) for host in self._hosts if host.agent)
         )
         self._report_clocks()
         self.start_event_reader()

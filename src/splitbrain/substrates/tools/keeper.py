@@ -93,8 +93,9 @@ def keep(program: int, cgroup: str) -> None:
 
 
 def _exit(cgroup: str) -> None:
-    for directory, _, _ in os.walk(cgroup, topdown=False) if cgroup else ():
-        _ignore_errors(os.rmdir, directory)
+    if cgroup:
+        for directory, _, _ in os.walk(cgroup, topdown=False):
+            _ignore_errors(os.rmdir, directory)
     os._exit(0)  # skip cleanup, because a kill waits for this process to exit
 
 

@@ -81,24 +81,26 @@ def _local_installs() -> set[str]:
         for marker in glob.glob(glob.escape(site) + "/*.dist-info/direct_url.json"):
             info = os.path.dirname(marker)
             with contextlib.suppress(OSError), open(f"{info}/INSTALLER", "rb") as installer:
-                if (
-                    installer.read().strip() == b"conda"
-                ):  # it builds everything from directories
+                # conda builds everything from directories.
+                if installer.read().strip() == b"conda":
                     continue
             with contextlib.suppress(OSError), open(f"{info}/RECORD", "rb") as lines:
-                files.update(f"{site}/{os.fsdecode(it.split(b',')[0])}" for it in lines)
+                files.update(f"{site}/{os.fsdecode(line.split(b',')[0])}" for line in lines)
     return files
 
 
 def _learn(records: str) -> None:
     """Record this process's imports and changes to the environment from now on."""
-    local_files, user_imports = _local_installs(), list[str]()
+    local_files = _local_installs()
+    user_imports = list[str]()
 
     def patchable() -> object:
         return socket.socket, socket.getaddrinfo, time.sleep, time.monotonic, os.fork
 
     def load(spec: ModuleSpec) -> object:
-        name, path, count = spec.name, _location(spec), len(user_imports)
+        name = spec.name
+        path = _location(spec)
+        count = len(user_imports)
         if name in _PATCHERS or patchable() != originals:
             _record(records, "patched", name)
         is_library = not path or _is_installed(path) or path.startswith(_STANDARD_LIBRARY)
@@ -191,9 +193,11 @@ class _Preload:
 
     def _load(self, spec: ModuleSpec) -> object:
         name = spec.name
-        if name in self._rejected or self._began.get(name, (None,))[0] != _location(spec):
+        location, _ = self._began.get(name, (None, None))
+        if name in self._rejected or location != _location(spec):
             self._reject()
-        before, random_state = self._state(), random.getstate()
+        before = self._state()
+        random_state = random.getstate()
         self._importing.append(name)
         try:
             module = _load(spec)
@@ -209,8 +213,9 @@ class _Preload:
         finally:
             self._importing.pop()
             if name in self._rejected:
-                for each in [it for it in sys.modules if f"{it}.".startswith(f"{name}.")]:
-                    del sys.modules[each]
+                for imported in list(sys.modules):
+                    if imported == name or imported.startswith(f"{name}."):
+                        del sys.modules[imported]
         return module
 
     def _reject(self, *_: object) -> None:
@@ -219,21 +224,30 @@ class _Preload:
         raise _Unsafe
 
     def _state(self) -> object:
-        threads, descriptors = os.listdir("/proc/self/task"), os.listdir("/proc/self/fd")
+        threads = os.listdir("/proc/self/task")
+        descriptors = os.listdir("/proc/self/fd")
         variables = dict(vars(os.environ)["_data"].items())
         return threads, descriptors, variables, os.getcwd()
 
     def _on_read(self, variable: str | None) -> None:
-        if self._importing:
-            changed = self._began[self._importing[-1]][1]
-            if changed if variable is None else variable in changed | _ALWAYS_CHANGED:
+        """Reject a module that reads a variable that the program changes before importing it."""
+        if not self._importing:
+            return
+        _, changed = self._began[self._importing[-1]]
+        if variable is None:  # it reads all variables
+            if changed:
                 self._reject()
+        elif variable in changed | _ALWAYS_CHANGED:
+            self._reject()
 
     def _on_identity(self) -> None:
         """Reject a third-party module that has obtained a value that must differ between forks."""
-        for name in self._importing[-1:]:
-            if _is_installed(self._began[name][0]) and not name.startswith(_NO_IDENTITY):
-                self._reject()
+        if not self._importing:
+            return
+        name = self._importing[-1]
+        location, _ = self._began[name]
+        if _is_installed(location) and not name.startswith(_NO_IDENTITY):
+            self._reject()
 
     def _per_process(self, function: Callable[..., object]) -> Callable[..., object]:
         def call(*arguments: object) -> object:
@@ -244,7 +258,8 @@ class _Preload:
 
     @contextlib.contextmanager
     def _watching(self) -> Iterator[None]:
-        variables, real_seed = vars(os.environ)["_data"], random.Random.seed
+        variables = vars(os.environ)["_data"]
+        real_seed = random.Random.seed
         environment = _Environment(variables)
         environment.on_read = self._on_read
 
@@ -272,7 +287,7 @@ class _Preload:
 
 def _serve(address: str, cgroup: str) -> None:
     """Fork a keeper for each request. This returns only in the process of a program."""
-    handlers = {it: signal.getsignal(it) for it in (signal.SIGCHLD, signal.SIGTERM)}
+    handlers = {number: signal.getsignal(number) for number in (signal.SIGCHLD, signal.SIGTERM)}
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel reaps the keepers
     while True:
         with socket.socket(socket.AF_UNIX) as connection:
@@ -305,7 +320,9 @@ def _serve(address: str, cgroup: str) -> None:
 
 def _is_shadowed(directory: str) -> bool:
     """Whether the program has its own module with the name of one that is already imported."""
-    specs = (PathFinder.find_spec(it, [directory]) for it in list(sys.modules) if "." not in it)
+    specs = (
+        PathFinder.find_spec(name, [directory]) for name in list(sys.modules) if "." not in name
+    )
     return any(spec and spec.has_location and spec.name != "__main__" for spec in specs)
 
 
@@ -324,7 +341,8 @@ def main() -> None:
     generators: list[random.Random] = []
     if mode == "preload":
         preload = _Preload(records)
-        is_usable, generators = preload.run(module), preload.generators
+        is_usable = preload.run(module)
+        generators = preload.generators
         sys.stdout.flush()
         if not is_usable:
             os._exit(TRY_AGAIN)
@@ -339,7 +357,8 @@ def main() -> None:
     if module:
         vars(runpy)["_run_module_as_main"](module)
     else:  # unlike runpy.run_path, this keeps __main__ for threads and exit handlers
-        path, variables = os.path.abspath(command[0]), vars(sys.modules["__main__"])
+        path = os.path.abspath(command[0])
+        variables = vars(sys.modules["__main__"])
         loader = SourceFileLoader("__main__", path)
         variables.update(__file__=path, __cached__=None, __loader__=loader)
         exec(loader.source_to_code(loader.get_data(path), path), variables)  # noqa: S102

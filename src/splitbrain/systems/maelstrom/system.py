@@ -190,7 +190,10 @@ def _simulated_program(
         environment["PYTHONPATH"] = os.getcwd()
     return Program(
         name="the Maelstrom node",
-        argv=(argv[0], *(os.path.abspath(it) if os.path.isfile(it) else it for it in argv[1:])),
+        argv=(
+            argv[0],
+            *(os.path.abspath(word) if os.path.isfile(word) else word for word in argv[1:]),
+        ),
         environment=environment,
         files={"node.json": json.dumps({**settings, "program": ()}).encode()},
     )

@@ -94,7 +94,9 @@ class Retention:
             yield _gauge("peak-stored-bytes", max(bytes_ for _, bytes_, _ in self._samples))
         yield _gauge("refused-reads", self._refused_reads)
         for age, latencies_ns in self._latencies_ns.items():
-            for percentile in (50, 99) if latencies_ns else ():
+            if not latencies_ns:
+                continue
+            for percentile in (50, 99):
                 latency_ns = sorted(latencies_ns)[-(-len(latencies_ns) * percentile // 100) - 1]
                 yield _gauge(f"{age}-read-p{percentile}-ms", latency_ns / 1e6)
 

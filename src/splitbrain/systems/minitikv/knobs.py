@@ -3,6 +3,9 @@
 A cluster without seeded bugs must be valid with any of them. An explicit option overrides the drawn
 value. Every simulated run draws *knobs*, which are not displayed. Runs with ``--nemesis all`` draw
 *options*, and the runs of a hunt draw many more. Drawn options are displayed.
+
+In a simulated hunt, a quarter of the random runs set one or two options to an end of their range.
+Unless the option ``outside`` is set, one in twelve checks the costly invariants at every step.
 """
 
 from __future__ import annotations

@@ -55,18 +55,23 @@ def _url(system: SystemUnderTest, addresses: Sequence[str]) -> str:
 def check_placeholders(stack: Stack, systems: Mapping[str, SystemUnderTest], name: str) -> None:
     """Raise RequestError if a placeholder of a service has no value."""
     known = [*NODE_PLACEHOLDERS, *systems]
-    for each in (*placeholders_of(stack, name), *placeholders_of(stack, name, setup=True)):
-        other, dot, field = each.partition(".")
+    for placeholder in (
+        *placeholders_of(stack, name),
+        *placeholders_of(stack, name, setup=True),
+    ):
+        other, dot, field = placeholder.partition(".")
         if other not in systems:
-            if each not in known:
-                raise UnknownName("placeholder", each, known)
+            if placeholder not in known:
+                raise UnknownName("placeholder", placeholder, known)
             continue
-        fields = [f"{other}.{it}" for it in (*SERVICE_FIELDS, *systems[other].server.ports)]
-        if dot and each not in fields:
-            raise UnknownName("placeholder", each, fields)
+        fields = [
+            f"{other}.{suffix}" for suffix in (*SERVICE_FIELDS, *systems[other].server.ports)
+        ]
+        if dot and placeholder not in fields:
+            raise UnknownName("placeholder", placeholder, fields)
         if not listens(stack, other):
             raise RequestError(
-                f"{{{each}}} has no value, because {other} does not use {{port}}"
+                f"{{{placeholder}}} has no value, because {other} does not use {{port}}"
             )
         if not field and not _url(systems[other], ["host:1"] * stack.services[other].nodes):
             raise RequestError(
@@ -85,7 +90,9 @@ class Commands:
         spec: TestSpec,
         testbed: Testbed,
     ) -> None:
-        self._stack, self._systems, self._testbed = stack, systems, testbed
+        self._stack = stack
+        self._systems = systems
+        self._testbed = testbed
         self._directory = stack.directory if spec.uses_local_programs else ""
 
     def program(self, name: str, node: str) -> Program:
@@ -145,14 +152,17 @@ class Commands:
         }[placeholder]
 
     def _service_value(self, caller: str, service: str, field: str) -> str:
-        system, nodes = self._systems[service], nodes_of(self._stack, service)
-        own, links = self._testbed.node(caller), self._testbed.links(caller)
+        system = self._systems[service]
+        nodes = nodes_of(self._stack, service)
+        own = self._testbed.node(caller)
+        links = self._testbed.links(caller)
         if field in system.server.ports:
             return ",".join(links.at(field).get(node, own.ports[field]) for node in nodes)
         addresses = [links.get(node, own.address) for node in nodes]
         if isinstance(system, CommandSystem) and field != "addresses":
             # Spread the callers over equal nodes.
-            addresses = [addresses[(int(caller.rpartition("-")[2]) - 1) % len(nodes)]]
+            caller_index = int(caller.rpartition("-")[2]) - 1
+            addresses = [addresses[caller_index % len(nodes)]]
         return _field(system, addresses, field)
 
 
@@ -169,23 +179,30 @@ class OutsideView:
         systems: Mapping[str, SystemUnderTest],
         addresses: Mapping[tuple[str, str], str],
     ) -> None:
-        self._stack, self._systems, self._addresses = stack, systems, addresses
+        self._stack = stack
+        self._systems = systems
+        self._addresses = addresses
 
     def value(self, placeholder: str) -> str:
         """Return a placeholder's value. It may also name a node in place of its service."""
         name, dot, field = placeholder.partition(".")
-        nodes = {each: nodes_of(self._stack, each) for each in self._systems}
-        service = next((it for it in nodes if name == it or name in nodes[it]), None)
+        nodes = {service: nodes_of(self._stack, service) for service in self._systems}
+        service = next(
+            (owner for owner in nodes if name == owner or name in nodes[owner]), None
+        )
         if service is None:
             raise UnknownName("service", name, self._systems)
         if not listens(self._stack, service):
             raise RequestError(f"{name} has no address, because it does not use {{port}}")
-        system, chosen = self._systems[service], nodes.get(name, (name,))
+        system = self._systems[service]
+        chosen = nodes.get(name, (name,))
         if field in system.server.ports:
             return ",".join(self._addresses[node, field] for node in chosen)
         if dot and field not in SERVICE_FIELDS:
             fields = (*SERVICE_FIELDS, *system.server.ports)
-            raise UnknownName("placeholder", placeholder, [f"{name}.{it}" for it in fields])
+            raise UnknownName(
+                "placeholder", placeholder, [f"{name}.{suffix}" for suffix in fields]
+            )
         value = _field(system, [self._addresses[node, ""] for node in chosen], field)
         if not (value or field):
             raise RequestError(

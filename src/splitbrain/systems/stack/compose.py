@@ -43,16 +43,18 @@ def _by_service(nodes: Sequence[str]) -> Mapping[str, tuple[str, ...]]:
     groups: dict[str, tuple[str, ...]] = {}
     for node in nodes:
         name = re.sub(r"-\d+$", "", node)
-        name = node if name in nodes else name
+        if name in nodes:
+            name = node
         groups[name] = (*groups.get(name, ()), node)
-    return {name if group[1:] else group[0]: group for name, group in groups.items()}
+    return {name if len(group) > 1 else group[0]: group for name, group in groups.items()}
 
 
 class ComposeSystem(ServiceSystem):
     """Any service may call any other with which it shares a network."""
 
     def __init__(self, stack: ComposeStack, spec: TestSpec) -> None:
-        self._stack, self._container = stack, CommandSystem()
+        self._stack = stack
+        self._container = CommandSystem()
         self.systems = dict.fromkeys(_by_service(spec.nodes), self._container)
         super().__init__(spec, stack.client, stack.level)
         self._name_targets(spec)
@@ -63,7 +65,8 @@ class ComposeSystem(ServiceSystem):
 
     def select_nodes(self, spec: TestSpec) -> tuple[str, ...]:
         self._require_project(spec)
-        services, stack = _by_service(spec.nodes), self._stack
+        services = _by_service(spec.nodes)
+        stack = self._stack
         for name in (stack.entry, *stack.faults, *stack.ignore):
             if name not in services:
                 raise UnknownName("Compose service", name, services)
@@ -79,7 +82,8 @@ class ComposeSystem(ServiceSystem):
             )
 
     def services(self, spec: TestSpec) -> Sequence[ServiceView]:
-        services, faults = _by_service(spec.nodes), self._stack.faults
+        services = _by_service(spec.nodes)
+        faults = self._stack.faults
         return [
             ServiceView(
                 name=name,
@@ -112,11 +116,9 @@ class ComposeSystem(ServiceSystem):
     def explain(
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
-        return (
-            "if this service is a job that may exit, list it in ignore"
-            if kind == NODE_CRASH
-            else ""
-        )
+        if kind == NODE_CRASH:
+            return "if this service is a job that may exit, list it in ignore"
+        return ""
 
     async def start(
         self, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
@@ -129,7 +131,8 @@ class ComposeSystem(ServiceSystem):
 class _RunningProject(Cluster):
     def __init__(self, stack: ComposeSystem, spec: TestSpec, testbed: Testbed) -> None:
         super().__init__(CommandSystem(), spec, testbed)
-        self._stack, self._containers = stack, cast("BorrowedTestbed", testbed)
+        self._stack = stack
+        self._containers = cast("BorrowedTestbed", testbed)
         self.openers = {name: partial(self._session_at, name) for name in stack.clients}
 
     async def ready(self) -> None:

@@ -112,23 +112,27 @@ class Stack:
         level: str = "",
         directory: str | Path = ".",
     ) -> None:
-        self.services, self.env, self.level = dict(services), dict(env), level
-        self.client, self.entry = client, entry
+        self.services = dict(services)
+        self.env = dict(env)
+        self.level = level
+        self.client = client
+        self.entry = entry
         self.directory = os.path.abspath(directory)
         if not services:
             raise RequestError("a stack needs at least one service")
         if entry and entry not in services:
             raise UnknownName("service in entry", entry, services)
         for name, service in services.items():
-            for problem in _problems(name, service, services):
+            if problem := next(_problems(name, service, services), None):
                 raise RequestError(f"service {name!r}: {problem}")
             if service.passive and not listens(self, name):
                 raise RequestError(
                     f"service {name!r}: it cannot be passive, because it does not use {{port}} and "
                     "so gets no requests"
                 )
+        predecessors = {name: service.after for name, service in services.items()}
         try:
-            graphlib.TopologicalSorter({k: v.after for k, v in services.items()}).prepare()
+            graphlib.TopologicalSorter(predecessors).prepare()
         except graphlib.CycleError as error:
             cycle = " after ".join(reversed(error.args[1]))
             raise RequestError(
@@ -157,7 +161,7 @@ class Stack:
         if isinstance(ignore, str):
             raise RequestError(f"ignore must be a list, such as [{ignore!r}]")
         for name, kinds in faults.items():
-            for problem in _argument_problems(Service(faults=kinds), {}):
+            if problem := next(_argument_problems(Service(faults=kinds), {}), None):
                 raise RequestError(f"service {name!r}: {problem}")
         return ComposeStack(
             entry=entry, client=client, level=level, faults=faults, ignore=ignore
@@ -184,20 +188,27 @@ def _problems(name: str, service: object, services: Mapping[str, Service]) -> It
             words_of(command)
         except ValueError as error:
             yield f"invalid {argument}: {error}"
-    if (service.system is None) != bool(words_of(service.command)):
+    has_system = service.system is not None
+    has_command = bool(words_of(service.command))
+    if has_system == has_command:
         yield 'give either a system, as in Service("postgres"), or command="..."'
     if not isinstance(service.nodes, int) or service.nodes < 1:
         yield f"invalid value {service.nodes!r} for nodes: expected an integer of at least 1"
     yield from _argument_problems(service, services)
 
 
-def _argument_problems(service: Service, services: Mapping[str, Service]) -> Iterator[str]:
+def _unused_arguments(service: Service) -> Iterator[str]:
     unused = ("options",) if service.command else ("image", "restart", "proxy_for", "passive")
-    for argument in filter(vars(service).get, unused):
-        yield f"{argument} does not apply to a {'command' if service.command else 'system'}"
-    for argument in filter(vars(service).get, ("env", "files")):
-        if not (service.command or service.setup):
+    for argument in unused:
+        if getattr(service, argument):
+            yield f"{argument} does not apply to a {'command' if service.command else 'system'}"
+    for argument in ("env", "files"):
+        if getattr(service, argument) and not (service.command or service.setup):
             yield f"{argument} applies only to command and setup. To configure a system, use options"
+
+
+def _argument_problems(service: Service, services: Mapping[str, Service]) -> Iterator[str]:
+    yield from _unused_arguments(service)
     if not isinstance(service.passive, bool):
         yield f"invalid value {service.passive!r} for passive: expected True or False"
     lists = (
@@ -208,7 +219,9 @@ def _argument_problems(service: Service, services: Mapping[str, Service]) -> Ite
     for argument, noun, values, known in lists:
         if isinstance(values, str):
             yield f"{argument} must be a list, such as [{values!r}]"
-        for value in () if isinstance(values, bool) else values:
+        if isinstance(values, bool):
+            continue
+        for value in values:
             if value not in known:
                 yield str(UnknownName(f"{noun} in {argument}", value, known))
     for file, content in service.files.items():
@@ -230,15 +243,21 @@ def environment_of(stack: Stack, name: str) -> dict[str, str]:
 def placeholders_of(stack: Stack, name: str, *, setup: bool = False) -> list[str]:
     """Return the placeholders that a service's command, or else its setup, receives."""
     service = stack.services[name]
-    if not (words := words_of(service.setup if setup else service.command)):
+    words = words_of(service.setup if setup else service.command)
+    if not words:
         return []
     texts = (*words, *environment_of(stack, name).values(), *service.files.values())
-    return [each for text in texts if isinstance(text, str) for each in placeholders(text)]
+    return [
+        placeholder
+        for text in texts
+        if isinstance(text, str)
+        for placeholder in placeholders(text)
+    ]
 
 
 def calls_of(stack: Stack, name: str) -> tuple[str, ...]:
     """Return the other services whose addresses a service's command receives."""
-    named = {each.partition(".")[0] for each in placeholders_of(stack, name)}
+    named = {placeholder.partition(".")[0] for placeholder in placeholders_of(stack, name)}
     return tuple(other for other in stack.services if other in named and other != name)
 
 

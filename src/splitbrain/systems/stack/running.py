@@ -39,7 +39,8 @@ class _ServiceTestbed:
     """A testbed in which a service's system sees only its own nodes."""
 
     def __init__(self, testbed: Testbed, service: ServiceView) -> None:
-        self._testbed, self._ports = testbed, service.system.server.ports
+        self._testbed = testbed
+        self._ports = service.system.server.ports
         self.nodes = {name: testbed.node(name) for name in service.nodes}
 
     def __getattr__(self, name: str) -> Any:
@@ -74,10 +75,14 @@ class RunningStack(RunningComposite):
         random: Random,
         pacer: Pacer,
     ) -> None:
-        self._stack, self._system, self._spec, self._testbed = stack, system, spec, testbed
-        self._random, self._pacer = random, pacer
-        self._services = {each.name: each for each in system.services(spec)}
-        self._entry = next(each for each in self._services.values() if each.is_entry)
+        self._stack = stack
+        self._system = system
+        self._spec = spec
+        self._testbed = testbed
+        self._random = random
+        self._pacer = pacer
+        self._services = {service.name: service for service in system.services(spec)}
+        self._entry = next(service for service in self._services.values() if service.is_entry)
         self._commands = Commands(stack, system.systems, spec, testbed)
         self._running: dict[str, RunningSystem] = {}
         self.openers = {name: partial(self._session, name) for name in system.vocabularies}
@@ -147,7 +152,9 @@ class RunningStack(RunningComposite):
         if starter is None:
             await self._launch(name)
             await self._running[name].ready()
-        is_ready = starter is None or await starter(self._launches(name))
+            is_ready = True
+        else:
+            is_ready = await starter(self._launches(name))
         if service.setup and is_ready and may_set_up:
             self._steps[name] = "has not finished its setup"
             await self._set_up(name)
@@ -159,8 +166,10 @@ class RunningStack(RunningComposite):
             await self._launch(name)
 
     async def _launch(self, name: str) -> None:
-        service, testbed = self._services[name], self._testbed_of(name)
-        system, random = service.system, self._random.child(name)
+        service = self._services[name]
+        testbed = self._testbed_of(name)
+        system = service.system
+        random = self._random.child(name)
         if not isinstance(system, CommandSystem):
             self._running[name] = await start_system(
                 system, service.spec, testbed, random, self._pacer
@@ -191,7 +200,8 @@ class RunningStack(RunningComposite):
 
     async def _write_files(self, name: str, node: str) -> None:
         """Write the files for a system's setup. Those of a command are part of its program."""
-        host, directory = self._testbed.node(node), self._commands.config_dir(node)
+        host = self._testbed.node(node)
+        directory = self._commands.config_dir(node)
         for file, content in self._commands.files(name, node).items():
             path = posixpath.join(directory, file)
             await host.exec(("mkdir", "-p", posixpath.dirname(path)))
@@ -199,7 +209,9 @@ class RunningStack(RunningComposite):
 
     async def crash_loops(self, is_over: Callable[[], bool]) -> Sequence[str]:
         services = (
-            it for name, it in self._services.items() if self._stack.services[name].restart
+            service
+            for name, service in self._services.items()
+            if self._stack.services[name].restart
         )
         nodes = [node for service in services for node in service.nodes]
         while True:
@@ -213,9 +225,8 @@ class RunningStack(RunningComposite):
             address = self._testbed.client_address(node)
             return await self._system.open_session(self._spec, vocabulary, address)
         name = self._entry.name
-        if behind := self._stack.services[
-            name
-        ].proxy_for:  # the worker's route leads to the proxy
+        behind = self._stack.services[name].proxy_for
+        if behind:  # the worker's route leads to the proxy
             name, node = behind, self._services[behind].nodes[0]
         return await self._running[name].openers[vocabulary](node)
 
@@ -249,4 +260,4 @@ class RunningStack(RunningComposite):
         try:
             await asyncio.gather(*(self._running.pop(name).stop() for name in commands))
         finally:
-            await asyncio.gather(*(each.stop() for each in self._running.values()))
+            await asyncio.gather(*(running.stop() for running in self._running.values()))

@@ -55,7 +55,7 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
     """
     deployment = running.deployment if isinstance(running, Cluster) else None
     run = testbed.run if provides(testbed, HasRunInfo) else None
-    specs = [each.spec for each in (deployment, run) if each is not None]
+    specs = [owner.spec for owner in (deployment, run) if owner is not None]
     if provides(testbed, Inhabited) or any(spec.has_endpoints for spec in specs):
         raise Unsupported(
             "cannot reset the data of existing servers, because splitbrain never erases a server "
@@ -83,9 +83,8 @@ async def _save_running(cluster: Cluster) -> Callable[[], object] | None:
     if _saved_by.get(cluster) == "plugin":
         raise Unsupported("the system's save_data keeps only one state")
     if _saved_by.get(cluster) == "files":
-        return (
-            None  # restoring those files would erase a later state that is kept on the server
-        )
+        # Restoring those files would erase a later state that is kept on the server.
+        return None
     with contextlib.suppress(Unsupported):
         if isinstance(deployment, SavedData):
             await call_plugin(deployment.save_data)
@@ -114,7 +113,9 @@ def save_directory(directory: str, parent: str) -> Callable[[], None]:
 
 class _Service:
     def __init__(self, running: RunningSystem, testbed: Testbed, ready_s: float) -> None:
-        self._running, self._testbed, self._ready_s = running, testbed, ready_s
+        self._running = running
+        self._testbed = testbed
+        self._ready_s = ready_s
         self._nodes = list(testbed.nodes.values())
         self._names = ", ".join(testbed.nodes)
         self._probes: dict[str, _Probe] = {}
@@ -133,7 +134,8 @@ class _Service:
 
         ``RunningSystem.ready`` cannot be repeated, because it also initializes the servers.
         """
-        running, probes = self._running, dict[str, _Probe]()
+        running = self._running
+        probes = dict[str, _Probe]()
         for name in self._testbed.nodes:
             address = self._testbed.client_address(name)
             probes[f"{name} does not listen"] = partial(accepts_connections, address)
@@ -141,7 +143,8 @@ class _Service:
             probes[f"{name} does not report its version"] = partial(running.version_on, name)
         probes["there is no leader"] = running.primaries
         system = running.deployment.system if isinstance(running, Cluster) else None
-        if "kv" in (running.openers if system is None else system.vocabularies):
+        vocabularies = running.openers if system is None else system.vocabularies
+        if "kv" in vocabularies:
             for name in self._testbed.nodes:
                 probes[f"{name} does not serve reads"] = partial(self._serves_reads, name)
         self._probes = {text: probe for text, probe in probes.items() if await _passes(probe)}
@@ -206,7 +209,8 @@ class _Copy:
     """A copy of a directory. Its subdirectories are writable, so that the run can remove it."""
 
     def __init__(self, original: str, copy: str) -> None:
-        self._original, self._copy = original, copy
+        self._original = original
+        self._copy = copy
         self._modes: dict[str, int] = {}
         _copy_directory(original, copy, {})
         for directory, _, _ in os.walk(copy):
@@ -247,7 +251,7 @@ def _make_writable(directory: str) -> None:
 
 def _reject_outside_links(directory: str, allowed: tuple[str, ...]) -> None:
     """Raise Unsupported if the server could write through a link to data that is not copied."""
-    roots = tuple(f"{os.path.realpath(each)}/" for each in allowed)
+    roots = tuple(f"{os.path.realpath(root)}/" for root in allowed)
     for parent, directories, files in os.walk(directory):
         for path in (f"{parent}/{name}" for name in (*directories, *files)):
             if not os.path.islink(path):
@@ -286,7 +290,8 @@ def _copy_directory(source: str, target: str, linked: dict[int, str]) -> None:
 
 
 def _copy_attributes(source: str, target: str) -> None:
-    old, new = os.lstat(source), os.lstat(target)
+    old = os.lstat(source)
+    new = os.lstat(target)
     if (old.st_uid, old.st_gid) != (new.st_uid, new.st_gid):
         try:
             os.lchown(target, old.st_uid, old.st_gid)

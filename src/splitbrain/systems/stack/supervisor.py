@@ -1,4 +1,8 @@
-"""Restarts a command when it exits, and recognizes one that never stays up."""
+"""Restarts a command when it exits, and recognizes one that never stays up.
+
+A command in a crash loop may be running most of the time, so a live process is no evidence of
+recovery. It must outlast its previous run by a clear margin.
+"""
 
 from __future__ import annotations
 

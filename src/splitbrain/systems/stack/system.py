@@ -55,7 +55,9 @@ def _naming(service: str) -> Iterator[None]:
         yield
     except (RequestError, Unsupported, NotInstalled) as error:
         kind = next(
-            it for it in (NotInstalled, Unsupported, RequestError) if isinstance(error, it)
+            base
+            for base in (NotInstalled, Unsupported, RequestError)
+            if isinstance(error, base)
         )
         raise kind(f"service {service!r}: {error}") from error
 
@@ -64,11 +66,11 @@ def declared_model(
     faults: bool | Collection[str], system: SystemUnderTest, spec: TestSpec
 ) -> Mapping[Fault, Limit]:
     """Return the fault model that a service's ``faults`` argument stands for."""
-    return (
-        system.faults(spec).kinds
-        if faults is True
-        else {Fault(kind): Limit() for kind in faults or ()}
-    )
+    if faults is True:
+        return system.faults(spec).kinds
+    if not faults:
+        return {}
+    return {Fault(kind): Limit() for kind in faults}
 
 
 class ServiceSystem(Composite):
@@ -77,14 +79,18 @@ class ServiceSystem(Composite):
     capabilities = Capabilities(is_external=True)
 
     def __init__(self, spec: TestSpec, client: Any, level: str) -> None:
-        self.name, self._level = spec.system, level
+        self.name = spec.system
+        self._level = level
         if level and level not in (*PROMISES, "eventual"):
             from splitbrain.checkers.isolation.levels import level_of  # loads numpy
 
             level_of(level)
-        self.clients = (
-            client if isinstance(client, Mapping) else {"kv": client} if client else {}
-        )
+        if isinstance(client, Mapping):
+            self.clients = client
+        elif client:
+            self.clients = {"kv": client}
+        else:
+            self.clients = {}
         self._offer(frozenset(self.clients))
 
     def _offer(self, vocabularies: AbstractSet[str]) -> None:
@@ -100,13 +106,13 @@ class ServiceSystem(Composite):
 
     def _name_targets(self, spec: TestSpec) -> None:
         names: list[str] = []
-        for each in self.services(spec):
+        for service in self.services(spec):
             names += (
-                each.name,
-                *each.nodes,
-                *(f"{each.name}:{role}" for role in SERVICE_ROLES),
+                service.name,
+                *service.nodes,
+                *(f"{service.name}:{role}" for role in SERVICE_ROLES),
             )
-            names += (f"{each.name}/{callee}" for callee in each.calls)
+            names += (f"{service.name}/{callee}" for callee in service.calls)
         self.targets = tuple(dict.fromkeys(names))
 
     def consistency(self, spec: TestSpec) -> str:
@@ -123,24 +129,30 @@ class ServiceSystem(Composite):
         services = self.services(spec)
         model: dict[Fault, Limit] = {}
         for service in services:
-            model |= {
-                k: v for k, v in service.model.items() if model.get(k, Limit()) == Limit()
-            }
+            for kind, limit in service.model.items():
+                if model.get(kind, Limit()) == Limit():  # the first actual limit is kept
+                    model[kind] = limit
         for target in RotationOptions.of(spec).targets or ():
             if named := service_of(target, services):
                 # A fault on the links of a single server affects only its callers.
                 links = () if named.is_replicated and ":" in target else BETWEEN_NODES
-                model = {k: v for k, v in model.items() if k in named.model or k in links}
+                model = {
+                    kind: limit
+                    for kind, limit in model.items()
+                    if kind in named.model or kind in links
+                }
         return model
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         services = self.services(spec)
-        reasons = {k: v for it in services for k, v in it.impossible.items()}
-        if all(each.is_spared for each in services):
+        reasons = {
+            kind: why for service in services for kind, why in service.impossible.items()
+        }
+        if all(service.is_spared for service in services):
             return dict.fromkeys(Fault, "every service of the stack has faults=False")
-        if any(each.calls and not each.is_spared for each in services):
+        if any(service.calls and not service.is_spared for service in services):
             return {kind: why for kind, why in reasons.items() if kind not in BETWEEN_NODES}
-        if any(each.is_replicated and not each.is_spared for each in services):
+        if any(service.is_replicated and not service.is_spared for service in services):
             return reasons
         why = "no service that faults may affect has the address of another node"
         return {**reasons, **dict.fromkeys(BETWEEN_NODES, why)}
@@ -162,7 +174,8 @@ class StackSystem(ServiceSystem):
         stored_options: Callable[[Mapping[str, Scalar]], Mapping[str, Scalar]],
     ) -> None:
         super().__init__(spec, stack.client, stack.level)
-        self._stack, self._entry = stack, entry_of(stack)
+        self._stack = stack
+        self._entry = entry_of(stack)
         self._calls = {name: calls_of(stack, name) for name in stack.services}
         self._nodes = tuple(node for name in stack.services for node in nodes_of(stack, name))
         systems: dict[str, SystemUnderTest] = {}
@@ -178,10 +191,14 @@ class StackSystem(ServiceSystem):
         self.systems = systems
         servers = [system.server for system in systems.values()]
         self.server = Server(
-            requires={k: v for each in servers for k, v in each.requires.items()},
-            ports=_joined(each.ports for each in servers),
-            failure_log_lines=_joined(each.failure_log_lines for each in servers),
-            expected_log_lines=_joined(each.expected_log_lines for each in servers),
+            requires={
+                program: package
+                for server in servers
+                for program, package in server.requires.items()
+            },
+            ports=_joined(server.ports for server in servers),
+            failure_log_lines=_joined(server.failure_log_lines for server in servers),
+            expected_log_lines=_joined(server.expected_log_lines for server in servers),
         )
         polls_leaders = capabilities_of(systems[self._entry]).polls_leaders
         self.capabilities = replace(self.capabilities, polls_leaders=polls_leaders)
@@ -269,14 +286,14 @@ class StackSystem(ServiceSystem):
     def _validate_service(self, service: ServiceView) -> None:
         system, spec = service.system, service.spec
         check_placeholders(self._stack, self.systems, service.name)
-        for option in filter(spec.options.get, _UNSUPPORTED_OPTIONS):
-            raise Unsupported(f"option {option} is not supported in a stack. Remove it")
+        for option in _UNSUPPORTED_OPTIONS:
+            if spec.options.get(option):
+                raise Unsupported(f"option {option} is not supported in a stack. Remove it")
         for file in self._stack.services[service.name].files.values():
             if isinstance(file, Path) and not Path(self._stack.directory, file).is_file():
                 raise RequestError(f"{file} in files is not a file")
-        if not capabilities_of(system).is_external or instruments_of(system).further_nodes(
-            spec
-        ):
+        is_external = capabilities_of(system).is_external
+        if not is_external or instruments_of(system).further_nodes(spec):
             raise Unsupported(
                 f"{system.name} cannot be a service, because it does not run exactly one ordinary "
                 "program on each of its nodes"
@@ -291,26 +308,30 @@ class StackSystem(ServiceSystem):
 
     def _routine_faults(self, spec: TestSpec) -> Sequence[str]:
         """Return the routine operations. A database's other promises do not bind an application."""
-        return [
-            name
-            for each in self.services(spec)
-            if self._stack.services[each.name].faults is True
-            for name in each.system.faults(each.spec).also
-            if name in routine_faults(each.system)
-        ]
+        names: list[str] = []
+        for service in self.services(spec):
+            if self._stack.services[service.name].faults is True:
+                promised = service.system.faults(service.spec).also
+                names += [name for name in promised if name in routine_faults(service.system)]
+        return names
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         services = self.services(spec)
         return Timeouts(
-            election_s=max(each.system.timeouts(each.spec).election_s for each in services),
-            operation_s=max(op_timeout_of(each.system, each.spec) for each in services),
+            election_s=max(
+                service.system.timeouts(service.spec).election_s for service in services
+            ),
+            operation_s=max(
+                op_timeout_of(service.system, service.spec) for service in services
+            ),
         )
 
     def client_nodes(self, spec: TestSpec) -> Sequence[str]:
         return client_nodes_of(self.systems[self._entry], self._spec_of(spec, self._entry))
 
     def consistency(self, spec: TestSpec) -> str:
-        if self._stack.level or not (name := self._client_service):
+        name = self._client_service
+        if self._stack.level or not name:
             return super().consistency(spec)
         return self.systems[name].consistency(self._spec_of(spec, name))
 
@@ -323,12 +344,14 @@ class StackSystem(ServiceSystem):
         cited = (service_of(name, services) for name in (self._client_service, *targets))
         for service in filter(None, cited):
             prefix = f"{service.name}."
-            own = settings and {
-                key.removeprefix(prefix): value
-                for key, value in settings.items()
-                if key.startswith(prefix)
-            }
-            if text := service.system.explain(service.spec, kind, own):
+            own_settings = None
+            if settings is not None:
+                own_settings = {
+                    key.removeprefix(prefix): value
+                    for key, value in settings.items()
+                    if key.startswith(prefix)
+                }
+            if text := service.system.explain(service.spec, kind, own_settings):
                 return f"in {service.name}, {text}"
         if kind == NODE_CRASH:
             return "see the node's log; if it exits by design when it loses a server, set restart=True"
@@ -345,4 +368,4 @@ def _scheduled_targets(spec: TestSpec) -> list[str]:
 
 
 def _joined(lists: Iterable[Iterable[str]]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(each for names in lists for each in names))
+    return tuple(dict.fromkeys(name for names in lists for name in names))

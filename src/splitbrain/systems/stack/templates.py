@@ -39,6 +39,7 @@ def words_of(command: str | Sequence[str]) -> tuple[str, ...]:
         return tuple(map(str, command))
     words = shlex.split(command)
     for position, word in enumerate(words):
-        if _SHELL_WORD.fullmatch(word) or (not position and re.match(r"\w+=", word)):
+        sets_variable = position == 0 and re.match(r"\w+=", word) is not None
+        if _SHELL_WORD.fullmatch(word) or sets_variable:
             raise ValueError(f"{word!r} needs a shell. Use a placeholder, env, or sh -c '...'")
     return tuple(words)

@@ -50,7 +50,9 @@ def _add_counters(node: ast.AST, counters: str, lines: list[int], in_function: b
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, ast.expr):
             _add_counters(child, counters, lines, in_function)
-    for field in ("body", "orelse", "finalbody") if in_function else ():
+    if not in_function:
+        return
+    for field in ("body", "orelse", "finalbody"):
         body: list[ast.stmt] = getattr(node, field, [])
         first = int(is_function and ast.get_docstring(node) is not None)  # type: ignore[arg-type]
         statements, starts_block = body[:first], True
@@ -72,7 +74,10 @@ def _named_points(tree: ast.AST) -> tuple[str, ...]:
         for call in ast.walk(tree)
         if isinstance(call, ast.Call)
         and getattr(call.func, "attr", getattr(call.func, "id", "")) == "sometimes"
-        for name in (*call.args[1:2], *(it.value for it in call.keywords if it.arg == "name"))
+        for name in (
+            *call.args[1:2],
+            *(keyword.value for keyword in call.keywords if keyword.arg == "name"),
+        )
         if isinstance(name, ast.Constant) and isinstance(name.value, str)
     )
 
@@ -90,7 +95,7 @@ def _compile(path: str, source: bytes) -> _Compiled | None:
     except (SyntaxError, ValueError, RecursionError):
         return None
     lines = decode_source(source).split("\n")
-    blocks = tuple((it, lines[it - 1].strip()[:_DESCRIPTION_MAX]) for it in numbers)
+    blocks = tuple((number, lines[number - 1].strip()[:_DESCRIPTION_MAX]) for number in numbers)
     return _Compiled(
         marshal.dumps(code, MARSHAL_VERSION), counters, blocks, _named_points(tree)
     )

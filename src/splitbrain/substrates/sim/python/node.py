@@ -226,7 +226,7 @@ class PythonNode(NodeWithClock, ReportsPanics, ExpectsExits, ListsData, ErasesDa
 @lru_cache(maxsize=256)
 def _call(kind: str, path: str, source: str) -> Call:
     """Describe a disk call. Bytes that are not UTF-8 become ``?``, so that a history can hold them."""
-    return Call(kind, *(it.encode(errors="replace").decode() for it in (path, source[1:])))
+    return Call(kind, *(name.encode(errors="replace").decode() for name in (path, source[1:])))
 
 
 class _Incarnation(Machine):

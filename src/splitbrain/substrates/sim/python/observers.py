@@ -32,7 +32,7 @@ class Observers:
 
     def update(self, observer: Observer, *, is_active: bool) -> None:
         """Add, keep or remove an observer, and revoke all exemptions."""
-        others = tuple(it for it in self._observers if it != observer)
+        others = tuple(other for other in self._observers if other != observer)
         self._observers = (*others, observer) if is_active else others
         self._last_generation += 1
         self.generation = self._last_generation if self._observers else 0

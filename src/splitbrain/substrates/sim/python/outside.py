@@ -72,9 +72,9 @@ class OutsideFiles:
 
     def _contents(self) -> dict[str, tuple[int, int]]:
         """Return the size and checksum of each written file that exists."""
-        found = real_files(self._root, ("config", "data", "durable"))
+        files = real_files(self._root, ("config", "data", "durable"))
         contents = {}
-        for path in self._written.union(f"{self._root}{path}" for path, _ in found):
+        for path in self._written.union(f"{self._root}{path}" for path, _ in files):
             if os.path.isfile(path):
                 with contextlib.suppress(OSError), open(path, "rb") as file:
                     size = os.path.getsize(path)

@@ -72,12 +72,13 @@ class Imports:
 
     def _after_trial(self, roots: Sequence[str]) -> list[str]:
         """Remove each module that fails a trial, and the later modules of its package."""
-        results = try_preloads(self.image._replace(preloads=tuple((it,) for it in roots)))
-        kept, rejected = [], set()
+        results = try_preloads(self.image._replace(preloads=tuple((name,) for name in roots)))
+        kept = []
+        rejected = set()
         for index, name in enumerate(roots):
-            if index == len(results) or (
-                index < len(results) and not self._agrees(results[index])
-            ):
+            has_ended_trial = index == len(results)  # the later modules were not tried
+            disagrees = index < len(results) and not self._agrees(results[index])
+            if has_ended_trial or disagrees:
                 rejected.add(_package(name))
             if _package(name) not in rejected:
                 kept.append(name)
@@ -101,7 +102,8 @@ _observed: Final[ContextVar[Imports | None]] = ContextVar("observed", default=No
 @contextlib.contextmanager
 def observing_imports() -> Iterator[Imports]:
     """Collect the imports of the run inside the block."""
-    token = _observed.set(imports := Imports())
+    imports = Imports()
+    token = _observed.set(imports)
     try:
         yield imports
     finally:

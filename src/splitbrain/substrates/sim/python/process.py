@@ -191,7 +191,11 @@ class _Zygotes:
         with self.lock:
             zygote = self.get(image)
             self.children[child] = image
-            idle = [it for it in self.by_image if it not in self.children.values()]
+            idle = [
+                candidate
+                for candidate in self.by_image
+                if candidate not in self.children.values()
+            ]
             for unused in idle[:-_ZYGOTES_MAX]:
                 self.by_image.pop(unused).close()
             zygote.fork(fds)

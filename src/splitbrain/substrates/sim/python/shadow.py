@@ -206,7 +206,7 @@ class Shadow:
     def _compare_directory(self, path: str, is_thorough: bool) -> None:
         directory = self.disk.inode(path)
         with os.scandir(f"{self._top}{path}") as entries:
-            statuses = {it.name: it.stat(follow_symlinks=False) for it in entries}
+            statuses = {entry.name: entry.stat(follow_symlinks=False) for entry in entries}
         for name, inode in sorted(directory.entries.items()):
             mode = statuses[name].st_mode if name in statuses else 0
             if stat.S_IFMT(mode) != stat.S_IFMT(inode.mode):
@@ -310,7 +310,9 @@ def real_files(
         without: the names in ``top`` to skip.
     """
     with os.scandir(f"{top}{path}") as scan:
-        entries = sorted((it for it in scan if it.name not in without), key=lambda it: it.name)
+        entries = sorted(
+            (entry for entry in scan if entry.name not in without), key=lambda entry: entry.name
+        )
     for entry in entries:
         if entry.is_dir(follow_symlinks=False):
             yield from real_files(top, (), f"{path}/{entry.name}")

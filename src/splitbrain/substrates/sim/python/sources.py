@@ -71,7 +71,7 @@ class Sources:
 
     def with_originals(self, text: str) -> str:
         if CONFIG_DIR in text:
-            text = _COPY.sub(lambda it: self._original(it[0]) or portable(it[0]), text)
+            text = _COPY.sub(lambda match: self._original(match[0]) or portable(match[0]), text)
         return short_path(text)
 
 
@@ -80,7 +80,7 @@ def portable(text: str) -> str:
     if "/" not in text:
         return text
     text = short_path(text.replace(f"{CONFIG_DIR}/", ""))
-    return _SOURCE.sub(lambda it: _path_in_package(it[0]), text)
+    return _SOURCE.sub(lambda match: _path_in_package(match[0]), text)
 
 
 @lru_cache(maxsize=1024)
@@ -97,10 +97,10 @@ def _path_in_package(path: str) -> str:
 def _find(name: str, content: bytes, directories: tuple[Path, ...]) -> str:
     """Return the nearest file with this content, preferably one with the same name, or ""."""
     candidates = chain(
-        (it / name for it in _nearby(directories)),
-        (Path(it, name).absolute() for it in sys.path),
-        (it / os.path.basename(name) for it in _nearby(directories)),
-        (path for it in _nearby(directories) for path in sorted(it.glob("*.py"))),
+        (directory / name for directory in _nearby(directories)),
+        (Path(directory, name).absolute() for directory in sys.path),
+        (directory / os.path.basename(name) for directory in _nearby(directories)),
+        (path for directory in _nearby(directories) for path in sorted(directory.glob("*.py"))),
     )
     for path in candidates:
         with contextlib.suppress(OSError):
@@ -115,16 +115,18 @@ def _nearby(directories: tuple[Path, ...]) -> Iterator[Path]:
 
 def _walk(tops: tuple[Path, ...]) -> Iterator[Path]:
     """Yield the directories of each tree in turn, breadth first."""
-    seen = set()
+    visited = set()
     for top in tops:
         waiting = deque([top])
         while waiting:
-            if (directory := waiting.popleft()) in seen:
+            directory = waiting.popleft()
+            if directory in visited:
                 continue
-            seen.add(directory)
+            visited.add(directory)
             yield directory
             with contextlib.suppress(OSError), os.scandir(directory) as scan:
-                entries = {it.name: it.is_dir(follow_symlinks=False) for it in scan}
+                entries = {entry.name: entry.is_dir(follow_symlinks=False) for entry in scan}
                 if directory == top or _FOREIGN_MARKERS.isdisjoint(entries):
-                    names = (it for it in sorted(entries) if entries[it])
-                    waiting += (directory / it for it in names if not it.startswith(_SKIPPED))
+                    for name, is_directory in sorted(entries.items()):
+                        if is_directory and not name.startswith(_SKIPPED):
+                            waiting.append(directory / name)

@@ -43,7 +43,7 @@ def _bound_names(tree: ast.AST) -> Iterator[str]:
 
 
 def _continues(node: ast.AST) -> bool:
-    return any(isinstance(it, ast.Continue) for it in ast.walk(node))
+    return any(isinstance(child, ast.Continue) for child in ast.walk(node))
 
 
 class _Marker(ast.NodeTransformer):
@@ -51,7 +51,11 @@ class _Marker(ast.NodeTransformer):
         self._types = types
 
     def visit(self, node: ast.AST) -> ast.AST | list[ast.stmt]:
-        kept = {it: getattr(node, it) for it in ("annotation", "returns") if hasattr(node, it)}
+        kept = {
+            field: getattr(node, field)
+            for field in ("annotation", "returns")
+            if hasattr(node, field)
+        }
         vars(node).update(dict.fromkeys(kept))  # annotations may be stored as text
         self.generic_visit(node)
         vars(node).update(kept)

@@ -113,7 +113,9 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
         """Give a node its addresses, its links to the clients, and its directories."""
         spec, name = run.spec, node.name
         host = self._network.add_host(name, f"{_SUBNET}.{index + 1}")
-        ports = [_FIRST_PORT + index + _PORT_SPACING * it for it in range(1 + len(run.ports))]
+        ports = [
+            _FIRST_PORT + index + _PORT_SPACING * slot for slot in range(1 + len(run.ports))
+        ]
         self._network.port_owners |= dict.fromkeys(ports, host)
         node.address, *further = (f"{host.ip}:{port}" for port in ports)
         node.ports = dict(zip(run.ports, further, strict=True))
@@ -199,7 +201,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
     def outside_files(self) -> dict[str, dict[str, list[str]]]:
         """Return the files that each node wrote outside its data directory."""
         nodes = self.nodes.values() if self._setting.image.version > 1 else ()
-        return {it.name: files for it in nodes if (files := it.files.outside.summary())}
+        return {node.name: files for node in nodes if (files := node.files.outside.summary())}
 
     async def slow_disk(self, node: str, extra_ms: float) -> None:
         self.nodes[node].files.slow(max(0, round(extra_ms * 1e6)))
@@ -210,7 +212,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
     def _record_file_calls(self) -> None:
         """Record the programs' file calls as coverage points, which are named as trigger points."""
         for kind in sorted(
-            {it for node in self.nodes.values() for it in node.files.file_calls}
+            {call for node in self.nodes.values() for call in node.files.file_calls}
         ):
             self._visits.declared[f"after-{kind}"] = f"disk call: {kind}"
             self._visits.counts[f"after-{kind}"] = 1

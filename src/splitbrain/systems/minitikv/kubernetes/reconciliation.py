@@ -267,8 +267,9 @@ class Reconciliation:
         elif step.action in ("stop-store", "remove-store"):
             for pod in pods:
                 await self._api.delete(PODS, pod)
-            for claim in claims if step.action == "remove-store" else ():
-                await self._api.delete(CLAIMS, claim)
+            if step.action == "remove-store":
+                for claim in claims:
+                    await self._api.delete(CLAIMS, claim)
         elif step.action in ("drain-store", "keep-store"):
             state = StoreState.OFFLINE if step.action == "drain-store" else StoreState.UP
             await driver.set_store(step.node, state)

@@ -340,7 +340,9 @@ def _check_keys(raw: Mapping[str, Any], spec_kind: type[ClusterSpec]) -> None:
     ]
     for path, table, kind in tables:
         fields = kind.__struct_fields__
-        for key in table if isinstance(table, Mapping) else ():
+        if not isinstance(table, Mapping):
+            continue
+        for key in table:
             if key not in fields:
                 matches = difflib.get_close_matches(key, fields, n=1)
                 hint = (

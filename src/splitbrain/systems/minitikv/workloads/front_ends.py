@@ -119,9 +119,9 @@ def _through_front_end(name: str, spec: TestSpec) -> Workload:
 
 def check_installed(spec: TestSpec) -> None:
     """Raise NotInstalled if the test uses a front end, and a package that it needs is missing."""
-    for package in (
-        ("bson", "pymysql", "regex", "sqlglot") if spec.workload in WORKLOADS else ()
-    ):
+    if spec.workload not in WORKLOADS:
+        return
+    for package in ("bson", "pymysql", "regex", "sqlglot"):
         if importlib.util.find_spec(package) is None:
             raise NotInstalled(
                 f"the {spec.workload} workload requires the Python package {package}. "
