@@ -11,6 +11,7 @@ from msgspec.structs import replace
 import splitbrain as sb
 from splitbrain.campaigns.hunt.draws import Draws, Hints
 from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.campaigns.sweep.stack import StackApplication
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin, make_system
@@ -196,6 +197,17 @@ def test_a_queues_level_requires_a_client_for_queues():
     services = {"web": sb.Service(command="x {port}")}
     with pytest.raises(sb.RequestError, match="applies only to queues"):
         described(sb.Stack(services, client=Log, level="at-least-once"), "register")
+
+
+def test_a_sweep_accepts_a_stack_whose_level_is_for_queues():
+    services = {"web": sb.Service(command="x {port}")}
+    shop = sb.Stack(services, client={"queue": Log}, level="at-least-once")
+    assert StackApplication(shop, builtin()).services == {"web": ("web-1",)}
+
+
+def test_after_must_name_services():
+    with pytest.raises(sb.RequestError, match="after must be a list of services"):
+        described(stack(job=sb.Service(command="x", after=True)))
 
 
 @pytest.mark.processes

@@ -220,6 +220,8 @@ def _argument_problems(service: Service, services: Mapping[str, Service]) -> Ite
         if isinstance(values, str):
             yield f"{argument} must be a list, such as [{values!r}]"
         if isinstance(values, bool):
+            if values and argument == "after":
+                yield "after must be a list of services"
             continue
         for value in values:
             if value not in known:
@@ -290,5 +292,6 @@ def without_clients(stack: Stack) -> Stack:
     """Return a copy for a sweep, which needs neither a client nor a particular entry."""
     stack = copy.copy(stack)
     stack.client = {"kv": object}
+    stack.level = ""  # it applies only to the workloads of the removed clients
     stack.entry = next((name for name in stack.services if listens(stack, name)), "")
     return stack
