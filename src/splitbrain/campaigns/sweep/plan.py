@@ -435,8 +435,10 @@ class Plan:
     def _add_entry(self, entry: Entry) -> None:
         """Plan the faults at a call. ``account`` counts one that gets none."""
         call = entry.call
-        if entry.skipped or self.scope_reason(call):
+        if entry.skipped:
             self._skipped[call.point] = entry.skipped
+            return
+        if self.scope_reason(call):
             return
         self.ledger.enter(entry)
         self._add_faults(entry)
