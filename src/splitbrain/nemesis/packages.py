@@ -240,7 +240,11 @@ class FaultNemesis:
         """Play fault sequences, whose operations the driver passes back to ``invoke``."""
         injectors = {name: type(each) for name, each in self._injectors.items()}
         faults = SequenceFaults(
-            self._context, injectors, controls, self._waiting_faults.give_up
+            self._context,
+            injectors,
+            controls,
+            self._waiting_faults.give_up,
+            program.minority_kinds,
         )
         try:
             await Player(program, faults, controls).play()

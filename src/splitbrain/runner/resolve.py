@@ -17,6 +17,7 @@ from splitbrain.contracts.fault import (
     DISK_FAULTS,
     STOPPING_FAULTS,
     Fault,
+    Limit,
     minority_kinds,
 )
 from splitbrain.contracts.instrumented import instruments_of
@@ -180,6 +181,11 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         run_options.expected_log or (),
     )
     allowed_kinds = (available & frozenset(fault_model)) | possible_kinds
+    is_simulated_program = spec.is_simulated and capabilities_of(system).simulates_program
+    has_old_limits = (
+        is_simulated_program and PythonOptions.of(spec).sim_version < STRICT_LIMITS_VERSION
+    )
+    limited_kinds = _limited_kinds(fault_model, has_old_limits=has_old_limits)
     program = None
     if spec.sequences:
         triggers = TriggerSupport(spec, system, substrate, reasons)
@@ -191,6 +197,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             allowed_kinds,
             sees_disk_calls=triggers.why_impossible(DISK_CALL) is None,
             why_impossible=triggers.why_impossible,
+            minority_kinds=limited_kinds,
         )
         needs_calls = any(each.requests for each in program.sequences.values())
         waiting = msgspec.structs.replace(waiting, needs_calls=needs_calls)
@@ -198,11 +205,6 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if not_installed is not None:
         raise not_installed
 
-    is_simulated_program = spec.is_simulated and capabilities_of(system).simulates_program
-    has_old_limits = (
-        is_simulated_program and PythonOptions.of(spec).sim_version < STRICT_LIMITS_VERSION
-    )
-    limited_kinds = minority_kinds(fault_model) & possible_kinds
     has_random_faults = bool(spec.nemesis) and not spec.sequences
     return Test(
         spec=spec,
@@ -214,7 +216,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
             fault_packages,
             faults=faults,
             waiting=waiting,
-            minority_kinds=limited_kinds & STOPPING_FAULTS if has_old_limits else limited_kinds,
+            minority_kinds=limited_kinds & possible_kinds,
             awaits_restarts=has_random_faults and not has_old_limits,
             program=program,
         ),
@@ -232,6 +234,16 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
     )
+
+
+def _limited_kinds(
+    fault_model: Mapping[Fault, Limit], *, has_old_limits: bool
+) -> frozenset[Fault]:
+    """Return the faults that are confined to a minority. An older simulation confined fewer."""
+    kinds = minority_kinds(fault_model)
+    if has_old_limits:
+        return kinds & STOPPING_FAULTS
+    return kinds
 
 
 def _for_simulator_version(workload: Workload, spec: TestSpec) -> Workload:

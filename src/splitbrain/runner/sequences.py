@@ -98,6 +98,7 @@ def program_of(
     *,
     sees_disk_calls: bool,
     why_impossible: Callable[[str], str | None],
+    minority_kinds: frozenset[Fault],
 ) -> Program:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
     reject_conflicts(spec)
@@ -131,6 +132,7 @@ def program_of(
         sees_disk_calls=sees_disk_calls
         and any(sequence.crash_points for sequence in sequences.values()),
         why_impossible=why_impossible,
+        minority_kinds=minority_kinds,
         names_any_leader=spec.is_simulated
         and PythonOptions.of(spec).sim_version < _UNNAMED_LEADER_VERSION,
     )

@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.checkers.bands import reaches_no_majority
 from splitbrain.contracts.director import Controls
-from splitbrain.contracts.fault import Cut, Fault, Injection, minority_kinds
+from splitbrain.contracts.fault import Cut, Fault, Injection
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultContext, FaultInjector, Urgent, checked_draw, down
 from splitbrain.nemesis.faults.partition import affects_only_minority
@@ -56,6 +56,7 @@ class SequenceFaults:
         injectors: Mapping[str, type[FaultInjector]],
         controls: Controls,
         give_up: Callable[[Injection], object],
+        minority_kinds: frozenset[Fault],
     ) -> None:
         self.give_up = give_up
         self.injected: list[Injection] = []
@@ -65,6 +66,7 @@ class SequenceFaults:
         self.leaders: Sequence[str] = ()
         self._run = context.run
         self._controls = controls
+        self._minority_kinds = minority_kinds
         self._numbers = itertools.count(1)
         self._reached: Mapping[tuple[str, str], bool | None] = {}
         self._leaders_until_ns = -1
@@ -114,7 +116,7 @@ class SequenceFaults:
 
     def may_stop(self, fault: str, nodes: Iterable[str]) -> bool:
         """Whether the fault model allows a fault on the nodes, besides those that are down."""
-        if self.injectors[fault].kind not in minority_kinds(self._run.limits):
+        if self.injectors[fault].kind not in self._minority_kinds:
             return True
         held = set(nodes)
         for started in self.active:
@@ -124,7 +126,7 @@ class SequenceFaults:
 
     def may_cut(self, cut: Cut) -> bool:
         """Whether the fault model allows cutting these links, besides those that are cut."""
-        if Fault.PARTITION not in minority_kinds(self._run.limits):
+        if Fault.PARTITION not in self._minority_kinds:
             return True
         return affects_only_minority((*self._active_cut(), *cut), self._run.client_nodes)
 

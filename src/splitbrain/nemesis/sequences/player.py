@@ -17,6 +17,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.contracts.director import Controls, Load
+from splitbrain.contracts.fault import Fault
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.clients import Clients
@@ -38,7 +39,11 @@ _FIRST_WRITES: Final = 5
 
 
 class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """The sequences of a test, and what they can use. See ``Stage`` for the attributes."""
+    """The sequences of a test, and what they can use. See ``Stage`` for most attributes.
+
+    Attributes:
+        minority_kinds: the faults that must not affect more than a minority of the nodes.
+    """
 
     sequences: Mapping[str, FaultSequence]
     options: SequenceOptions
@@ -47,6 +52,7 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
     sees_disk_calls: bool
     why_impossible: Callable[[str], str | None]
     names_any_leader: bool
+    minority_kinds: frozenset[Fault]
 
 
 class Player:
