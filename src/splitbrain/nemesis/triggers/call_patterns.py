@@ -76,7 +76,7 @@ class CallPattern(NamedTuple):
         if self.outcome and self.outcome not in OUTCOMES:
             return f"expected data, empty or error after =>, not '{self.outcome}'"
         if self.callee and " " not in self.glob:
-            return f"the pattern has no shape. For any call on this link, write '{self.glob} *'"
+            return f"the pattern has no signature. For any call on this link, write '{self.glob} *'"
         return ""
 
     def may_match(self, callers: Sequence[str], callees: Sequence[str]) -> bool:

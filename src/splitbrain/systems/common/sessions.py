@@ -60,11 +60,6 @@ def undetermined_after_retry(failure: Definite) -> Undetermined:
     return Undetermined("retried", f"a later attempt failed with {failure}")
 
 
-# The names that minitikv's clients import.
-encoded = encode_value
-after_retry = undetermined_after_retry
-
-
 class WithoutTimestamps:
     """Rejects the methods of ``contracts.workload.Transactions`` that require timestamps.
 

@@ -26,7 +26,7 @@ from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.env import Caller, Pacer
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, RequestError, Undecodable
-from splitbrain.systems.common.sessions import encoded
+from splitbrain.systems.common.sessions import encode_value
 from splitbrain.systems.sessions import decode_value
 
 T = TypeVar("T")
@@ -81,7 +81,7 @@ class KvSession:
         return decode_value(await self._client.get(self._stored_key(key)), key)
 
     async def put(self, key: str, value: Any) -> None:
-        await self._client.put(self._stored_key(key), encoded(value))
+        await self._client.put(self._stored_key(key), encode_value(value))
 
     async def delete(self, key: str) -> None:
         await self._client.delete(self._stored_key(key))
@@ -141,7 +141,7 @@ def raw_client(
 
 
 def _encoded(value: Any) -> bytes | None:
-    return None if value is None else encoded(value)
+    return None if value is None else encode_value(value)
 
 
 # -- transactions ------------------------------------------------------------------------------
@@ -312,11 +312,11 @@ class SessionTxn:
 
     async def put(self, key: str, value: Any) -> None:
         self._steps.append(Step("put", key, value))
-        await self._txn.put(self._stored_key(key), encoded(value))
+        await self._txn.put(self._stored_key(key), encode_value(value))
 
     async def insert(self, key: str, value: Any) -> None:
         self._steps.append(Step("insert", key, value))
-        await self._txn.insert(self._stored_key(key), encoded(value))
+        await self._txn.insert(self._stored_key(key), encode_value(value))
 
     async def delete(self, key: str) -> None:
         """Delete the key at commit time."""
@@ -428,7 +428,7 @@ class VariedKvSession(KvSession):
         if self._recent_keys.choice("put", "batch") == "put":
             await super().put(key, value)
         else:
-            pairs = [(batch_key, encoded(value)) for batch_key in self._batch_keys(key)]
+            pairs = [(batch_key, encode_value(value)) for batch_key in self._batch_keys(key)]
             await self._client.batch_put(pairs)
 
     async def delete(self, key: str) -> None:

@@ -18,7 +18,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.cluster.frontends.mongo import MongoServer
 from splitbrain.contracts.workload import Body, TxnOptions
 from splitbrain.errors import Definite, HarnessError, Undetermined
-from splitbrain.systems.common.sessions import after_retry
+from splitbrain.systems.common.sessions import undetermined_after_retry
 from splitbrain.systems.minitikv.front_ends.base import FrontEndSession, Pipe
 
 T = TypeVar("T")
@@ -106,7 +106,7 @@ class MongoSession(FrontEndSession):
                 if not is_retry or isinstance(error, _Transient):
                     raise
                 if not retries_left:
-                    raise after_retry(error) from error
+                    raise undetermined_after_retry(error) from error
             except Undetermined:
                 if not retries_left:
                     raise
