@@ -98,6 +98,7 @@ def test_changes_made_in_the_debugger_are_named_as_the_cause(crashed: tuple[Path
         ("n1@-1", 2, "invalid value 'n1@-1' for --pdb"),
         ("n7@1", 2, "unknown node 'n7'"),
         ("n1@500", 2, "the run ended at"),
+        ("n1@5m", 2, "the run ended at"),
         ("n1@0", 4, "stopped in the debugger"),  # the input ends
     ],
 )

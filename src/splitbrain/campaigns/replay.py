@@ -20,6 +20,7 @@ import msgspec
 from splitbrain.campaigns.shrink.spec import at_recorded_events, repeated_spec
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.durations import duration_as_number
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import encode_op
@@ -175,7 +176,8 @@ def _earlier_time_advice(original: StoredRun, point: Breakpoint) -> str:
 
 def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:
     """Parse the value of ``--pdb``, and reject it if it does not fit the run."""
-    point, spec = Breakpoint(text), original.spec
+    point = Breakpoint(_with_time_in_seconds(text))
+    spec = original.spec
     if not spec.is_simulated:
         raise RequestError(
             f"--pdb requires a simulated run, but {original.path} ran on {spec.substrate}. "
@@ -198,6 +200,17 @@ def _breakpoint(original: StoredRun, catalog: Catalog, text: str) -> Breakpoint:
             "Choose an earlier time."
         )
     return point
+
+
+def _with_time_in_seconds(text: str) -> str:
+    """Convert the time in ``NODE@TIME`` if it has units.
+
+    >>> _with_time_in_seconds("n1@1m500ms"), _with_time_in_seconds("n1@3.07")
+    ('n1@60.500000000', 'n1@3.07')
+    """
+    node, _, time_text = text.rpartition("@")
+    seconds = duration_as_number(time_text)
+    return f"{node}@{seconds:.9f}" if node and isinstance(seconds, float) else text
 
 
 def _comparable_part(history: History) -> tuple[History, str]:

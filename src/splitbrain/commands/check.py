@@ -23,7 +23,8 @@ from splitbrain.commands.flags import (
     JSON,
     LOAD,
     POSITIVE,
-    NumberRange,
+    SECONDS,
+    Duration,
     RenamedOption,
 )
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
@@ -144,11 +145,12 @@ TALLY_ABOVE = 10
 )
 @click.option(
     "--converge-seconds",
-    type=NumberRange(min=0, max=1_000_000_000),
+    type=Duration("s", min=0, max=1_000_000_000),
     metavar="SECONDS",
     help="For the broadcast, g-set, g-counter and pn-counter models, the time allowed for "
     "replicas to converge. A read that begins at least this long after the last add and "
-    "the last fault must reflect every acknowledged add. Default: use the reads that "
+    "the last fault must reflect every acknowledged add. Accepts units, as in 90s or 5m. "
+    "Default: use the reads that "
     "the history marks with ':final?', or allow 10 seconds if none are marked.",
 )
 @click.option(
@@ -193,10 +195,10 @@ TALLY_ABOVE = 10
 )
 @click.option(
     "--budget-seconds",
-    type=POSITIVE,
+    type=SECONDS,
     metavar="SECONDS",
-    help="Wall-clock time limit for reading and checking each history. Default: 60 for a "
-    "history file, or the run's 'check-seconds' option for a run directory.",
+    help="Wall-clock time limit for reading and checking each history, such as 90 or 5m. "
+    "Default: 60 for a history file, or the run's 'check-seconds' option for a run directory.",
 )
 @click.option(
     "--budget-mb",

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import STORE, NumberRange, setting_option
+from splitbrain.commands.flags import STORE, Duration, setting_option
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished
 from splitbrain.contracts.settings import SETTINGS
@@ -28,11 +28,11 @@ if TYPE_CHECKING:
 )
 @click.option(
     "--seconds",
-    type=NumberRange(min=10),
+    type=Duration("s", min=10),
     metavar="SECONDS",
     default=20,
     show_default=True,
-    help="Duration of each run.",
+    help="Duration of each run. Accepts units, as in 90s or 5m.",
 )
 @click.option(
     "--seed",

@@ -24,6 +24,7 @@ from splitbrain.commands.flags import (
     JSON,
     RETENTION_FLAGS,
     STORE,
+    Duration,
     retention_of,
     retention_options,
 )
@@ -36,7 +37,7 @@ from splitbrain.commands.output import (
     exit_with,
     pruned_text,
 )
-from splitbrain.contracts.settings import duration_s, duration_text, shard_of
+from splitbrain.contracts.settings import duration_text, shard_of
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
@@ -79,6 +80,7 @@ _STYLES = {"passed": "green", "failed": "bold red", "error": "red", "unknown": "
 )
 @click.option(
     "--deadline",
+    type=Duration("s", min=0, min_open=True, max=1_000_000_000, may_be_empty=True),
     metavar="DURATION",
     help="Time limit for the whole drill, such as 90s, 20m or 1h30m. Default: no limit.",
 )
@@ -136,7 +138,7 @@ def command(
         file=file,
         store=arguments["store"],
         shard=shard_of(arguments["shard"]) if arguments["shard"] else (1, 1),
-        deadline_s=duration_s(arguments["deadline"]) if arguments["deadline"] else None,
+        deadline_s=arguments["deadline"],
         unknown_fails=arguments["unknown"] == "fail",
         missing_fails=arguments["missing"] == "fail",
         archive=arguments["archive"],
@@ -308,8 +310,9 @@ class Screen(LiveScreen):
         else:
             click.echo(plain_table(outcome))
         self._print(summary(outcome))
-        for line in outcome.pruned.left if outcome.pruned is not None else ():
-            click.echo(f"note: {line}", err=True)
+        if outcome.pruned is not None:
+            for line in outcome.pruned.left:
+                click.echo(f"note: {line}", err=True)
 
 
 def _table_rows(outcome: DrillResult) -> list[tuple[str, ...]]:

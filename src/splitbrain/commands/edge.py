@@ -7,7 +7,7 @@ from pathlib import Path
 import click
 
 from splitbrain.commands import completers
-from splitbrain.commands.flags import DIRECTORY, NumberRange
+from splitbrain.commands.flags import DIRECTORY, Duration
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
@@ -48,11 +48,12 @@ from splitbrain.errors import RequestError
 )
 @click.option(
     "--max-age",
-    type=NumberRange(0.1, 1_000_000_000),
+    type=Duration("s", min=0.1, max=1_000_000_000),
     metavar="SECONDS",
     default=60,
     show_default=True,
-    help="Maximum age, in seconds, of a cached value that the proxy may return.",
+    help="Maximum age, in seconds, of a cached value that the proxy may return. "
+    "Accepts units, as in 90s or 5m.",
 )
 @click.option(
     "--queue-max",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -11,8 +10,8 @@ from typing import TYPE_CHECKING, Any
 import click
 
 from splitbrain.commands import completers
-from splitbrain.contracts.settings import SETTINGS, Seconds, Setting, duration_s, size_bytes
-from splitbrain.errors import RequestError
+from splitbrain.contracts.durations import Unit, parse_duration
+from splitbrain.contracts.settings import SETTINGS, Seconds, Setting, size_bytes
 
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention
@@ -30,6 +29,42 @@ class NumberRange(click.FloatRange):
         return number
 
 
+class Duration(NumberRange):
+    """The type of every duration flag: a number, or a duration with units such as ``1h30m``.
+
+    Args:
+        unit: the unit of a bare number, of the range and of the converted value.
+        may_be_empty: whether an empty value is the same as omitting the flag.
+        **bounds: the range, as for ``click.FloatRange``.
+    """
+
+    name = "duration"
+
+    def __init__(self, unit: Unit, *, may_be_empty: bool = False, **bounds: Any) -> None:
+        super().__init__(**bounds)
+        self.unit = unit
+        self._may_be_empty = may_be_empty
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Any:
+        if self._may_be_empty and value == "":
+            return None
+        try:
+            number = float(value)
+        except ValueError:
+            try:
+                number = parse_duration(value, self.unit)
+            except ValueError as error:
+                self.fail(f"invalid duration {value!r}: {error}", param, ctx)
+        return super().convert(number, param, ctx)
+
+    def _describe_range(self) -> str:
+        if self.min is None and self.max is None:
+            return ""  # click would print x<=None in the help
+        return super()._describe_range()
+
+
 class RenamedOption(click.Option):
     """An option with a value that also accepts its old flag, which the help does not show."""
 
@@ -43,6 +78,8 @@ class RenamedOption(click.Option):
 
 
 POSITIVE = NumberRange(min=0, min_open=True)
+SECONDS = Duration("s", min=0, min_open=True)
+MINUTES = Duration("m", min=0, min_open=True)
 FILE = click.Path(path_type=Path, dir_okay=False)
 DIRECTORY = click.Path(path_type=Path, file_okay=False)
 HISTORY_FORMATS = (
@@ -73,20 +110,6 @@ _COMPLETERS: Mapping[str, Any] = {
 }
 
 
-class _Duration(click.types.FloatParamType):
-    """A number of seconds, or a duration with units."""
-
-    def convert(
-        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
-    ) -> Any:
-        with contextlib.suppress(ValueError):
-            return float(value)
-        try:
-            return duration_s(value)
-        except RequestError as error:
-            self.fail(str(error), param, ctx)
-
-
 def shown_default(setting: Setting) -> Any:
     """Return a setting's default as the help shows it, with 60 instead of 60.0."""
     default = setting.default
@@ -99,6 +122,10 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
     if setting.type is bool:
         return click.option(*names, is_flag=True, help=setting.help)
     kind = getattr(setting.type, "__origin__", setting.type)
+    if setting.type == Seconds:
+        kind = Duration("s")  # ``check_numbers`` checks the range
+    elif kind not in (int, float):
+        kind = str
 
     def restore_default(ctx: click.Context, _: click.Parameter, value: Any) -> Any:
         # spec.json omits a number only if it is the default object itself, not an equal one.
@@ -107,7 +134,7 @@ def setting_option(setting: Setting) -> Callable[[Any], Any]:
 
     return click.option(
         *names,
-        type=_Duration() if setting.type == Seconds else kind if kind in (int, float) else str,
+        type=kind,
         multiple=setting.default in ((), {}),
         default=shown_default(setting) or None,
         show_default=bool(setting.default),
@@ -174,9 +201,9 @@ def retention_options(command: Callable[..., Any]) -> Callable[..., Any]:
         ),
         (
             "--keep-days",
-            click.FloatRange(min=0),
+            Duration("d", min=0),
             "DAYS",
-            "Remove results that are older than this many days.",
+            "Remove results that are older than this many days, or than a duration such as 12h.",
         ),
         (
             "--keep-runs",

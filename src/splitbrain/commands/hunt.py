@@ -18,7 +18,7 @@ from splitbrain.commands.flags import (
     JOBS,
     JSON,
     LOAD,
-    POSITIVE,
+    MINUTES,
     SHRINK,
     STORE,
     setting_option,
@@ -101,12 +101,12 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @click.option(
     "--minutes",
-    type=POSITIVE,
+    type=MINUTES,
     metavar="MINUTES",
     default=10,
     show_default=True,
     help="Duration of the hunt in wall-clock time, regardless of the number of jobs. "
-    "Stopping and checking the last runs takes at most 80 s more.",
+    "Stopping and checking the last runs takes at most 80 s more. Accepts units, as in 90s or 5m.",
 )
 @setting_option(SETTINGS["seed"])
 @click.option("--first", is_flag=True, help="Stop the hunt as soon as it finds a failure.")
@@ -163,8 +163,10 @@ def command(
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
     from splitbrain.runner.checking.evaluation import worst_exit
-    from splitbrain.runner.specify import options_of
+    from splitbrain.runner.specify import options_of, with_numeric_durations
+    from splitbrain.substrates.docker.options import reject_compose_path
 
+    reject_compose_path(arguments["compose"])
     catalogs = Catalogs()
     settings = {
         name: value
@@ -174,7 +176,8 @@ def command(
     catalog = catalogs.of(arguments["load"])
     if "options" in settings:
         given = options_of(settings["options"])
-        settings["options"] = stored = catalog.stored_options(given)
+        stored = with_numeric_durations(catalog.stored_options(given), catalog)
+        settings["options"] = stored
         if renamed := [name for name in given if "." in name and name not in stored]:
             system = settings.get("system", DEFAULTS["system"])
             spec = TestSpec(workload="", system=system, options=stored, load=catalog.loaded)
@@ -198,8 +201,9 @@ def command(
     system = target.configuration(Choice(0)).system
     print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json, command_of=lambda spec: command_of(spec, catalogs))
-    for reason in why_slow() if target.simulated else ():
-        click.echo(f"note: {reason}", err=True)
+    if target.simulated:
+        for reason in why_slow():
+            click.echo(f"note: {reason}", err=True)
     if target.real is not None and "on" not in settings:
         click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
     for note in target.omitted_faults():

@@ -33,7 +33,8 @@ from splitbrain.results.text import plural, visible
     "--pdb",
     metavar="NODE@SECONDS",
     help="Stop in the Python debugger at the first line of your code that this node runs at or "
-    "after this time. Requires a simulated run of a Python program. Default: do not stop.",
+    "after this time, as in n2@3.07 or n2@1m30s. Requires a simulated run of a Python program. "
+    "Default: do not stop.",
 )
 @STORE
 @LOAD

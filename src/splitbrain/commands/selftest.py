@@ -9,7 +9,7 @@ import click
 import msgspec
 
 from splitbrain.commands import completers
-from splitbrain.commands.flags import DIRECTORY, JOBS, JSON, LOAD, POSITIVE, SHRINK, STORE
+from splitbrain.commands.flags import DIRECTORY, JOBS, JSON, LOAD, MINUTES, SHRINK, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.hunt import Screen
 from splitbrain.commands.output import exit_with, shrunk_text
@@ -51,12 +51,12 @@ if TYPE_CHECKING:
 @LOAD
 @click.option(
     "--minutes",
-    type=POSITIVE,
+    type=MINUTES,
     metavar="MINUTES",
     default=10,
     show_default=True,
     help="CPU time limit for finding each bug. When a self-test is resumed, the time already "
-    "spent on a bug counts toward this limit.",
+    "spent on a bug counts toward this limit. Accepts units, as in 90s or 5m.",
 )
 @click.option(
     "--seed",
@@ -92,7 +92,7 @@ def command(
     """Verify that 'splitbrain hunt' finds the bugs that are deliberately seeded in minitikv.
 
     Each BUG is enabled in turn, and a hunt searches for it with random workloads and faults. The
-    hunt does not use any knowledge of how to trigger the bug. By default all bugs are tested; see
+    hunt does not use any knowledge of how to expose the bug. By default all bugs are tested; see
     'splitbrain list bugs'. A plugin that is passed to --load can add further bugs.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs

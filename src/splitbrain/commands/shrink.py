@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import JSON, LOAD, POSITIVE, RUN, STORE
+from splitbrain.commands.flags import JSON, LOAD, MINUTES, RUN, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
 from splitbrain.env.platforms import LINUX_AND_MACOS
@@ -35,12 +35,12 @@ if TYPE_CHECKING:
 @RUN
 @click.option(
     "--minutes",
-    type=POSITIVE,
+    type=MINUTES,
     metavar="MINUTES",
     default=5,
     show_default=True,
     help="Time limit for the search: CPU time for a simulated run, which takes longer on a busy "
-    "machine, and wall-clock time on real nodes.",
+    "machine, and wall-clock time on real nodes. Accepts units, as in 90s or 5m.",
 )
 @click.option(
     "--attempts",

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 import click
 import msgspec
 
-from splitbrain.commands.flags import FILE, JSON, LOAD, POSITIVE, STORE
+from splitbrain.commands.flags import FILE, JSON, LOAD, MINUTES, SECONDS, STORE
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import exit_with, sweep_row
 from splitbrain.commands.sweep_display import SweepDisplay
@@ -25,6 +25,8 @@ if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.execution import Driven, Sweeper
 
 _COUNT = click.IntRange(min=1)
+_COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
+_ALIASES = {"--nemesis": ("--faults", "faults")}  # another flag, and the name of the setting
 _NOT_REPEATED = (
     *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
@@ -49,23 +51,23 @@ _SETTINGS = (
         ),
     ),
     (
-        "--faults",
+        "--nemesis",
         str,
         "NAMES",
         (
-            "Comma-separated faults to inject, or none. Default: lost-reply, kill, error-reply, "
+            "Comma-separated faults to inject, all or none. Default: lost-reply, kill, error-reply, "
             "dropped-request, rejected-request, late-request, pause, partition and silent-partition."
         ),
     ),
     (
         "--minutes",
-        POSITIVE,
+        MINUTES,
         "MINUTES",
         "Time limit for all attempts. If some remain, the verdict is unknown. Default: 60.",
     ),
     (
         "--recovery-s",
-        POSITIVE,
+        SECONDS,
         "SECONDS",
         (
             "Time that the application needs to recover from a fault. A check fails only "
@@ -74,13 +76,13 @@ _SETTINGS = (
     ),
     (
         "--quiet-s",
-        POSITIVE,
+        SECONDS,
         "SECONDS",
         "Time without calls after which the application is assumed to have finished. Default: 1.5.",
     ),
     (
         "--stall-s",
-        POSITIVE,
+        SECONDS,
         "SECONDS",
         "Duration of a late request, a pause or a partition. Default: 3.",
     ),
@@ -103,9 +105,36 @@ _SETTINGS = (
 )
 
 
+class _ComposeFile(click.Path):
+    """A Compose file. Its errors explain the difference from ``--compose`` of ``run`` and ``hunt``."""
+
+    def convert(
+        self, value: Any, param: click.Parameter | None, ctx: click.Context | None
+    ) -> Any:
+        from splitbrain.substrates.docker.options import is_project_name
+
+        if os.path.isdir(value):
+            paths = [os.path.join(value, name) for name in _COMPOSE_FILES]
+            example = next(filter(os.path.isfile, paths), paths[0])
+            problem = (
+                f"{value!r} is a directory, but a sweep takes a Compose file, as in "
+                f"--compose {shlex.quote(example)}"
+            )
+            self.fail(problem, param, ctx)
+        if is_project_name(value) and not os.path.exists(value):
+            problem = (
+                f"there is no file {value!r}. A sweep takes a Compose file, as in --compose "
+                "compose.yaml. Only 'splitbrain run' and 'splitbrain hunt' take the name of a "
+                "running project"
+            )
+            self.fail(problem, param, ctx)
+        return super().convert(value, param, ctx)
+
+
 def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     for flag, kind, metavar, text in reversed(_SETTINGS):
-        function = click.option(flag, type=kind, metavar=metavar, help=text)(function)
+        flags = (flag, *_ALIASES.get(flag, ()))
+        function = click.option(*flags, type=kind, metavar=metavar, help=text)(function)
     return function
 
 
@@ -154,7 +183,7 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--compose",
     multiple=True,
-    type=click.Path(exists=True, dir_okay=False),
+    type=_ComposeFile(exists=True, dir_okay=False),
     metavar="FILE",
     help="Test a private copy of this Compose project instead of a stack. Repeat the flag for "
     "override files.",
@@ -253,6 +282,8 @@ def command(
 
     Each attempt resets the servers' data, restarts the application and runs the action. The check
     must then pass once the faults have ended and the application is quiet.
+
+    Durations accept units, as in 500ms, 90s or 5m.
     """
     from splitbrain.campaigns.sweep.calls import Schedule
     from splitbrain.campaigns.sweep.commands import CommandTest
@@ -335,11 +366,8 @@ def _stack_application(load: Sequence[str], system: str | None) -> Application:
     from splitbrain.systems.stack.definition import Stack
 
     catalog = catalogs.load(load, catalogs.builtin())
-    stacks = {
-        name: stack
-        for name in sorted(catalog.plugin_systems)
-        if isinstance(stack := catalog.systems[name], Stack)
-    }
+    systems = {name: catalog.systems[name] for name in sorted(catalog.plugin_systems)}
+    stacks = {name: entry for name, entry in systems.items() if isinstance(entry, Stack)}
     if not stacks:
         raise RequestError(
             'no stack was found. Define SYSTEMS = {"shop": splitbrain.Stack(...)} in a file, and '
@@ -347,7 +375,8 @@ def _stack_application(load: Sequence[str], system: str | None) -> Application:
         )
     if system is None and len(stacks) > 1:
         raise RequestError(f"choose a stack with --system: {', '.join(stacks)}")
-    if (name := system or next(iter(stacks))) not in stacks:
+    name = system or next(iter(stacks))
+    if name not in stacks:
         raise UnknownName("stack", name, stacks)
     return StackApplication(stacks[name], catalog, name)
 
@@ -379,8 +408,11 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
         is_given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
         if is_given and name not in _NOT_REPEATED:
             values = ctx.params[name] if parameter.multiple else [ctx.params[name]]
-            words += (word for value in values for word in (parameter.opts[0], str(value)))
-    return shlex.join([*words, *(word for text in texts for word in ("--attempt", text))])
+            for value in values:
+                words += [parameter.opts[0], str(value)]
+    for text in texts:
+        words += ["--attempt", text]
+    return shlex.join(words)
 
 
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:

@@ -24,6 +24,7 @@ from typing import Annotated, Any, Literal, get_args
 import msgspec
 from msgspec import Meta
 
+from splitbrain.contracts.durations import duration_as_number, parse_duration
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 
@@ -35,7 +36,6 @@ StrTuple = tuple[NonEmptyStr, ...]
 Amount = Annotated[float, Meta(ge=0, le=LARGEST)]
 Seconds = Annotated[float, Meta(gt=0, le=LARGEST)]
 
-_UNITS_S = {"": 1.0, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 _UNITS_BYTES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 _SPEC = TestSpec(workload="")
 
@@ -206,7 +206,8 @@ _ROWS = (
     Setting(
         "nemesis_interval",
         Seconds,
-        "Mean time between faults, in seconds. Default: 5 times the system's election timeout.",
+        "Mean time between faults, in seconds or as a duration such as 500ms. "
+        "Default: 5 times the system's election timeout.",
         metavar="SECONDS",
         field="nemesis_interval_s",
     ),
@@ -348,9 +349,8 @@ def convert(value: Any, type_: Any) -> Any:
     Raises:
         ValueError: the value does not match the type. The message is suitable for users.
     """
-    if type_ == Seconds and isinstance(value, str) and value[-1:].isalpha():
-        with suppress(RequestError):
-            value = duration_s(value)
+    if type_ == Seconds:
+        value = duration_as_number(value)
     try:
         return msgspec.convert(value, type_)
     except msgspec.ValidationError as error:
@@ -375,14 +375,13 @@ def duration_s(text: str) -> float:
     Raises:
         RequestError: the text is not a duration.
     """
-    parts = re.findall(r"(\d+(?:\.\d+)?)([smhd]?)", text)
-    total = sum(float(number) * _UNITS_S[unit] for number, unit in parts)
-    if "".join(number + unit for number, unit in parts) != text or total <= 0:
-        raise RequestError(
-            f"invalid duration {text!r}: expected a positive value such as 90s, 20m, 1h30m "
-            "or 1200"
-        )
-    return total
+    with suppress(ValueError):
+        seconds = parse_duration(text)
+        if seconds > 0:
+            return seconds
+    raise RequestError(
+        f"invalid duration {text!r}: expected a positive value such as 90s, 20m, 1h30m or 1200"
+    )
 
 
 def duration_text(seconds: float) -> str:

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.capabilities import client_nodes_of
+from splitbrain.contracts.durations import duration_as_number, unit_of_option
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import split_list, standard_options
 from splitbrain.contracts.services import Composite, services_of
@@ -31,7 +32,7 @@ from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
-from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.substrates.docker.options import DockerOptions, reject_compose_path
 from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import choose_hosts
 from splitbrain.systems.endpoints import addresses_in
@@ -57,7 +58,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
             )
         values["system"] = "client-program"
     given_options = options_of(values["options"])
-    options = catalog.stored_options(given_options)
+    options = with_numeric_durations(catalog.stored_options(given_options), catalog)
     require_platform_for(values, catalog)
     options |= _location_options(values, catalog)
     flags = {
@@ -180,9 +181,10 @@ def _with_faults(
     spec: TestSpec, values: Mapping[str, Any], catalog: Catalog, system: SystemUnderTest
 ) -> TestSpec:
     """Apply ``--nemesis`` and ``--sequence``."""
-    for name in () if values["sequences"] else SequenceOptions.declarations():
-        if name in spec.builtin_options:
-            raise RequestError(f"option {name} requires --sequence; remove the option")
+    if not values["sequences"]:
+        for name in SequenceOptions.declarations():
+            if name in spec.builtin_options:
+                raise RequestError(f"option {name} requires --sequence; remove the option")
     faults = faults_of(values["nemesis"])
     if sequences := split_list(",".join(values["sequences"])):
         spec = with_sequences(spec, sequences, faults, catalog)
@@ -281,6 +283,7 @@ def _existing_nodes(
     """
     node_settings = traits_of(values["on"]).node_settings
     docker = DockerOptions.given(options)
+    reject_compose_path(docker.compose)
     has_containers = docker.compose is not None or docker.containers is not None
     if has_containers and "containers" not in node_settings:
         raise RequestError(
@@ -348,6 +351,24 @@ def options_of(assignments: Sequence[str] | Mapping[str, object]) -> dict[str, S
             raise RequestError(f"invalid value {pair!r} for --option: expected NAME=VALUE")
         options[name] = _scalar(value)
     return options
+
+
+def with_numeric_durations(
+    options: Mapping[str, Scalar], catalog: Catalog
+) -> dict[str, Scalar]:
+    """Convert the built-in options that are durations with units, such as ``op-timeout=500ms``.
+
+    An option that a plugin declares keeps its text, because the plugin may parse it differently.
+    """
+    converted = dict(options)
+    for name, value in options.items():
+        unit = unit_of_option(name)
+        if unit is None or not isinstance(value, str) or name in catalog.plugin_options:
+            continue
+        number = duration_as_number(value, unit)
+        if isinstance(number, float):
+            converted[name] = int(number) if number.is_integer() else number
+    return converted
 
 
 def _scalar(text: str) -> Scalar:

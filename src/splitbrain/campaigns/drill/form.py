@@ -48,6 +48,7 @@ import msgspec
 from msgspec import Meta
 
 from splitbrain.contracts.documents import TomlPath, line_index, line_of
+from splitbrain.contracts.durations import duration_as_number
 from splitbrain.contracts.option import STANDARD_NAMES
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, Amount, StrTuple, convert
 from splitbrain.env.nesting import parse_toml
@@ -236,6 +237,10 @@ def _convert_value(key: str, given: Any) -> Any:
         for name in value:
             if name not in ACCEPT_KEYS:
                 raise ValueError(str(UnknownName("key", name, ACCEPT_KEYS)))
+        value = {
+            name: duration_as_number(limit) if name.endswith("-seconds") else limit
+            for name, limit in value.items()
+        }
     try:
         converted = convert(value, KEYS[key])
     except ValueError as error:

@@ -10,6 +10,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES
+from splitbrain.contracts.durations import Unit, duration_as_number
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.nemesis.triggers.call_patterns import split_call
 from splitbrain.results.sweeps import DEPTHS, Depth
@@ -22,6 +23,12 @@ AUTO: Final = "auto"
 READY_S: Final = 60.0
 """How long a program may take to start."""
 _JOBS_MAX: Final = 256
+_DURATION_UNITS: Final[Mapping[str, Unit]] = {
+    "minutes": "m",
+    "recovery_s": "s",
+    "quiet_s": "s",
+    "stall_s": "s",
+}
 
 
 class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,26 +56,48 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
         >>> SweepSettings.of({"faults": "kill, pause"}).faults
         ('kill', 'pause')
         """
-        values = dict(given)
+        if "nemesis" in given and "faults" in given:
+            raise RequestError(
+                "'faults' is another name for 'nemesis', and both were given; remove 'faults'"
+            )
+        known_names = ("nemesis", *cls.__struct_fields__)
+        values: dict[str, Any] = {}
         for name, value in given.items():
-            if name not in cls.__struct_fields__:
-                raise UnknownName("setting of a sweep", name, cls.__struct_fields__)
-            if name == "faults":
-                values[name] = _faults(value)
+            if name not in known_names:
+                raise UnknownName("setting of a sweep", name, known_names)
+            if name in ("nemesis", "faults"):
+                values["faults"] = _faults(name, value)
+            elif name in _DURATION_UNITS:
+                values[name] = _duration(name, value)
             elif name == "exclude":
                 values[name] = _patterns(value)
             elif name == "jobs":
                 values[name] = _jobs(value)
             elif expected := _expectation(name, value):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
+            else:
+                values[name] = value
         return cls(**values)
 
 
-def _faults(value: object) -> tuple[str, ...]:
+def _duration(name: str, value: object) -> float:
+    number = duration_as_number(value, _DURATION_UNITS[name])
+    is_number = isinstance(number, int | float) and not isinstance(number, bool)
+    if not is_number or not 0 < number < math.inf:
+        raise RequestError(
+            f"invalid value {value!r} for {name}: expected a number greater than 0, or a "
+            "duration such as '90s'"
+        )
+    return float(number)
+
+
+def _faults(setting: str, value: object) -> tuple[str, ...]:
+    if value == "all":
+        return tuple(FAULT_SIDES)
     if isinstance(value, str):
         value = [] if value == "none" else [name.strip() for name in value.split(",")]
     if not isinstance(value, list | tuple | set | frozenset):
-        raise RequestError(f"invalid value {value!r} for faults: expected a list of names")
+        raise RequestError(f"invalid value {value!r} for {setting}: expected a list of names")
     for name in value:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
@@ -94,7 +123,7 @@ def _patterns(value: object) -> tuple[str, ...]:
     for pattern in patterns:
         if not _is_pattern(pattern):
             raise RequestError(
-                f"invalid pattern {pattern!r} for exclude: expected a link, a shape or both, "
+                f"invalid pattern {pattern!r} for exclude: expected a link, a signature or both, "
                 "such as 'web->metrics' or 'web->db INSERT audit*'"
             )
     return tuple(re.sub(r"^(\S+) -> ", r"\1->", pattern.strip()) for pattern in patterns)
@@ -114,8 +143,5 @@ def _expectation(name: str, value: object) -> str:
         return "" if value in DEPTHS else "writes, calls or full"
     if name in ("startup", "preload", "snapshot"):
         return "" if isinstance(value, bool) else "True or False"
-    if name in ("preemptions", "max_faults", "occurrences"):
-        is_valid = type(value) is int and value >= 1
-        return "" if is_valid else "an integer of at least 1"
-    is_number = isinstance(value, int | float) and not isinstance(value, bool)
-    return "" if is_number and 0 < value < math.inf else "a number greater than 0"  # type: ignore[operator]
+    is_count = type(value) is int and value >= 1
+    return "" if is_count else "an integer of at least 1"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from typing import Literal
 
@@ -12,6 +13,7 @@ from splitbrain.substrates.packets.testbed import PortOptions
 
 _UNITS = {"": 1, "k": 1 << 10, "m": 1 << 20, "g": 1 << 30}
 _MEMORY_BYTES_MIN = 6 << 20
+_PROJECT_NAME = re.compile(r"[a-z0-9_-]+")
 
 
 class DockerOptions(PortOptions, owner="docker"):
@@ -77,6 +79,33 @@ class DockerOptions(PortOptions, owner="docker"):
                     "splitbrain creates, so it cannot be used with --compose or --container. "
                     "Remove the option"
                 )
+
+
+def is_project_name(text: str) -> bool:
+    """Whether Compose allows this name for a project."""
+    return _PROJECT_NAME.fullmatch(text) is not None
+
+
+def reject_compose_path(project: str | None) -> None:
+    """Raise RequestError if ``--compose`` of ``run`` or ``hunt`` is a path, as it is for ``sweep``.
+
+    A valid name is never taken for a path, because Compose names a project after its directory.
+    """
+    if not project or is_project_name(project):
+        return
+    if os.path.isdir(project):
+        kind = "directory"
+    elif os.path.exists(project) or project.endswith((".yaml", ".yml", ".json")):
+        kind = "file"
+    elif "/" in project:
+        kind = "path"
+    else:
+        return
+    raise RequestError(
+        f"--compose takes the name of a running Compose project, but {project!r} is a {kind}. "
+        "Start the project, find its name with 'docker compose ls', and pass --on docker "
+        "--compose NAME. To test a private copy of the project, use 'splitbrain sweep --compose FILE'"
+    )
 
 
 def memory_bytes(text: str) -> int:
