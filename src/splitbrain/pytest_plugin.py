@@ -259,7 +259,8 @@ class Runner:
         substrate = self._item.config.getoption("--splitbrain-on")
         settings = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
-        seed, store = self._seed(settings.get("seed")), _results_dir(self._item.config)
+        seed = self._seed(settings.get("seed"))
+        store = _results_dir(self._item.config)
         try:
             result = run_trial(
                 settings, store=store, seed=seed, beside=test_directory, on_note=self._add_note
@@ -356,7 +357,8 @@ def splitbrain_run(request: pytest.FixtureRequest) -> Runner:
 @pytest.fixture
 def splitbrain(request: pytest.FixtureRequest) -> WatchedResult:
     """The result of the run that ``@pytest.mark.splitbrain(...)`` describes."""
-    settings, expect = _marker_settings(request.node), _expected_verdict(request.node)
+    settings = _marker_settings(request.node)
+    expect = _expected_verdict(request.node)
     settings.pop("expect", None)
     result = Runner(request.node).run(settings)
     skips = request.config.getoption("--splitbrain-unknown") == "skip"
@@ -383,7 +385,9 @@ def _marker_settings(item: pytest.Item) -> dict[str, Any]:
                 "pass the other settings as keyword arguments",
                 pytrace=False,
             )
-        settings |= {**({"workload": marker.args[0]} if marker.args else {}), **marker.kwargs}
+        if marker.args:
+            settings["workload"] = marker.args[0]
+        settings |= marker.kwargs
     return settings
 
 
@@ -510,7 +514,8 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Print any notes, the number of runs per verdict, and the base seed that repeats them."""
-    counts, has_seeds = Counter[str](), False
+    counts = Counter[str]()
+    has_seeds = False
     tests_by_note: dict[str, set[str]] = {}
     is_dry_run = config.getoption("--splitbrain-dry-run")
     for reports in terminalreporter.stats.values():
@@ -530,5 +535,7 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
         terminalreporter.write_line(f"splitbrain: note for {min(tests)}{others}: {note}")
     if counts:
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
-        seed = _base_seed_line(config).removeprefix("splitbrain: ")
-        terminalreporter.write_line(f"splitbrain: {verdicts}{f'; {seed}' * has_seeds}")
+        line = f"splitbrain: {verdicts}"
+        if has_seeds:
+            line += "; " + _base_seed_line(config).removeprefix("splitbrain: ")
+        terminalreporter.write_line(line)

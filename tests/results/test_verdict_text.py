@@ -153,9 +153,9 @@ def test_evidence_does_not_need_the_history() -> None:
 
 @pytest.mark.parametrize(
     ("clean", "until_s", "label"),
-    [(True, 4.136, "trigger"), (False, 4.136, "fault"), (True, 4.0, "fault")],
+    [(True, 4.136, "cause"), (False, 4.136, "fault"), (True, 4.0, "fault")],
 )
-def test_fault_is_a_trigger_only_if_the_run_without_it_stayed_clean(
+def test_fault_is_a_cause_only_if_the_run_without_it_stayed_clean(
     clean: bool, until_s: float, label: str
 ) -> None:
     result, history = lost_write()
@@ -163,12 +163,12 @@ def test_fault_is_a_trigger_only_if_the_run_without_it_stayed_clean(
     assert before_kinds(text)[2:] == ((label, PARTITIONED),)
 
 
-def test_trigger_is_named_even_if_it_had_ended() -> None:
+def test_cause_is_named_even_if_it_had_ended() -> None:
     """A lost write becomes visible only when the key is read later."""
     result, history = lost_write(heal_s=3.79)
     text = verdict_text(with_partition_tried(result, clean=True), history, SPEC)
     assert before_kinds(text)[2:] == (
-        ("trigger", f"{PARTITIONED} (the fault ended 310 ms before the anomaly)"),
+        ("cause", f"{PARTITIONED} (the fault ended 310 ms before the anomaly)"),
     )
     text = verdict_text(with_partition_tried(result, clean=False), history, SPEC)
     assert [label for label, _ in before_kinds(text)[2:]] == ["fault"]

@@ -1,4 +1,4 @@
-"""Finding the faults that triggered an anomaly, by repeating a simulated run without them."""
+"""Finding the faults that caused an anomaly, by repeating a simulated run without them."""
 
 from __future__ import annotations
 
@@ -41,18 +41,18 @@ def run(spec: TestSpec, store: Path) -> RunResult:
     return run_stored(spec, builtin(), store, find_triggers=True)
 
 
-def test_only_the_necessary_fault_is_a_trigger(tmp_path: Path) -> None:
+def test_only_the_necessary_fault_is_a_cause(tmp_path: Path) -> None:
     """The isolated leader acknowledges unreplicated writes. A small delay elsewhere is irrelevant."""
     finished = run(SPEC, tmp_path)
     faults = (
-        r"\n  trigger  n\d was partitioned from the other nodes .*leader\n  fault    delay\n"
+        r"\n  cause    n\d was partitioned from the other nodes .*leader\n  fault    delay\n"
     )
     assert re.search(faults, str(finished)), str(finished)
     assert finished.sentence.startswith("INVALID: lost write on key ")
     page = finished.report.read_text()
-    assert "The trigger was confirmed by repeating the run" in page
-    assert " s (trigger)" in page, "below the diagram"
-    assert 'class="band trigger f' in page, "in the diagram"
+    assert "The cause was confirmed by repeating the run" in page
+    assert " s (cause)" in page, "below the diagram"
+    assert 'class="band cause f' in page, "in the diagram"
     # Checking the stored run again gives the same verdict.
     checked = check_path(finished.directory, CheckOptions(), builtin())
     assert (checked.sentence, checked.details) == (finished.sentence, finished.details)
@@ -80,14 +80,14 @@ def test_signal_cancels_the_search_but_the_run_is_still_reported(
     finished = run(SPEC, tmp_path)
     assert finished.interrupted, "no further seed may start"
     assert finished.verdict == "invalid"
-    assert "trigger" not in str(finished)
+    assert "\n  cause " not in str(finished)
     assert finished.report.exists()
 
 
-def test_a_bug_that_needs_no_fault_has_no_trigger(tmp_path: Path) -> None:
+def test_a_bug_that_needs_no_fault_has_no_cause(tmp_path: Path) -> None:
     spec = replace(
         SPEC, workload="bank", bugs=("no-conflict-check",), options={}, time_limit_s=5.0
     )
     finished = run(spec, tmp_path)
     assert finished.verdict == "invalid"
-    assert "trigger" not in str(finished)
+    assert "\n  cause " not in str(finished)

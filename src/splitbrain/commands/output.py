@@ -88,7 +88,8 @@ def print_finished(finished: RunResult) -> None:
     if stats.get("not_shown"):
         click.echo(f"note    {_unproven_faults_text(stats['not_shown'])}")
     crashes = finished.result.checkers.get("node-crash")
-    for text in crashes.stats.get("logged", ())[:1] if crashes is not None else ():
+    if crashes is not None and crashes.stats.get("logged"):
+        text = crashes.stats["logged"][0]
         click.echo(f"note    {visible(shorten(text, _EXCEPTION_MAX))}")
         click.echo("        to make this an anomaly, add --option strict-nodes=true")
     if finished.exceptions:

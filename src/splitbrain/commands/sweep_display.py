@@ -22,7 +22,8 @@ class SweepDisplay:
     """
 
     def __init__(self, prefix: str = "", opening: str = "", *, is_shared: bool = False) -> None:
-        self._prefix, self._opening = prefix, opening
+        self._prefix = prefix
+        self._opening = opening
         self._duplicate: TextIO | None = None
         with contextlib.suppress(OSError, ValueError):
             handle = os.dup(sys.stderr.fileno())

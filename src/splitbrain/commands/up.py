@@ -186,7 +186,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
     from splitbrain.systems.minitikv.up.cluster import Form, Shape, bring_up
 
     spec, dry_run = arguments["spec_path"], arguments["dry_run"]
-    shape: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)
+    form: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)
     if spec is not None:
         from splitbrain.systems.minitikv.up.declared import Declared
 
@@ -202,7 +202,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
             else:
                 _print_week(spec, arguments["growth"], arguments["seed"])
             return
-        shape = Declared(spec, mode)
+        form = Declared(spec, mode)
     elif dry_run or arguments["growth"] is not None:
         raise click.UsageError("--dry-run and --growth require --spec FILE")
     viewer = (
@@ -210,7 +210,7 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
     )
     with closing(viewer):
         bring_up(
-            shape,
+            form,
             viewer,
             on=arguments["on"],
             directory=arguments["directory"],

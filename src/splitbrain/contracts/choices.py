@@ -10,6 +10,7 @@ from splitbrain.env.random import Random, Stream
 T = TypeVar("T")
 
 _SPARSE_ODDS = (0, 1, 2)
+"""How many extra chances the default gets for each possible value. A run draws one of these."""
 _REDRAWN = 0.15
 """The fraction of inherited settings that are redrawn."""
 
@@ -54,10 +55,10 @@ class Choices:
             inherited_values = [
                 value for value in self._inherited.get(name, ()) if value in values
             ]
-            if inherited_values:  # replace at most one of them
-                chosen = (
-                    [*inherited_values[: most - 1], chosen[0]] if chosen else inherited_values
-                )
+            if inherited_values and chosen:  # replace at most one of them
+                chosen = [*inherited_values[: most - 1], chosen[0]]
+            elif inherited_values:
+                chosen = inherited_values
         return tuple(value for value in values if value in chosen)
 
     def _keeps_inherited(self, name: str) -> bool:
@@ -73,4 +74,5 @@ def sparse_choice(choices: Choices, name: str, values: Sequence[T]) -> T:
     concurrency, for example through many conflicts or coarse locks.
     """
     odds = choices.choice("sparseness", _SPARSE_ODDS)
-    return choices.choice(name, (*values, *[values[0]] * (odds * len(values))))
+    extra_defaults = [values[0]] * (odds * len(values))
+    return choices.choice(name, (*values, *extra_defaults))

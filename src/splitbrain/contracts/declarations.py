@@ -133,10 +133,11 @@ class FaultModel:
     ) -> None:
         if isinstance(kinds, str) or isinstance(also, str):
             raise TypeError("FaultModel takes lists of faults, such as also=['transfer']")
+        # The order of a set differs between processes, and must not affect seeded choices.
+        if isinstance(kinds, set | frozenset):
+            kinds = sorted(kinds)
         if not isinstance(kinds, Mapping):
-            kinds = dict.fromkeys(
-                sorted(kinds) if isinstance(kinds, set | frozenset) else kinds, Limit()
-            )
+            kinds = dict.fromkeys(kinds, Limit())
         if not all(isinstance(limit, Limit) for limit in kinds.values()):
             raise TypeError(
                 "FaultModel maps each kind to a Limit, such as Limit(nodes='minority')"
@@ -144,9 +145,9 @@ class FaultModel:
         self.kinds: Mapping[Fault, Limit] = {
             Fault(kind): limit for kind, limit in kinds.items()
         }
-        self.also: Sequence[str] = tuple(
-            sorted(also) if isinstance(also, set | frozenset) else also
-        )
+        if isinstance(also, set | frozenset):
+            also = sorted(also)
+        self.also: Sequence[str] = tuple(also)
         self.restarts = restarts
 
     def __call__(self, spec: TestSpec) -> FaultModel:

@@ -69,12 +69,14 @@ class Table(Mapping[str, T]):
     def imported(self) -> Mapping[str, Mapping[str, T]]:
         """Return ``by_module`` without the ``ON_DEMAND`` systems that are not yet imported."""
         systems = tuple(
-            each
-            for each in _systems()
-            if each not in ON_DEMAND or f"splitbrain.{each}" in sys.modules
+            system
+            for system in _systems()
+            if system not in ON_DEMAND or f"splitbrain.{system}" in sys.modules
         )
         if systems not in self._imported:
-            self._imported[systems] = {it: self._entries(it) for it in self._modules(systems)}
+            self._imported[systems] = {
+                module: self._entries(module) for module in self._modules(systems)
+            }
         return self._imported[systems]
 
     def _namesakes(self, name: str) -> Iterable[str]:

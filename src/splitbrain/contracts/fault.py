@@ -47,7 +47,7 @@ class Fault(StrEnum):
     OOM = "oom"
     """The kernel kills a node because it is out of memory."""
     CLIENT_LINKS = "client-links"
-    """A capability rather than a fault: links between clients and nodes can be cut or shaped."""
+    """A capability rather than a fault: links between clients and nodes can be cut or degraded."""
 
 
 BETWEEN_NODES = frozenset(
@@ -119,7 +119,7 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def combined(shapes: Iterable[Shape]) -> Shape:
-    """Combine several shapes of the same link into one.
+    """Combine several impairments of the same link into one.
 
     Delays and jitters are added, probabilities are combined as independent events, and the lowest
     rate applies.

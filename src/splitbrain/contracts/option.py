@@ -343,20 +343,22 @@ class Options:
     @classmethod
     def _qualify(cls, namespace: str) -> None:
         """Move a plugin's options into the namespace of the first system that declares them."""
-        for each in cls._attributes().values():
-            if not each.is_builtin and "." not in each.name:
-                each.name = f"{namespace}.{each.name}"
-                each.declared = msgspec.structs.replace(each.declared, owner=namespace)
+        for descriptor in cls._attributes().values():
+            if not descriptor.is_builtin and "." not in descriptor.name:
+                descriptor.name = f"{namespace}.{descriptor.name}"
+                descriptor.declared = msgspec.structs.replace(
+                    descriptor.declared, owner=namespace
+                )
         cls._declarations.cache_clear()
 
     @classmethod
     @cache
     def _attributes(cls) -> Mapping[str, _Attribute]:
         return {
-            attribute: each
+            attribute: descriptor
             for base in reversed(cls.__mro__)
-            for attribute, each in vars(base).items()
-            if isinstance(each, _Attribute)
+            for attribute, descriptor in vars(base).items()
+            if isinstance(descriptor, _Attribute)
         }
 
     @classmethod
@@ -381,8 +383,8 @@ class Options:
     def _declarations(cls) -> Mapping[str, Option]:
         annotations = get_type_hints(cls)
         return {
-            each.name: _with_type(each.declared, annotations[attribute])
-            for attribute, each in cls._attributes().items()
+            descriptor.name: _with_type(descriptor.declared, annotations[attribute])
+            for attribute, descriptor in cls._attributes().items()
         }
 
     def __setattr__(self, name: str, value: Any) -> None:

@@ -102,4 +102,6 @@ def services_of(system: SystemUnderTest, spec: TestSpec) -> Sequence[ServiceView
 def service_of(target: str, services: Sequence[ServiceView]) -> ServiceView | None:
     """Return the service in a target such as ``db``, ``db:leader``, ``db-1`` or ``db/queue``."""
     name = target.partition(":")[0].partition("/")[0]
-    return next((each for each in services if name == each.name or name in each.nodes), None)
+    return next(
+        (service for service in services if name == service.name or name in service.nodes), None
+    )

@@ -94,7 +94,7 @@ class RunOptions(Options, owner="run"):
     trigger_seconds: float = option(
         10,
         "Seconds of CPU time to spend, after a simulation finds an anomaly, on identifying "
-        "which faults triggered it (0: skip this step).",
+        "which faults caused it (0: skip this step).",
     )
     endpoints: str | None = option(
         None, "Addresses of an existing cluster to test, as with --endpoints."

@@ -338,7 +338,7 @@ class Net(Protocol):
         """Block all payload from the first to the second node of each pair."""
 
     async def shape(self, id: str, links: Cut, shape: Shape) -> None:  # noqa: A002
-        """Apply a shape (delay, loss, duplication and so on) to these directed links."""
+        """Apply an impairment (delay, loss, duplication and so on) to these directed links."""
 
     async def heal(self, id: str | None = None) -> None:  # noqa: A002
         """Heal the fault with this id, or all faults if None. *New* connections then succeed."""

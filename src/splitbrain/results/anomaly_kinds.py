@@ -11,8 +11,8 @@ Nothing else is merged, so one kind never hides another. An event that several c
 counted once.
 
     >>> def checker(*kinds):
-    ...     found = (Anomaly(kind=kind, explanation=kind, ops=(7,)) for kind in kinds)
-    ...     return Result(verdict="invalid", summary="", anomalies=tuple(found))
+    ...     anomalies = (Anomaly(kind=kind, explanation=kind, ops=(7,)) for kind in kinds)
+    ...     return Result(verdict="invalid", summary="", anomalies=tuple(anomalies))
     >>> parts = {"a": checker("duplicate-element", "lost-element"), "b": checker("lost-write")}
     >>> result = Result(verdict="invalid", summary="", checkers=parts)
     >>> [(kind.id, kind.count) for kind in kinds_of(result)]
@@ -88,7 +88,7 @@ class AnomalyKind(msgspec.Struct, frozen=True, kw_only=True):
 
     def count_of(self, name: str) -> int:
         """Count the anomalies that were reported under one of ``names``."""
-        return _count([each for each in self.examples if each.anomaly.kind == name])
+        return _count([example for example in self.examples if example.anomaly.kind == name])
 
     @property
     def title(self) -> str:
@@ -129,28 +129,28 @@ def kinds_of(result: Result, history: Sequence[Op] = ()) -> tuple[AnomalyKind, .
 
     ``history`` is needed only for the times of anomalies that have no steps.
     """
-    found = findings(result)
-    invariants = {anomaly.kind for checker, anomaly in found if checker == NODE_INVARIANTS}
-    found = tuple(sorted(found, key=lambda each: _rank(each.anomaly, invariants)))
+    reported = findings(result)
+    invariants = {anomaly.kind for checker, anomaly in reported if checker == NODE_INVARIANTS}
+    reported = tuple(sorted(reported, key=lambda example: _rank(example.anomaly, invariants)))
     by_source: dict[_Source, list[Anomaly]] = {}
-    for each in found:
-        by_source.setdefault(_source_of(each), []).append(each.anomaly)
+    for example in reported:
+        by_source.setdefault(_source_of(example), []).append(example.anomaly)
     merged_ids = _merged_ids(by_source)
     by_id: dict[str, list[ReportedAnomaly]] = {}
-    for each in found:
-        by_id.setdefault(merged_ids[_source_of(each)], []).append(each)
-    ops = pick(history, (index for _, anomaly in found for index in anomaly.ops))
+    for example in reported:
+        by_id.setdefault(merged_ids[_source_of(example)], []).append(example)
+    ops = pick(history, (index for _, anomaly in reported for index in anomaly.ops))
     kinds = []
     for id_, examples in by_id.items():
-        own = [each for each in examples if _source_of(each).id == id_]
-        outcomes = {write_outcome_of(anomaly) for _, anomaly in own}
+        own_examples = [example for example in examples if _source_of(example).id == id_]
+        outcomes = {write_outcome_of(anomaly) for _, anomaly in own_examples}
         times_ns = (_visible_ns(anomaly, ops) for _, anomaly in examples)
         kinds.append(
             AnomalyKind(
                 id=id_,
-                ids=frozenset(_source_of(each).id for each in examples),
+                ids=frozenset(_source_of(example).id for example in examples),
                 rank=_rank(examples[0].anomaly, invariants),
-                count=_count(own),
+                count=_count(own_examples),
                 examples=tuple(examples),
                 writes=tuple(outcome for outcome in WRITE_OUTCOMES if outcome in outcomes),
                 first_ns=min((time for time in times_ns if time >= 0), default=None),
@@ -179,11 +179,12 @@ def unclassified_count(result: Result) -> int:
 
     Plugins and earlier versions of splitbrain may give only a total, in ``stats["anomalies"]``.
     """
-    return sum(
-        max(0, total - represented(inner.anomalies))
-        for _, inner in leaves(result)
-        if isinstance(total := inner.stats.get("anomalies"), int) and inner.anomalies
-    )
+    count = 0
+    for _, inner in leaves(result):
+        total = inner.stats.get("anomalies")
+        if isinstance(total, int) and inner.anomalies:
+            count += max(0, total - represented(inner.anomalies))
+    return count
 
 
 def count_found(result: Result) -> int:
@@ -208,9 +209,9 @@ def _rank(anomaly: Anomaly, invariants: set[str]) -> int:
     return rank(anomaly.kind, invariants, anomaly.write_outcome)
 
 
-def _source_of(found: ReportedAnomaly) -> _Source:
-    name = found.anomaly.kind
-    return _Source(found.checker, name, kind_id(name, found.anomaly.write_outcome))
+def _source_of(example: ReportedAnomaly) -> _Source:
+    name = example.anomaly.kind
+    return _Source(example.checker, name, kind_id(name, example.anomaly.write_outcome))
 
 
 def _merged_ids(by_source: Mapping[_Source, Sequence[Anomaly]]) -> dict[_Source, str]:
@@ -219,10 +220,13 @@ def _merged_ids(by_source: Mapping[_Source, Sequence[Anomaly]]) -> dict[_Source,
     for source, anomalies in by_source.items():
         merged[source] = source.id
         for id_ in dict.fromkeys(merged.values()):
+            if id_ == source.id or not can_explain(id_, source.name):
+                continue
+            # A symptom that was merged into this kind cannot explain another symptom.
             causes = {
                 cause: by_source[cause]
                 for cause, merged_id in merged.items()
-                if cause.id == merged_id == id_ != source.id and can_explain(id_, source.name)
+                if cause.id == id_ and merged_id == id_
             }
             if causes and _explain(causes, source, anomalies):
                 merged[source] = id_
@@ -236,13 +240,12 @@ def _explain(
     """Whether each symptom shares an event, or for some kinds its key, with one of the causes."""
     events = _events(anomaly for anomalies in causes.values() for anomaly in anomalies)
     if events and any(can_outlast(cause.id, source.name) for cause in causes):
-        return all(each.ops and min(events) <= each.detected_at for each in symptoms)
-    keys = [
-        anomaly.key
-        for cause, anomalies in causes.items()
-        if source.name in SYMPTOMS_OF_A_KEY and cause.checker != source.checker
-        for anomaly in anomalies
-    ]
+        return all(symptom.ops and min(events) <= symptom.detected_at for symptom in symptoms)
+    keys = []
+    if source.name in SYMPTOMS_OF_A_KEY:
+        for cause, anomalies in causes.items():
+            if cause.checker != source.checker:
+                keys += [anomaly.key for anomaly in anomalies]
     return all(
         not events.isdisjoint(symptom.ops) or symptom.key in keys for symptom in symptoms
     )
@@ -269,6 +272,7 @@ def _count(examples: Sequence[ReportedAnomaly]) -> int:
 def _visible_ns(anomaly: Anomaly, ops: Mapping[int, Op]) -> int:
     """Return when an anomaly became visible, or a negative number if that is unknown."""
     if operation := failing_operation(anomaly, ops):
-        return operation[1].time_ns
+        _, completion = operation
+        return completion.time_ns
     times_ns = [step.time_ns for step in anomaly.steps if step.op <= anomaly.detected_at]
     return max(times_ns, default=-1)

@@ -1,7 +1,7 @@
 """The stored calls of an attempt, and how they differ from those of an attempt without faults.
 
-Calls are matched by their caller, callee and shape, and then by their number. Their order is not
-compared, because concurrent calls change places between any two attempts.
+Calls are matched by their caller, callee and signature, and then by their number. Their order is
+not compared, because concurrent calls change places between any two attempts.
 """
 
 from __future__ import annotations
@@ -114,7 +114,8 @@ def without_startup_polls(calls: Sequence[Call], others: Sequence[Call]) -> list
 
 def compare(calls: Sequence[Call], usual: Sequence[Call]) -> Comparison:
     """Compare the calls of the test, and those of a startup with a fault if both have been stored."""
-    phases = (True, False) if is_startup_struck(calls) and has_startup(usual) else (False,)
+    compares_startup = is_startup_struck(calls) and has_startup(usual)
+    phases = (True, False) if compares_startup else (False,)  # values of Call.startup
     calls, usual = without_startup_polls(calls, usual), without_startup_polls(usual, calls)
     usual = [call for call in usual if call.startup in phases and not call.is_background]
     busy = [call for call in calls if not call.idle or call.caller == CLIENT]
@@ -146,7 +147,8 @@ def _marks(made: Sequence[Call], expected: Sequence[Call]) -> dict[Call, str]:
 def _missing(usual: Sequence[Call], counterparts: dict[Call, Call]) -> dict[Call, int]:
     """A call was due after all earlier requests, and after the earlier replies to its caller."""
     missing = {}
-    sent_ns, replied_ns = 0, defaultdict[str, int](int)
+    sent_ns = 0
+    replied_ns = defaultdict[str, int](int)
     for call in usual:
         if made := counterparts.get(call):
             sent_ns = max(sent_ns, made.time_ns)

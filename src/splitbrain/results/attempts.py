@@ -47,6 +47,7 @@ _FAULT_TEXTS: Final = {
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
 _WIDTH: Final = 200
+_SIGNATURE_WIDTH_MAX: Final = 50
 _CALL_LINE: Final = re.compile(r"  (([A-Z]: )?\S+ -> \S+  |and [\d,]+ more calls?$)")
 
 
@@ -64,7 +65,8 @@ def attempt_text(
 ) -> tuple[str, tuple[str, ...]]:
     """Return the headline of an attempt's verdict, and the lines of its evidence."""
     calls = [event for event in events if event.get("kind") == CALL]
-    headline = f"{result.verdict.upper()}: {result.summary.partition(chr(10))[0]}"
+    first_line, _, _ = result.summary.partition("\n")
+    headline = f"{result.verdict.upper()}: {first_line}"
     headline = visible(shorten(headline, _WIDTH))
     if result.verdict in (VALID, INVALID):
         headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"
@@ -91,8 +93,8 @@ def faults_text(faults: Sequence[str]) -> str:
     """
     texts = []
     for name, count in Counter(faults).items():
-        one, many = FAULT_NOUNS[name]
-        texts.append(with_article(one) if count == 1 else f"{count} {many}")
+        singular_noun, plural_noun = FAULT_NOUNS[name]
+        texts.append(with_article(singular_noun) if count == 1 else f"{count} {plural_noun}")
     return and_list(texts)
 
 
@@ -122,16 +124,19 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     calls.sort(key=_effective_ns)
     first = next(n for n, call in enumerate(calls) if call["fault"])
     later = [call for call in calls[first:] if call["fault"] or not call["idle"]]
-    shapes = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
-    related = [call for call in later if call["fault"] or call["shape"] in shapes]
+    signatures = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
+    related = [call for call in later if call["fault"] or call["shape"] in signatures]
     writes = [call for call in later if call in related or call["writes"]]
-    return related if len(related) > len(struck) and len(writes) > _LINES_MAX else writes
+    has_repetitions = len(related) > len(struck)
+    return related if has_repetitions and len(writes) > _LINES_MAX else writes
 
 
 def _effective_ns(call: Event) -> int:
     """A blocking pop belongs at its reply, and a delayed request before its retries."""
     is_delayed = call["fault"] in ("late-request", "pause", "silent-partition")
-    return int(call["time_ns"] if is_delayed else call["replied_ns"] or call["time_ns"])
+    if is_delayed or not call["replied_ns"]:
+        return int(call["time_ns"])
+    return int(call["replied_ns"])
 
 
 def is_call_line(line: str) -> bool:
@@ -143,12 +148,14 @@ def _call_lines(calls: Sequence[Event]) -> list[str]:
     shown = [call for n, call in enumerate(calls) if n < _CALLS_MAX or call["fault"]]
     links = [f"{call['caller']} -> {call['callee']}" for call in shown]
     link_width = max(map(len, links), default=0)
-    shape_width = min(50, max((len(call["shape"]) for call in shown), default=0))
-    lines = [
-        f"{call['actor'] and call['actor'] + ': '}{link:{link_width}}  "
-        f"{call['shape']:{shape_width}}   {call_result(call)}"
-        for link, call in zip(links, shown, strict=True)
-    ]
+    longest_signature = max((len(call["shape"]) for call in shown), default=0)
+    signature_width = min(_SIGNATURE_WIDTH_MAX, longest_signature)
+    lines = []
+    for link, call in zip(links, shown, strict=True):
+        prefix = f"{call['actor']}: " if call["actor"] else ""
+        lines.append(
+            f"{prefix}{link:{link_width}}  {call['shape']:{signature_width}}   {call_result(call)}"
+        )
     if omitted := len(calls) - len(shown):
         lines.append(f"and {plural(omitted, 'more call')}")
     return lines

@@ -63,13 +63,15 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         """A clause about the leaders that can follow the fault's description, or ""."""
         return ""
 
-    def triggered(self, time_ns: int) -> bool:
-        """Whether this fault triggered an anomaly at ``time_ns``.
+    def caused(self, time_ns: int) -> bool:
+        """Whether this fault caused an anomaly at ``time_ns``.
 
         It did if the same run without the fault had no anomaly up to that time.
         """
         tried = self.tried
         return tried is not None and tried.clean and self.start_ns <= time_ns <= tried.until_ns
+
+    triggered = caused  # the name in earlier releases
 
     @property
     def event(self) -> str:
@@ -372,8 +374,10 @@ def _left_out_name(left_out: LeftOut) -> str:
 
 def left_out_lines(spec: TestSpec | None) -> list[str]:
     """Return one line for each reason why scheduled faults were skipped."""
+    if spec is None:
+        return []
     reasons: dict[str, list[LeftOut]] = {}
-    for fault in spec.left_out if spec is not None else ():
+    for fault in spec.left_out:
         reasons.setdefault(fault.why, []).append(fault)
     lines = []
     for why, faults in reasons.items():

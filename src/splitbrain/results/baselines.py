@@ -21,7 +21,8 @@ from splitbrain.results.text import plural, shorten
 
 Reader = Callable[[Path], StoredRun]
 UNREADABLE: Final = (MalformedFile, NewerStore, OSError)
-_NAMED_MAX, _SHAPE_MAX = 2, 50
+_NAMED_MAX: Final = 2
+_SIGNATURE_MAX: Final = 50
 
 
 class Baseline(NamedTuple):
@@ -48,7 +49,9 @@ def baseline_of(
         candidates.append(Baseline(attempt.number, usual))
         if not is_startup_struck(calls):
             break
-    return max(candidates, key=lambda each: _startup_size(each.calls, calls), default=None)
+    return max(
+        candidates, key=lambda baseline: _startup_size(baseline.calls, calls), default=None
+    )
 
 
 def _startup_size(usual: Sequence[Call], calls: Sequence[Call]) -> int:
@@ -65,10 +68,13 @@ def missing_writes_text(record: SweepRecord, directory: Path, number: int) -> st
     if baseline is None:
         return ""
     writes = by_name(call for call in compare(calls, baseline.calls).missing if call.writes)
-    names = [f"{a} -> {b} {shorten(shape, _SHAPE_MAX)}" for a, b, shape in writes]
+    names = [
+        f"{caller} -> {callee} {shorten(signature, _SIGNATURE_MAX)}"
+        for caller, callee, signature in writes
+    ]
     if not names:
         return ""
     text = ", ".join(names[:_NAMED_MAX])
-    if more := len(names[_NAMED_MAX:]):
-        text += f" and {plural(more, 'more write')}"
+    if len(names) > _NAMED_MAX:
+        text += f" and {plural(len(names) - _NAMED_MAX, 'more write')}"
     return f"{text}, which the attempt without faults made"

@@ -112,10 +112,10 @@ def export(
     notes = (*recorded.notes, *recorded.settled.remarks.export_notes())
     if key is not None:
         ops = of_key(recorded.history, key, plain=format == "edn")
-        notes += (
-            f"only key {key} was exported"
-            + ", with values that do not include the key" * (format == "edn"),
-        )
+        note = f"only key {key} was exported"
+        if format == "edn":
+            note += ", with values that do not include the key"
+        notes += (note,)
     elif format == "edn":
         is_run_format = recorded.format == "jsonl" and not whole
         ops = list(for_jepsen(recorded.history)) if is_run_format else ops

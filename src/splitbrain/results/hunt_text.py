@@ -55,9 +55,8 @@ def undecided_text(reason: str) -> tuple[str, str]:
     ('the program used too much CPU time', 'lower --rate, or raise --option sim-watchdog-s')
     """
     known = _REASONS.get(reason, _OTHER_REASON)
-    return f"{reason} ({known.meaning})" if known.meaning else reason, known.advice.replace(
-        "`", ""
-    )
+    text = f"{reason} ({known.meaning})" if known.meaning else reason
+    return text, known.advice.replace("`", "")
 
 
 def undecided_lines(reason: str, runs: int, command: str) -> Iterator[str]:
@@ -85,7 +84,8 @@ def unreached_lines(hunt: HuntOutput) -> Iterator[str]:
     unreached = []
     for kind, reasons in hunt.left_out.items():
         if names := [name for name, reason in reasons.items() if reason == NOT_REACHED]:
-            unreached.append(f"{kind if names[1:] else kind[:-1]} {', '.join(names)}")
+            noun = kind if len(names) > 1 else kind.removesuffix("s")
+            unreached.append(f"{noun} {', '.join(names)}")
     if unreached:
         yield from _rows("untried", unreached)
         yield from _rows("  advice", [f"these were {NOT_REACHED}; raise --minutes"])
@@ -126,13 +126,13 @@ def tried_lines(hunt: HuntOutput) -> Iterator[str]:
     yield from _rows("sequences", [_counts(counted, "play"), *problems])
     points = list(
         dict.fromkeys(
-            it for tally in hunt.sequences.values() for it in tally.distinct_crash_points
+            point for tally in hunt.sequences.values() for point in tally.distinct_crash_points
         )
     )
     if points:
-        names = ", ".join(points[:_CRASH_POINTS_MAX]) + ", ..." * (
-            len(points) > _CRASH_POINTS_MAX
-        )
+        names = ", ".join(points[:_CRASH_POINTS_MAX])
+        if len(points) > _CRASH_POINTS_MAX:
+            names += ", ..."
         yield from _rows("crashes", [f"{plural(len(points), 'crash point')}: {names}"])
     if omitted := _inapplicable_counts(hunt):
         yield f"{'left out':{_LABEL_WIDTH}}{and_list(omitted)} (not applicable; see the page)"
@@ -145,7 +145,7 @@ def _inapplicable_counts(hunt: HuntOutput) -> list[str]:
     }
     if skipped := _skipped_workloads(hunt):
         counts["workloads"] -= len(skipped)
-    return [plural(count, kind[:-1]) for kind, count in counts.items() if count]
+    return [plural(count, kind.removesuffix("s")) for kind, count in counts.items() if count]
 
 
 def _counts(counts: Mapping[str, int], unit: str) -> str:
@@ -154,10 +154,11 @@ def _counts(counts: Mapping[str, int], unit: str) -> str:
     >>> _counts({"kv": 1, "set": 3}, "run")
     'set (3 runs), kv (1)'
     """
-    return ", ".join(
-        f"{name} ({f'{count:,}' if index else plural(count, unit)})"
-        for index, (name, count) in enumerate(Counter(counts).most_common())
-    )
+    texts = []
+    for index, (name, count) in enumerate(Counter(counts).most_common()):
+        amount = plural(count, unit) if index == 0 else f"{count:,}"
+        texts.append(f"{name} ({amount})")
+    return ", ".join(texts)
 
 
 def _rows(label: str, texts: Iterable[str]) -> Iterator[str]:
@@ -165,7 +166,7 @@ def _rows(label: str, texts: Iterable[str]) -> Iterator[str]:
         yield textwrap.fill(
             text.replace(" (", "\N{NO-BREAK SPACE}("),
             _WIDTH,
-            initial_indent=("" if index else label).ljust(_LABEL_WIDTH),
+            initial_indent=(label if index == 0 else "").ljust(_LABEL_WIDTH),
             subsequent_indent=" " * (_LABEL_WIDTH + 2),
             break_long_words=False,
             break_on_hyphens=False,

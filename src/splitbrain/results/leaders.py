@@ -65,21 +65,29 @@ def with_leaders(
     for band, by_group in zip(bands, _reported_leaders(bands, events), strict=True):
         shards = [node for group, node in by_group.items() if not group.service]
         recorded = band.parameters.get("leader")
-        leaders = queried.get(
-            band.ops[0] if band.ops else None, [recorded] if isinstance(recorded, str) else ()
-        )
+        first_op = band.ops[0] if band.ops else None
+        recorded_leaders = [recorded] if isinstance(recorded, str) else []
+        leaders = queried.get(first_op, recorded_leaders) or shards
         hit = affected_nodes(band)
-        services = {g.service: n for g, n in by_group.items() if g.service and n in hit}
-        clauses = [f"{_subject([n], hit)} the {name} leader" for name, n in services.items()]
+        services = {
+            group.service: node
+            for group, node in by_group.items()
+            if group.service and node in hit
+        }
+        clauses = [
+            f"{_subject([node], hit)} the {name} leader" for name, node in services.items()
+        ]
         if len(shards) > 1:
-            leaders, count = shards, sum(node in hit for node in shards)
+            leaders = shards
+            count = sum(node in hit for node in shards)
             subject = "it" if len(hit) == 1 else "they"
             clauses.append(f"{subject} led {count or 'none'} of the {len(shards)} shards")
-        elif leaders := leaders or shards:
-            clauses.append(
-                f"{_subject(leaders, hit)} {'leaders' if leaders[1:] else 'the leader'}"
-            )
-        clause = f" when {' and '.join(clauses) or 'the leader was unknown'}" if hit else ""
+        elif leaders:
+            noun = "leaders" if len(leaders) > 1 else "the leader"
+            clauses.append(f"{_subject(leaders, hit)} {noun}")
+        if not clauses:
+            clauses.append("the leader was unknown")
+        clause = f" when {' and '.join(clauses)}" if hit else ""
         described.append(
             _WithLeaders(**asdict(band), names=(*leaders, *services.values()), clause=clause)
         )
@@ -88,7 +96,7 @@ def with_leaders(
 
 
 def _subject(leaders: Sequence[str], hit: Sequence[str]) -> str:
-    if leaders[1:]:
+    if len(leaders) > 1:
         return f"{and_list(sorted(leaders))} were"
     return "it was" if list(leaders) == list(hit) else f"{leaders[0]} was"
 
@@ -97,7 +105,9 @@ def _reported_leaders(
     bands: Iterable[Application], events: Iterable[Mapping[str, Any]]
 ) -> Iterator[Mapping[_Group, str]]:
     """Yield, for the start of each fault, the leader with the newest term in each group."""
-    timed = (e for e in events if isinstance(e.get("time_ns"), int) and e.get("node"))
+    timed = (
+        event for event in events if isinstance(event.get("time_ns"), int) and event.get("node")
+    )
     pending = deque(sorted(timed, key=lambda event: event["time_ns"]))
     terms: dict[_Group, dict[str, int]] = defaultdict(dict)
 
@@ -106,12 +116,12 @@ def _reported_leaders(
             event = pending.popleft()
             service, _, role = str(event.get("kind")).rpartition("-")
             group = _Group(service, str(event.get(SHARD_FIELD)))
-            node, term = str(event["node"]), event.get("term")
+            node = str(event["node"])
+            term = event.get("term")
             if role == "leader" and (isinstance(term, int) or not service):
                 terms[group][node] = term if isinstance(term, int) else 0
-            elif (
-                role in NO_LEADER and event["time_ns"] < band.start_ns
-            ):  # else the fault's effect
+            elif role in NO_LEADER and event["time_ns"] < band.start_ns:
+                # A change at the very start of the fault is the fault's effect, and is ignored.
                 terms[group].pop(node, None)
         yield {
             group: max(reversed(by_node), key=by_node.__getitem__)

@@ -73,8 +73,10 @@ def log_lines_around(
 ) -> dict[str, Sequence[LogLine]]:
     """Return the log lines near the given times, by node. Unreadable files are skipped."""
     windows = windows_of(moments_ns)
+    if not windows or not directory.is_dir():
+        return {}
     by_node: dict[str, Sequence[LogLine]] = {}
-    for path in sorted(directory.glob("*.log")) if windows and directory.is_dir() else ():
+    for path in sorted(directory.glob("*.log")):
         try:
             with path.open("rb") as file:
                 lines = [

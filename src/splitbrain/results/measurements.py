@@ -227,7 +227,7 @@ def run_figures(history: History, events: Iterable[Mapping[str, Any]]) -> dict[s
         history.filter(lambda op: op.type != "invoke" or op.index in overview.sampled), events
     )
     ok, failed, unknown = (
-        overview.count(phase="main", outcome=it) for it in ("ok", "fail", "info")
+        overview.count(phase="main", outcome=outcome) for outcome in ("ok", "fail", "info")
     )
     ends = np.concatenate([[0], *(times[1::2] for times in overview.successes.values())])
     ends = np.clip(np.sort(ends) - phase_marks(history).get("main", 0), 0, run.length_ns)

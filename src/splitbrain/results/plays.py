@@ -1,4 +1,9 @@
-"""Finds the play of a fault sequence that led to an anomaly."""
+"""Finds the play of a fault sequence that led to an anomaly.
+
+The suspect is normally the last play that injected a fault before the anomaly. Lost data may go
+unnoticed for several plays, so that rule would blame a later play. The suspect for a loss is the first
+play with an active fault after the data was last observed.
+"""
 
 from __future__ import annotations
 
@@ -62,19 +67,24 @@ def suspect_of(
 
     For lost data, return the first play with an active fault after the data was last observed.
     """
-    operation = failing_operation(anomaly, pick(history, anomaly.ops)) if plays else None
+    if not plays:
+        return None
+    operation = failing_operation(anomaly, pick(history, anomaly.ops))
     if operation is None:
         return None
-    invoked_ns, failed_ns = (op.time_ns for op in operation)
-    if anomaly.kind in _LOSSES and len(anomaly.ops) == 1 and is_write(operation[0]):
+    invocation, completion = operation
+    failed_ns = completion.time_ns
+    if anomaly.kind in _LOSSES and len(anomaly.ops) == 1 and is_write(invocation):
         failed_ns = history[-1].time_ns  # the evidence is the lost write itself
     earlier = [band for band in bands if band.start_ns <= failed_ns and not band.missed]
     candidates = [play for play in plays if faults_in(play, plays, earlier)][-1:]
     if anomaly.kind in _LOSSES:
-        times_ns = (step.time_ns for step in anomaly.steps if 0 <= step.op < operation[0].index)
-        observed_ns = max(times_ns, default=invoked_ns)
+        times_ns = (step.time_ns for step in anomaly.steps if 0 <= step.op < invocation.index)
+        observed_ns = max(times_ns, default=invocation.time_ns)
         active = [band for band in earlier if band.until_ns(failed_ns) >= observed_ns]
-        candidates = [play for play in plays if faults_in(play, plays, active)] or candidates
+        active_plays = [play for play in plays if faults_in(play, plays, active)]
+        if active_plays:
+            candidates = active_plays
     if not candidates:
         return None
     play, *alternatives = candidates

@@ -44,7 +44,8 @@ def race_lines(spec: TestSpec, events: Sequence[Event], end_ns: int) -> list[tup
     """Name the lines of a race, once shrinking has selected the stalls that it needs."""
     stalls = stalls_before(events, end_ns)
     if not _selected_sites(spec):
-        if stalls and stalls[0]["rivals"] and not spec.nemesis and not spec.schedule:
+        has_faults = bool(spec.nemesis or spec.schedule)
+        if stalls and stalls[0]["rivals"] and not has_faults:
             return [
                 ("hint", "if this is a race between threads, splitbrain shrink names its lines")
             ]

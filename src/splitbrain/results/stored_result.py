@@ -102,7 +102,7 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
         op: the index of the history event that started the fault.
         until_ns: how far the run was repeated, which is the time of the main anomaly in the
             original run.
-        clean: whether the repeated run had no anomaly. If so, the fault triggered the original
+        clean: whether the repeated run had no anomaly. If so, the fault caused the original
             anomaly.
     """
 

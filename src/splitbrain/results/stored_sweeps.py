@@ -45,7 +45,9 @@ class Trial(msgspec.Struct, frozen=True):
     @property
     def decisive(self) -> AttemptRecord:
         """The last attempt, apart from those that confirm it."""
-        tries = (each for each in reversed(self.attempts) if each.purpose != "confirmation")
+        tries = (
+            attempt for attempt in reversed(self.attempts) if attempt.purpose != "confirmation"
+        )
         return next(tries, self.attempts[-1])
 
     @property
@@ -68,7 +70,9 @@ class Trial(msgspec.Struct, frozen=True):
             return BEYOND if self.is_beyond else NOT_RUN
         if decisive.is_parallel and decisive.result != "passed":
             return UNDECIDED
-        repeated = [each.result for each in self.attempts if each.purpose == "confirmation"]
+        repeated = [
+            attempt.result for attempt in self.attempts if attempt.purpose == "confirmation"
+        ]
         if repeated and "failed" not in repeated:
             return "unconfirmed"
         return decisive.result
@@ -81,19 +85,23 @@ def trials_of(record: SweepRecord) -> list[Trial]:
         trials.setdefault(steps_of(attempt), Trial([])).attempts.append(attempt)
     deeper = DEPTHS[DEPTHS.index(record.depth) + 1 :]
     for attempt in record.remaining:
-        trials.setdefault(steps_of(attempt), Trial([attempt], attempt.depth in deeper))
+        trials.setdefault(
+            steps_of(attempt), Trial([attempt], is_beyond=attempt.depth in deeper)
+        )
     return list(trials.values())
 
 
 def steps_of(attempt: AttemptRecord) -> tuple[str, ...]:
     """Return the values of ``--attempt`` that select an attempt."""
     steps = tuple(f"{fault.fault} at {fault.at}" for fault in attempt.faults)
-    return (*steps, f"order {attempt.order}") if attempt.order else steps or ("none",)
+    if attempt.order:
+        return (*steps, f"order {attempt.order}")
+    return steps or ("none",)
 
 
 def fault_counts(record: SweepRecord) -> Mapping[str, Mapping[str, int]]:
     """Count the faults of the attempts that passed or failed, as the verdict of a run does."""
-    decided = (each for each in record.attempts if each.result in ("passed", "failed"))
+    decided = (attempt for attempt in record.attempts if attempt.result in ("passed", "failed"))
     counts = Counter(fault.fault for attempt in decided for fault in attempt.faults)
     return {
         name: {"applied": n, "effective": n, "masked": 0, "no_effect": 0}
@@ -138,11 +146,13 @@ class _Format(msgspec.Struct):
 
 def sweep_result(record: SweepRecord, directory: Path) -> StoredResult:
     """Return the stored verdict of a sweep, which is unknown unless the sweep has finished."""
-    sentence, reason = record.sentence, record.reason
+    sentence = record.sentence
+    reason = record.reason
     if record.verdict is None:
         state = "is still running" if is_at_work(directory) else "did not finish"
         made = plural(len(record.attempts), "attempt")
-        sentence, reason = f"UNKNOWN: the sweep {state} ({made} so far)", "unfinished"
+        sentence = f"UNKNOWN: the sweep {state} ({made} so far)"
+        reason = "unfinished"
     return StoredResult(
         verdict=record.verdict or UNKNOWN,
         summary=sentence.partition(": ")[2],

@@ -31,8 +31,11 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
     def add_case(title: str, seconds: float, result: ET.Element | None) -> ET.Element:
         attributes = {"classname": name, "name": visible(title), "time": f"{seconds:.3f}"}
         case = ET.SubElement(suite, "testcase", attributes)
-        case.extend([] if result is None else [result])
-        outcomes.append("" if result is None else result.tag)
+        if result is None:
+            outcomes.append("")
+        else:
+            case.append(result)
+            outcomes.append(result.tag)
         return case
 
     text = sweep_text(record, directory)
@@ -45,12 +48,13 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
     ET.SubElement(verdict, "system-out").text = visible(text)
     trials = trials_of(record)
     for trial in trials:
-        attempt, status = trial.decisive, trial.status
-        if (attempt.faults or attempt.order) and not trial.is_beyond:
-            reason = f"{status}: {attempt.text}" if attempt.text else status
+        decisive = trial.decisive
+        status = trial.status
+        if (decisive.faults or decisive.order) and not trial.is_beyond:
+            reason = f"{status}: {decisive.text}" if decisive.text else status
             add_case(
-                ", then ".join(steps_of(attempt)),
-                sum(each.seconds for each in trial.attempts),
+                ", then ".join(steps_of(decisive)),
+                sum(attempt.seconds for attempt in trial.attempts),
                 None if status == "passed" else result_element("skipped", reason),
             )
     for depth, count in Counter(trial.depth for trial in trials if trial.is_beyond).items():

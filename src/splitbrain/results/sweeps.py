@@ -35,9 +35,9 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         caller: a service, or ``client`` for the test itself.
         callee: the service that receives the call.
-        shape: the request without its values.
+        shape: the call's signature, which is the request without its values.
         outcome: the class of the reply: ``data``, ``empty`` or ``error``, or "" if there was none.
-        occurrence: 1 for the first call with this caller, callee, shape and outcome, and so on.
+        occurrence: 1 for the first call with this caller, callee, signature and outcome, and so on.
         protocol: ``tls`` and ``bytes`` stand for exchanges that could not be parsed.
         writes: whether the call seems to have a lasting effect.
         is_idle: whether the caller also makes it without the test, as a poll or a heartbeat.

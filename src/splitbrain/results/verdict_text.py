@@ -9,7 +9,7 @@
     6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
 The headline and the evidence describe the most harmful kind of anomaly, and ``kinds`` lists them all.
-A fault is labeled ``trigger`` only if the same run without that fault had no anomaly.  Any other fault
+A fault is labeled ``cause`` only if the same run without that fault had no anomaly.  Any other fault
 that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
 was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.  A run
 with fault sequences also shows the steps of the play that led to the anomaly.
@@ -99,7 +99,7 @@ NAMES_MAX: Final = 10
 KINDS_MAX: Final = 12
 """The maximum number of lines for the kinds of anomaly.  The last one names all remaining kinds."""
 FAULTS_MAX: Final = 3
-"""The maximum number of triggers, and of other active faults, that are listed."""
+"""The maximum number of causes, and of other active faults, that are listed."""
 AFTERMATH_NS = 5_000_000_000
 """If no fault was active, the verdict names one that ended at most this long before the anomaly."""
 
@@ -428,7 +428,7 @@ _CYCLE_NAME: Final = re.compile(
     r"(?:key [^:]+: )?"
     r"((?:predicate )?write skew|read skew|lost update|long fork|stale read|phantom): "
 )
-"""The common name of a dependency cycle, which starts its explanation if the cycle has that shape."""
+"""The common name of a dependency cycle, which starts its explanation if the cycle has that pattern."""
 _UNDECIDED_OBJECT: Final = re.compile(r'(key ".*?"|[^":]+): ')
 """The start of an entry of ``undecided``.  The reason follows it."""
 _INDEPENDENT_HINT: Final = re.compile(r"; ([^;]*--independent\b.*)$")
@@ -459,9 +459,9 @@ def _title(anomaly: Anomaly, history: Sequence[Op]) -> str:
     if anomaly.kind == NODE_CRASH and isinstance(picture.get("node"), str):
         event = "logged a failure" if picture.get("logged") else "crashed"
         return f"node {_short_key(picture['node'])} {event}"
-    # A non-monotonic view has the shape of a read skew, but its own title is more precise.
-    is_named_by_shape = anomaly.kind.startswith("G") and anomaly.kind != "G-monotonic"
-    if is_named_by_shape and (name := _CYCLE_NAME.match(anomaly.explanation)):
+    # A non-monotonic view has the pattern of a read skew, but its own title is more precise.
+    is_named_by_pattern = anomaly.kind.startswith("G") and anomaly.kind != "G-monotonic"
+    if is_named_by_pattern and (name := _CYCLE_NAME.match(anomaly.explanation)):
         return f"{name[1]} ({anomaly.kind})"
     title = title_of(anomaly.kind)
     if description_of(anomaly.kind) is None:
@@ -557,7 +557,9 @@ def _crash_lines(anomalies: Sequence[Anomaly]) -> list[Line]:
 def _traceback_lines(anomalies: Sequence[Anomaly], history: Sequence[Op]) -> list[Line]:
     """Show the Python traceback of the first node crash among the anomalies, if it has one."""
     crash = next((anomaly for anomaly in anomalies if anomaly.kind == NODE_CRASH), None)
-    for op in pick(history, crash.ops[:1]).values() if crash is not None else ():
+    if crash is None:
+        return []
+    for op in pick(history, crash.ops[:1]).values():
         value = value_of(op)
         log = [str(line) for line in value.get("log") or ()]
         return _labeled(
@@ -634,7 +636,9 @@ def _other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line
     if anomalies[0].key is None or not names:
         return []
     has_more = not _lists_all(result, anomalies) and len(names) > NAMES_MAX
-    noun = _split_object(anomalies[0])[0] + "s" * (len(names) > 1)
+    noun = _split_object(anomalies[0])[0]
+    if len(names) > 1:
+        noun += "s"
     return [("also", f"anomalies on {noun} {_name_list(names, has_more=has_more)}")]
 
 
@@ -674,7 +678,7 @@ def circumstances(
     *,
     aftermath_ns: int = -1,
 ) -> str:
-    """Describe in one line the faults that triggered an anomaly or were active when it occurred.
+    """Describe in one line the faults that caused an anomaly or were active when it occurred.
 
     If there were none, describe the last fault that ended at most ``aftermath_ns`` earlier.
     """
@@ -736,15 +740,15 @@ def _fault_lines(
         return "; ".join([text, *_discarded_data(band)])
 
     bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
-    triggers = [band for band in bands if band.triggered(last_ns)]
+    causes = [band for band in bands if band.caused(last_ns)]
     others = [
         band
         for band in bands
         if band.start_ns <= last_ns
         and band.until_ns(last_ns) >= first_ns
-        and band not in triggers
+        and band not in causes
     ]
-    if not triggers and not others:
+    if not causes and not others:
         recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
         others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
         # Jumps accumulate, so a large one still matters after a later, smaller one.
@@ -754,7 +758,7 @@ def _fault_lines(
     at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
     return [
         (label, text)
-        for label, group in (("trigger", triggers), ("fault", others))
+        for label, group in (("cause", causes), ("fault", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
     ] + _event_lines(others or at_calls)
 
@@ -1034,7 +1038,9 @@ def _sequence_advice(decider: Result, spec: TestSpec) -> str:
     example = (
         f" (try --time-limit {10 * math.ceil(seconds / 10)})" if 0 < seconds < math.inf else ""
     )
-    return f"run longer{example}{', or play fewer sequences' * (len(spec.sequences) > 1)}"
+    if len(spec.sequences) > 1:
+        return f"run longer{example}, or play fewer sequences"
+    return f"run longer{example}"
 
 
 _USUAL_INTERVAL_S: Final = 5.0

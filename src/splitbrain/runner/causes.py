@@ -1,10 +1,10 @@
-"""Finds the faults that triggered an anomaly in a simulated run.
+"""Finds the faults that caused an anomaly in a simulated run.
 
 A fault can be active during an anomaly without causing it. A simulation can test this by repeating
 the run in memory, with the same seed and all recorded faults but one, until just after the first
 anomaly. The search has these steps:
 
-1. Remove the most likely fault. If the anomaly disappears, that fault is a trigger, provided that a
+1. Remove the most likely fault. If the anomaly disappears, that fault is a cause, provided that a
    repetition with all faults reproduces the same kind of anomaly.
 2. Otherwise, remove all faults. If an anomaly still occurs, no fault was needed.
 3. Otherwise, remove each of the other faults in turn.
@@ -120,23 +120,23 @@ class _Repetitions:
         """Repeat the run without each fault in turn.
 
         Args:
-            bands: the fault intervals, most likely trigger first.
+            bands: the fault intervals, most likely cause first.
             active_count: how many of them overlap an operation in the evidence. The remaining ones
-                are tried only until a trigger is found.
+                are tried only until a cause is found.
 
         Raises:
             BudgetExhausted: there is no time for another repetition, or its check did not finish.
         """
-        trigger_count = 0
+        has_cause = False
         for index, band in enumerate(bands):
-            if trigger_count and index >= active_count:
+            if has_cause and index >= active_count:
                 return
             is_clean = _is_clean(self._repeat(_without(self._faults, band)))
-            if is_clean and not trigger_count:
+            if is_clean and not has_cause:
                 repetition = self._repeat(self._faults)
                 if kind not in {anomaly.kind for anomaly in repetition.evidence}:
                     return
-            trigger_count += is_clean
+                has_cause = True
             self.results.append((band, is_clean))
             first_is_not_needed = index == 0 and not is_clean
             if first_is_not_needed and len(bands) > 1 and not _is_clean(self._repeat(())):

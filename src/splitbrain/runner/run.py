@@ -136,7 +136,7 @@ def run(
         signals: handles SIGINT and SIGTERM during a stored run. Defaults to a new ``Signals``. An
             in-memory run has nothing to heal or save, so it leaves signals to its caller.
         on_directory: called with the new run directory before anything is started.
-        find_triggers: repeat an invalid simulation without each of its faults; see ``triggers``.
+        find_triggers: repeat an invalid simulation without each of its faults; see ``causes``.
             The workload and the system are created again for each repetition.
         stop_on_anomaly: stop the run as soon as its history contains a violation.
         end_on_anomaly: end the main phase of a stored run soon after a violation. The current play
@@ -169,7 +169,7 @@ def run(
                 "stop_on_anomaly cannot be used with results_dir=None, because it reads the "
                 "history from the run directory"
             )
-        return execution.run_in_memory(find_triggers=find_triggers, check_after=check_after)
+        return execution.run_in_memory(find_causes=find_triggers, check_after=check_after)
     _require_substrate(test)
     if test.spec.traits.needs_user_namespace and user_namespace.is_needed():
         from splitbrain.runner.rootless import Callbacks, run_in_user_namespace
@@ -199,7 +199,7 @@ def run(
                 stop_on_anomaly=stop_on_anomaly,
                 end_on_anomaly=end_on_anomaly,
             )
-            return execution.check(recording, find_triggers=find_triggers, report=report)
+            return execution.check(recording, find_causes=find_triggers, report=report)
     except KeyboardInterrupt as error:
         raise Abandoned(
             "interrupted; to check the partial history, run "
@@ -232,7 +232,7 @@ def check_unfinished(directory: Path, test: Test, catalog: Catalog) -> RunResult
     The result keeps the recording in memory, as that of ``run`` does with ``report=False``.
     """
     execution = _Execution(test, catalog, None, None)
-    return execution.check(execution.read_unfinished(directory), find_triggers=False)
+    return execution.check(execution.read_unfinished(directory), find_causes=False)
 
 
 class _Execution:
@@ -264,13 +264,13 @@ class _Execution:
         self._decided: Mapping[str, Result] = {}
 
     def run_in_memory(
-        self, *, find_triggers: bool, check_after: tuple[type[BaseException], ...]
+        self, *, find_causes: bool, check_after: tuple[type[BaseException], ...]
     ) -> RunResult:
         recorder = InMemoryRecorder()
         try:
             self._record(recorder, Signals())  # never entered, so it installs no handler
         except check_after:
-            result = self.check(self._recording_of(recorder), find_triggers=False)
+            result = self.check(self._recording_of(recorder), find_causes=False)
             if not result.invalid:
                 raise
             return result
@@ -282,7 +282,7 @@ class _Execution:
         self._digest = hashlib.sha256(recorder.jsonl()).hexdigest()
         recording = self._recording_of(recorder)
         del recorder  # its lines would double the memory of the check
-        return self.check(recording, find_triggers=find_triggers)
+        return self.check(recording, find_causes=find_causes)
 
     def _recording_of(self, recorder: InMemoryRecorder) -> StoredRun:
         return StoredRun(
@@ -409,7 +409,7 @@ class _Execution:
         return self._follower.violation
 
     def check(
-        self, recording: StoredRun, *, find_triggers: bool, report: bool = False
+        self, recording: StoredRun, *, find_causes: bool, report: bool = False
     ) -> RunResult:
         """Check the history. For a stored run, also write result.json, and the report if requested."""
         spec, history, test = recording.spec, recording.history, self._test
@@ -425,8 +425,8 @@ class _Execution:
             self._write_result(result, recording)
         if self._directory is not None and spec.is_simulated and result.verdict != VALID:
             write_merged_log(recording)
-        if find_triggers and result.verdict == INVALID:
-            result = self._with_triggers(result, recording)
+        if find_causes and result.verdict == INVALID:
+            result = self._with_causes(result, recording)
         with rare_garbage_collection():
             if report:
                 write_run_report(recording, result, parts, recording.path / "report.html")
@@ -438,7 +438,7 @@ class _Execution:
         if self._directory is not None:
             write_result(self._directory, with_overview(result, recording))
 
-    def _with_triggers(self, result: Result, recording: StoredRun) -> Result:
+    def _with_causes(self, result: Result, recording: StoredRun) -> Result:
         """Add the faults that the anomaly depends on. A signal cancels only this search."""
         options = RunOptions.of(recording.spec)
         try:

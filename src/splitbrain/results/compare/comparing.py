@@ -228,8 +228,9 @@ def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDif
 
 def _by_kind(run: StoredRun) -> Mapping[str, list[Anomaly]]:
     kinds: dict[str, list[Anomaly]] = {}
-    for finding in findings(run.result) if run.result is not None else ():
-        kinds.setdefault(finding.anomaly.kind, []).append(finding.anomaly)
+    if run.result is not None:
+        for finding in findings(run.result):
+            kinds.setdefault(finding.anomaly.kind, []).append(finding.anomaly)
     return kinds
 
 

@@ -102,8 +102,12 @@ def hunt_page(campaign: Campaign) -> str:
     context = {
         "campaign": campaign,
         "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
-        "left_out": {kind: by_reason(it) for kind, it in campaign.left_out.items() if it},
-        "undecided": [(runs, *undecided_text(it)) for it, runs in campaign.undecided.items()],
+        "left_out": {
+            kind: by_reason(reasons) for kind, reasons in campaign.left_out.items() if reasons
+        },
+        "undecided": [
+            (runs, *undecided_text(reason)) for reason, runs in campaign.undecided.items()
+        ],
         "never_reached": [place for place in places if place.is_missed],
         "prevented": [place for place in places if not place.runs and place.prevented],
         "reached": sorted(

@@ -83,8 +83,8 @@ _KEY_OPS_MAX = 50_000
 """The maximum number of operations that are read to list the versions of keys."""
 _MOMENTS_MAX = 200
 
-_TRIGGER_NOTE = (
-    "The trigger was confirmed by repeating the run without that fault, which produced no "
+_CAUSE_NOTE = (
+    "The cause was confirmed by repeating the run without that fault, which produced no "
     "anomaly up to this point."
 )
 _SAME_NS = 1_000_000
@@ -139,7 +139,7 @@ class Card(msgspec.Struct, frozen=True, kw_only=True):
         explanation: the checker's explanation.
         headline: a short description of the anomaly.
         details: the evidence lines below the headline.
-        around: a note that explains why a fault is called the trigger, if one is.
+        around: a note that explains why a fault is called the cause, if one is.
         faults: the faults that are visible in the diagram.
         unversioned: whether the versions of the key are omitted because its values are truncated.
         smaller: whether the card was shortened to keep the page small.
@@ -302,7 +302,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     text = anomaly_text(
         anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS, plays=page.plays
     )
-    has_trigger = any(band.triggered(case.occurred_ns) for band in page.bands)
+    has_cause = any(band.caused(case.occurred_ns) for band in page.bands)
     messages, more_messages = _node_messages(case, page, limits)
     shown_operations = case.first_operations(limits.rows)
     operations = [*shown_operations, *case.evidence[:_COPIED_MAX]]
@@ -319,7 +319,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         explanation=cut(anomaly.explanation, limits.sentence),
         headline=text.headline,
         details=text.details,
-        around=_TRIGGER_NOTE if has_trigger else "",
+        around=_CAUSE_NOTE if has_cause else "",
         faults=tuple(cut(fault, limits.sentence) for fault in _faults(case, page)),
         rows=tuple(
             row_of(interval, "" if page.timeless else time, anomaly.blamed, limits)
@@ -369,7 +369,7 @@ def _faults(case: _Case, page: Page) -> list[str]:
         text = describe(band, page.nodes)
         if not page.timeless:
             text += f" {_period_text(band)}"
-        texts.append(f"{text} (trigger)" if band.triggered(case.occurred_ns) else text)
+        texts.append(f"{text} (cause)" if band.caused(case.occurred_ns) else text)
     return texts
 
 

@@ -116,7 +116,8 @@ def _wrap(text: str) -> list[str]:
     """Break a full label into lines, after a space if possible, without dropping any character."""
     lines = [""]
     for word in re.findall(r"[^ ]+ *| +", text):
-        for part in [word] if _cells(word) <= _LABEL_CELLS else word:
+        parts = [word] if _cells(word) <= _LABEL_CELLS else list(word)
+        for part in parts:
             if _cells(lines[-1] + part) > _LABEL_CELLS:
                 lines.append("")
             lines[-1] += part
@@ -228,7 +229,7 @@ def draw(
         bands: the fault intervals.
         horizon_ns: the end of the run.
         culprit: the index of an event of the offending operation.
-        showed_ns: when the anomaly was observed, used to mark the faults that triggered it.
+        showed_ns: when the anomaly was observed, used to mark the faults that caused it.
         unit: the unit of the axis labels.
         order: an order that explains everything before the offending operation, as pairs of an
             invocation's index and the state after it.
@@ -471,10 +472,11 @@ def _faults(
         y, color = TOP + lanes.index(band.fault) * 20, names.index(band.fault) % 8
         x = layout.x(band.start_ns)
         width = max(2.0, layout.x(band.until_ns(layout.horizon_ns)) - x)
-        triggered = band.triggered(showed_ns)
-        trigger, prefix = (" trigger", "trigger: ") if triggered else ("", "")
+        is_cause = band.caused(showed_ns)
+        style = "band cause" if is_cause else "band"
+        prefix = "cause: " if is_cause else ""
         elements.append(
-            f'<rect class="band{trigger} f{color}" x="{x:.1f}" y="{layout.top:.0f}" '
+            f'<rect class="{style} f{color}" x="{x:.1f}" y="{layout.top:.0f}" '
             f'width="{width:.1f}" '
             f'height="{layout.bottom - layout.top:.0f}"/><rect class="fault f{color}" x="{x:.1f}" '
             f'y="{y}" width="{width:.1f}" height="14" rx="2"/>'

@@ -17,7 +17,8 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
 
     If not all plays fit, those that led to the first anomaly or did not count take priority.
     """
-    spec, plays = page.data.spec, page.plays
+    spec = page.data.spec
+    plays = page.plays
     if spec is None or not spec.sequences:
         return None
     suspect = None
@@ -26,6 +27,7 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
     rows: list[dict[str, Any]] = []
     for number, play in enumerate(plays, start=1):
         steps = ((step.time_ns, cut(step.text, _TEXT_MAX)) for step in play.steps)
+        shown_steps, _ = fit(steps, _STEPS_BUDGET)
         rows.append(
             {
                 "number": number,
@@ -33,7 +35,7 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
                 "variant": play.variant,
                 "begin_ns": play.begin_ns,
                 "problem": cut(play.problem, _TEXT_MAX),
-                "steps": fit(steps, _STEPS_BUDGET)[0],
+                "steps": shown_steps,
                 "step_count": len(play.steps),
                 "is_suspect": suspect is not None and suspect.play is play,
             }

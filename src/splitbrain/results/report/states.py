@@ -4,7 +4,7 @@ For each state that was possible just before the offending operation, linearizab
 record an order that leads to it, and why no operation can come next (see
 ``checkers.linearizable.states``). Other checkers can provide ``states`` as plain text or as
 ``{"state": ..., "why": ...}``, and ``impossible`` as ``{"op": index, "state": ..., "why": ...}``.
-Data of any other shape is ignored, so that it cannot break the report.
+Data of any other form is ignored, so that it cannot break the report.
 """
 
 from __future__ import annotations

@@ -126,8 +126,9 @@ def _matrix(
         ]
         for title, row in shown_rows
     ]
-    for title, number in _more_rows(len(value) - len(body)) if columns else ():
-        body.append([title, number, *[""] * (len(columns) - 1)])
+    if columns:
+        for title, number in _more_rows(len(value) - len(body)):
+            body.append([title, number, *[""] * (len(columns) - 1)])
     return name, [label(column) for column in columns], body
 
 
@@ -262,8 +263,10 @@ def _first_lines(lines: Sequence[str]) -> list[str]:
 
 def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fields]:
     """Explain an unknown verdict, with a reason for each checker that could not decide."""
+    if result.verdict != "unknown":
+        return []
     reasons = []
-    for name, inner in leaves(result) if result.verdict == "unknown" else ():
+    for name, inner in leaves(result):
         if inner.verdict == "unknown":
             problems = inner.stats.get("problems")
             further_problems = (
@@ -318,9 +321,11 @@ def spec_rows(spec: TestSpec | None) -> Pairs:
 def time_rows(facts: Mapping[str, Any]) -> Pairs:
     """The system's timeouts and intervals, in seconds."""
     times = facts.get("times")
+    if not isinstance(times, Mapping):
+        return []
     return [
         (label(n), f"{value:g} s" if isinstance(value, int | float) else _figure("", value))
-        for n, value in (times.items() if isinstance(times, Mapping) else ())
+        for n, value in times.items()
     ]
 
 

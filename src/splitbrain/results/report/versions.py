@@ -156,8 +156,10 @@ def _continue_branches(rows: list[VersionRow]) -> list[VersionRow]:
     """Mark the rows that lie between two nearby rows of the second branch."""
     branch = [index for index, row in enumerate(rows) if row.branch]
     for previous, index in itertools.pairwise(branch):
-        for between in range(previous + 1, index) if index - previous <= 8 else ():
-            rows[between] = msgspec.structs.replace(rows[between], beside=True)
+        is_nearby = index - previous <= 8
+        if is_nearby:
+            for between in range(previous + 1, index):
+                rows[between] = msgspec.structs.replace(rows[between], beside=True)
     return rows
 
 
@@ -358,7 +360,9 @@ class _VersionHistory:
         for version in self._versions:
             for observer in version.observers:
                 skipped = self._skipped_versions(version, observer)
-                for other in skipped if not any(o.observers for o in skipped) else ():
+                if any(other.observers for other in skipped):
+                    continue
+                for other in skipped:
                     other.lost_to = other.lost_to or observer
 
     def _missed_version(self, version: _Version, observer: Interval) -> _Version | None:

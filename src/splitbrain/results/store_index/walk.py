@@ -117,8 +117,9 @@ class Walk:
         for entry in directories:
             if entry.name != "latest":
                 locations += self._locations_at(entry, parent, part_of, depth)
-        for entry in latest_copies if not locations else ():
-            locations += self._locations_at(entry, parent, part_of, depth)
+        if not locations:
+            for entry in latest_copies:
+                locations += self._locations_at(entry, parent, part_of, depth)
         return locations
 
     def _locations_at(

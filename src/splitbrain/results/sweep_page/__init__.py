@@ -39,7 +39,8 @@ from splitbrain.results.text import shorten, span
 
 _HERE: Final = "splitbrain.results.sweep_page"
 _PAGE: Final = "report.html"
-_LOGS_MAX, _LOG_LINE_MAX = 30, 500
+_LOGS_MAX: Final = 30
+_LOG_LINE_MAX: Final = 500
 _EVIDENCE_MAX: Final = 5
 
 
@@ -58,7 +59,8 @@ def _stored_link(directory: Path, number: int) -> str:
 
 def write_attempt_page(directory: Path, output: Path | None = None) -> Path:
     """Write the page of an attempt, by default into its directory, and return its path."""
-    sweep, path = sweep_of(directory), output or directory / _PAGE
+    sweep = sweep_of(directory)
+    path = output or directory / _PAGE
     has_link = sweep is not None and output is None and (sweep / _PAGE).is_file()
     links = {"Sweep": f"../../{_PAGE}"} if has_link else {}
     record = None if sweep is None else read_sweep(sweep)
@@ -111,7 +113,8 @@ def attempt_page(
     read: Reader = read_run,
 ) -> str:
     """Render the page of an attempt. ``record`` describes its sweep, if that is known."""
-    result, name = attempt_result(run), run.path.resolve().name
+    result = attempt_result(run)
+    name = run.path.resolve().name
     return _render(
         result,
         word=result.verdict,
@@ -137,12 +140,13 @@ def _attempt_context(
         for node, lines in run.log_tails.items()
         if lines
     ]
+    is_startup_uncompared = (
+        baseline is not None and is_startup_struck(calls) and not has_startup(baseline.calls)
+    )
     return {
         "baseline": baseline,
-        "is_startup_uncompared": baseline
-        and is_startup_struck(calls)
-        and not has_startup(baseline.calls),
-        "is_unchanged": baseline and not comparison.marks,
+        "is_startup_uncompared": is_startup_uncompared,
+        "is_unchanged": baseline is not None and not comparison.marks,
         "overview": overview_of(calls, comparison),
         "diagram": diagram_of(run, calls, comparison),
         "background": background_of(calls),

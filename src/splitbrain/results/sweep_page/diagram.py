@@ -24,8 +24,13 @@ from splitbrain.results.text import plural
 
 _OPEN_CALLS_MAX: Final = 30
 """How many calls are unfolded, besides the test's own requests and those with a fault."""
-_FOLDED_ROWS_MIN, _FOLDED_ROWS_MAX = 3, 2000
-_NEIGHBORS, _REPETITIONS_MAX, _NOTES_MAX = 2, 5, 60
+_FOLDED_ROWS_MIN: Final = 3
+_FOLDED_ROWS_MAX: Final = 2000
+_NEIGHBORS: Final = 2
+_REPETITIONS_MAX: Final = 5
+_NOTES_MAX: Final = 60
+_ACTOR_COLORS: Final = (1, 4, 0, 2, 5, 6, 7, 3)
+"""The numbers of the CSS colors for the racing actions A, B and so on."""
 _LOST_REPLIES: Final = frozenset({"lost-reply", "kill", "error-reply"})
 _LOST_REQUESTS: Final = frozenset({"dropped-request", "rejected-request", "partition"})
 _FAULT_NOTES: Final = {
@@ -106,8 +111,9 @@ def diagram_of(run: StoredRun, calls: Sequence[Call], comparison: Comparison) ->
         ops = [(op, msgspec.convert(op.value or {}, _Value)) for op in run.history]
     except msgspec.ValidationError as error:
         raise MalformedFile(run.path, None, f"malformed operation: {error}") from error
-    rows = [note for op, value in ops if (note := _note(op, value, calls))]
-    if len(rows) > _NOTES_MAX:
+    notes = (_note(op, value, calls) for op, value in ops)
+    rows = [note for note in notes if note is not None]
+    if len(rows) > _NOTES_MAX:  # plain notes are dropped first
         rows = sorted(rows, key=lambda note: "plain" not in note.style)[-_NOTES_MAX:]
     busy = [call for call in calls if not call.is_background]
     struck = {call.key for call in busy if call.fault}
@@ -126,7 +132,12 @@ def diagram_of(run: StoredRun, calls: Sequence[Call], comparison: Comparison) ->
 
 
 def _open_calls(rows: Sequence[Row]) -> set[Call]:
-    """Choose the calls that are not folded. Those near a fault and differences are preferred."""
+    """Choose the calls that are not folded.
+
+    Rank 0 has the neighbors and repetitions of a call with a fault, 1 the writes that differ from the
+    attempt without faults, 2 other writes and racing calls, and 3 the remaining reads. Within a
+    rank, the calls nearest to a fault are preferred.
+    """
     marks = {row.call: row.mark for row in rows if row.call and row.kind == "request"}
     calls = list(marks)
     faults = [n for n, call in enumerate(calls) if call.fault][:_OPEN_CALLS_MAX]
@@ -182,9 +193,10 @@ def _summary(rows: Sequence[Row]) -> str:
 
 
 def _actor_style(actor: str) -> str:
-    return (
-        f" actor f{(1, 4, 0, 2, 5, 6, 7, 3)[(ord(actor[0]) - ord('A')) % 8]}" if actor else ""
-    )
+    if not actor:
+        return ""
+    position = ord(actor[0]) - ord("A")
+    return f" actor f{_ACTOR_COLORS[position % len(_ACTOR_COLORS)]}"
 
 
 def _arrows(call: Call, mark: str, *, is_related: bool) -> Iterator[Row]:
@@ -249,19 +261,22 @@ def _note(op: Op, value: _Value, calls: Sequence[Call]) -> Row | None:
     error = (op.error or "").strip().partition("\n")[0]
     if op.f == ACT:
         ending = {"invoke": "began", "ok": "returned"}.get(op.type, f"raised {error}")
-        note.text = f"{value.actor and value.actor + ': '}{value.name} {ending}"
+        prefix = f"{value.actor}: " if value.actor else ""
+        note.text = f"{prefix}{value.name} {ending}"
         note.style = ("doubt" if op.type == "info" else "plain") + _actor_style(value.actor)
     elif op.f == CHECK and op.type != "invoke":
         ending = {"ok": "passed", "fail": f"failed: {error}"}.get(op.type, f"raised {error}")
         note.text = f"{value.name or 'the test'} {ending}"
         note.style = {"ok": "plain passed", "fail": "failed"}.get(op.type, "doubt")
     elif op.f == MISSED:
-        note.text, note.style = value.text, "doubt"
+        note.text = value.text
+        note.style = "doubt"
     elif op.f in _FAULT_NOTES and value.proof is None:
         node = value.node or value.parameters.node
         if (op.f, node) == ("stop-kill", CLIENT):
             return None  # an action is never restarted
-        note.text, note.style = _FAULT_NOTES[op.f].format(node=node), "struck"
+        note.text = _FAULT_NOTES[op.f].format(node=node)
+        note.style = "struck"
         services = (call.caller for call in calls if call.node == node)
         note.source = note.target = next(services, node.rpartition("-")[0] or CLIENT)
         if op.f in ("stop-pause", "stop-late-request"):

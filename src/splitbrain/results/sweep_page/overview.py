@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Final
@@ -21,10 +22,12 @@ from splitbrain.results.attempt_calls import (
 )
 from splitbrain.results.attempts import FAULT_NOUNS, call_result
 
-_FIRST_SCREEN_ROWS, _REQUEST_ROWS = 13, 4
+_FIRST_SCREEN_ROWS: Final = 13
+_REQUEST_ROWS: Final = 4
 _REQUESTS: Final = "test's request"
 _NOT_MADE: Final = "not made"
-_GROUP_MAX, _REPLIES_MAX = 300, 6
+_GROUP_MAX: Final = 300
+_REPLIES_MAX: Final = 6
 
 
 class Line(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +63,7 @@ def overview_of(calls: Sequence[Call], comparison: Comparison) -> list[Group]:
     groups = {_REQUESTS: requests, "fault": faults}
     struck_names = {call.name for call in struck}
     for mark in (MISSING, REPEATED, NEW, OTHER_REPLY):
-        marked = (call for call, each in comparison.marks.items() if each == mark)
+        marked = (call for call, call_mark in comparison.marks.items() if call_mark == mark)
         groups[mark] = sorted(
             (lines[key] for key in dict.fromkeys(call.key for call in marked)),
             key=lambda line: (
@@ -75,23 +78,26 @@ def overview_of(calls: Sequence[Call], comparison: Comparison) -> list[Group]:
 def background_of(calls: Sequence[Call]) -> list[tuple[Call, int]]:
     """Count the background calls by their name, the most frequent first."""
     groups = by_name(call for call in calls if call.is_background).values()
-    return sorted(((group[0], len(group)) for group in groups), key=lambda pair: -pair[1])
+    return [(group[0], len(group)) for group in sorted(groups, key=len, reverse=True)]
 
 
 def _lines(made: Sequence[Call], usual: Sequence[Call]) -> dict[CallKey, Line]:
-    sides: dict[CallKey, tuple[list[Call], list[Call]]] = {}
-    for side, calls in enumerate((made, usual)):
-        for call in calls:
-            sides.setdefault(call.key, ([], []))[side].append(call)
-    return {
-        key: Line(
-            call=(actual or expected)[0],
-            writes=any(call.writes for call in actual + expected),
-            usual=_replies(expected),
-            actual=_replies(actual),
+    actual = defaultdict[CallKey, list[Call]](list)
+    for call in made:
+        actual[call.key].append(call)
+    expected = defaultdict[CallKey, list[Call]](list)
+    for call in usual:
+        expected[call.key].append(call)
+    lines = {}
+    for key in dict.fromkeys([*actual, *expected]):
+        calls = actual[key] + expected[key]
+        lines[key] = Line(
+            call=calls[0],
+            writes=any(call.writes for call in calls),
+            usual=_replies(expected[key]),
+            actual=_replies(actual[key]),
         )
-        for key, (actual, expected) in sides.items()
-    }
+    return lines
 
 
 def _replies(calls: Sequence[Call]) -> str:
@@ -106,9 +112,9 @@ def _replies(calls: Sequence[Call]) -> str:
 def _share_rows(lines: Mapping[str, Sequence[Line]]) -> list[Group]:
     """Give each group a row in turn, so that a large one cannot displace the others."""
     groups = [
-        Group(heading=heading, lines=each[:_GROUP_MAX], total=len(each))
-        for heading, each in lines.items()
-        if each
+        Group(heading=heading, lines=members[:_GROUP_MAX], total=len(members))
+        for heading, members in lines.items()
+        if members
     ]
     for group in groups:
         if group.heading == _REQUESTS:

@@ -21,7 +21,9 @@ from splitbrain.results.sweeps import DEPTHS, PlannedFault, SweepRecord, SweptCa
 
 _T = TypeVar("_T")
 ROWS_MAX: Final = 400
-_LISTED_MAX, _CELL_MAX, _OPEN_ROWS_MAX = 100, 4, 40
+_LISTED_MAX: Final = 100
+_CELL_MAX: Final = 4
+_OPEN_ROWS_MAX: Final = 40
 _TROUBLES: Final = ("failed", "unconfirmed", "error", "missed", UNDECIDED)
 _STATUSES: Final = (*_TROUBLES, "passed", NOT_RUN, BEYOND)
 """In the order in which a table that is too long keeps them."""
@@ -84,18 +86,25 @@ def table_of(record: SweepRecord) -> Table:
     """Build the table. Its size is bounded, and the rows with failures are kept first."""
     trials = trials_of(record)
     planned = [trial for trial in trials if trial.decisive.faults or trial.decisive.order]
-    last_faults = (fault.fault for trial in planned for fault in trial.decisive.faults[-1:])
+    last_faults = (
+        trial.decisive.faults[-1].fault for trial in planned if trial.decisive.faults
+    )
     columns = {name: _noun(name) for name in (*record.faults, *last_faults)}
     rows = [CallRow(call, {name: [] for name in columns}, {}) for call in record.calls]
     for trial in sorted(planned, key=_rank):
-        faults = trial.decisive.faults
+        if not trial.decisive.faults:
+            continue
+        *earlier_faults, last_fault = trial.decisive.faults
         # Calls that differ only in their reply share the point before their request.
-        candidates = _at(rows, faults[-1]) if faults else []
-        exact = [row for row in candidates if row.call.is_recovery == (len(faults) > 1)]
+        candidates = _at(rows, last_fault)
+        exact = [row for row in candidates if row.call.is_recovery == bool(earlier_faults)]
         for row in exact or candidates:
-            if len(cell := row.cells[faults[-1].fault]) < _CELL_MAX:
+            cell = row.cells[last_fault.fault]
+            if len(cell) < _CELL_MAX:
                 cell.append(trial)
-                row.after.update(dict.fromkeys(_describe(each, record) for each in faults[:-1]))
+                row.after.update(
+                    dict.fromkeys(_describe(fault, record) for fault in earlier_faults)
+                )
     orders = [trial for trial in planned if trial.decisive.order and trial.has_run]
     troubles = [trial for trial in trials if trial.status in _TROUBLES]
     counts = Counter(trial.status for trial in planned)
@@ -150,7 +159,10 @@ def _part_of(row: CallRow) -> str:
 
 
 def _noun(fault: str) -> str:
-    return FAULT_NOUNS.get(fault, (fault,))[0]
+    if fault not in FAULT_NOUNS:
+        return fault
+    singular, _ = FAULT_NOUNS[fault]
+    return singular
 
 
 def _at(items: Sequence[_T], fault: PlannedFault) -> list[_T]:

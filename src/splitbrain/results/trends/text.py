@@ -91,7 +91,7 @@ def doubt_text(series: Series) -> str:
     if trouble.bad < decided_count:
         doubts.append(
             f"Only {count(trouble.bad)} of the {count(decided_count)} runs in this period "
-            "failed. Not every seed triggers the problem, so it may predate the first "
+            "failed. Not every seed exposes the problem, so it may predate the first "
             "failing run."
         )
     if trouble.same_commit:
