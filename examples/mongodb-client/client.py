@@ -1,7 +1,7 @@
 """A client program that runs MongoDB transactions for ``splitbrain run append --client-program``.
 
 Each key is a document with a list, to which transactions append. The protocol is described in
-docs/guides/client-programs.md.
+docs/reference/client-programs.md.
 """
 
 import json

@@ -1,4 +1,4 @@
-"""PgBouncer in front of the bundled PostgreSQL. See docs/guides/stacks.md."""
+"""PgBouncer in front of the bundled PostgreSQL. See docs/reference/stacks.md."""
 
 import os
 

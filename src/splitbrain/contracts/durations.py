@@ -1,6 +1,6 @@
 """Durations with units, such as ``500ms``, ``90s`` or ``1h30m``.
 
-Each flag, key and option has a unit of its own, in which it reads a bare number. A duration is
+Each flag, key and option has a fixed unit, in which it reads a bare number. A duration is
 converted to that unit where it is read. Specs and repeat commands therefore hold only numbers, and a
 test is the same however its durations were written.
 """

@@ -62,7 +62,7 @@ def operation(
 
     These methods are ``initialize``, ``transfer_leader``, ``members``, ``remove_node``, ``add_node``
     and ``joining_program``. They need this decorator only for the arguments below. See
-    docs/guides/routine-operations.md.
+    docs/reference/routine-operations.md.
 
     Args:
         method: the method, when the decorator is used without arguments.

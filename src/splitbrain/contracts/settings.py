@@ -166,7 +166,7 @@ _ROWS = (
         "client_program",
         NonEmptyStr,
         "Use this program as the client. It exchanges JSON lines with splitbrain; see "
-        "docs/guides/client-programs.md. Default: the system's own client.",
+        "docs/reference/client-programs.md. Default: the system's own client.",
         metavar="COMMAND",
         scope="python",
     ),

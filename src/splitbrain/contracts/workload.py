@@ -143,7 +143,7 @@ class Transactions(Protocol):
     # value]]`` in one transaction, and returns the list with the read values filled in.
 
     # For the predicate workload, a system adds "predicate" to its vocabularies, and its session
-    # implements ``async def transact_rows(steps)``. See docs/guides/predicates.md.
+    # implements ``async def transact_rows(steps)``. See docs/reference/workload-details.md.
 
     async def transact(self, body: Body[T], options: TxnOptions, footprint: Footprint) -> T:
         """Run ``body`` in one transaction, commit, and return the result of ``body``.

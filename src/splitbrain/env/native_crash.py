@@ -12,7 +12,7 @@ from splitbrain.errors import HarnessError
 
 CLIENT_PROGRAM_ADVICE = (
     "upgrade the driver, or run it in a separate process as a client program "
-    "(--client-program; see docs/guides/client-programs.md)"
+    "(--client-program; see docs/reference/client-programs.md)"
 )
 _SIGNALS = {
     "Segmentation fault": "SIGSEGV",

@@ -17,7 +17,7 @@ from splitbrain.errors import Definite, Unsupported
 from splitbrain.harness.workers import one_line
 from splitbrain.nemesis.base import FaultInjector
 
-GUIDE: Final = "docs/guides/routine-operations.md"
+GUIDE: Final = "docs/reference/routine-operations.md"
 _CALL_T: Final = 5.0
 """The time limit of one call, in election timeouts."""
 _POLL_S: Final = 0.1

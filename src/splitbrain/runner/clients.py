@@ -57,7 +57,7 @@ def _why_no_retries(spec: TestSpec, system: SystemUnderTest) -> str:
         )
     return (
         f"on {spec.system}, whose driver does not resend requests. Remove the option. A plugin "
-        "can support it by setting Driver(retries=...); see docs/guides/client-faults.md"
+        "can support it by setting Driver(retries=...); see docs/reference/client-faults.md"
     )
 
 

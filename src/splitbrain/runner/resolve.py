@@ -437,7 +437,7 @@ def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
             if name in requirements.described_faults(builtin().systems).nemeses:
                 raise Unsupported(
                     f"fault {name!r} is a maintenance action that {spec.system} does not "
-                    "declare. See docs/guides/routine-operations.md"
+                    "declare. See docs/reference/routine-operations.md"
                 )
             names = [*faults.nemeses, "all", "none"]
             raise UnknownName("fault", name, names, loaded=spec.load)

@@ -150,7 +150,7 @@ class TriggerSupport:
         if caller is not callee or not caller.is_replicated:
             return (
                 f"{caller.name} does not receive the address of {callee.name}, so it cannot call "
-                "it. Write the pattern as CALLER->CALLEE SHAPE"
+                "it. Write the pattern as CALLER->CALLEE SIGNATURE"
             )
         if Fault.PARTITION in caller.impossible:
             return f"the nodes of {caller.name} bypass the proxies. {_OTHER_POINT}"

@@ -53,7 +53,7 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
             return reasons[min(kinds)]
         missing = why_missing(fault, spec, system) or ""
         if issubclass(fault, RoutineFault) and "does not declare" in missing:
-            return f"{spec.system} declares no such operation. See docs/guides/routine-operations.md"
+            return f"{spec.system} declares no such operation. See docs/reference/routine-operations.md"
         if spec.sequences:
             return missing or "not used by the sequences in --sequence"
         return missing or _UNNAMED_FAULT

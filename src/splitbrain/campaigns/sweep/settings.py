@@ -32,7 +32,7 @@ _DURATION_UNITS: Final[Mapping[str, Unit]] = {
 
 
 class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """See docs/guides/sweeps.md."""
+    """See docs/reference/sweeps.md."""
 
     faults: tuple[str, ...] = tuple(FAULT_SIDES)
     exclude: tuple[str, ...] = ()

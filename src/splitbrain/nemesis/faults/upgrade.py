@@ -71,7 +71,7 @@ class Upgrade(FaultInjector):
             return None
         return (
             "needs a second version of the server. Add --option upgrade-binaries=DIRECTORY. "
-            "See docs/guides/versions.md"
+            "See docs/reference/versions.md"
         )
 
     def draw(self, stream: Stream) -> Injection:

@@ -41,9 +41,9 @@ EVENTS: Final[Mapping[str, str]] = {
     LEADER_CHANGE: "a node replaces another node as the leader",
     RESTART: "a node's program has just been restarted",
     "before-request": "a node has sent a request that the other node has not received yet; "
-    "before-request(CALLER->CALLEE SHAPE)#N selects the Nth matching call",
+    "before-request(CALLER->CALLEE SIGNATURE)#N selects the Nth matching call",
     "after-request": "a node has not yet received the reply to its request; "
-    "after-request(CALLER->CALLEE SHAPE => data)#N selects the Nth matching call",
+    "after-request(CALLER->CALLEE SIGNATURE => data)#N selects the Nth matching call",
     DISK_CALL: "a node is just before or just after any disk call, preferably a rare one",
     **{
         f"{side}-{call}": f"a node is just {side} {description}; {side}-{call}(FILES)#N selects "

@@ -164,7 +164,7 @@ class Switchboard:
         elif "broken" in message:
             self._error_type = ReplyTooDeep if message.get("too_deep") else HarnessError
             self._protocol_error = (
-                f"node {node}: {message['broken']}. See docs/guides/maelstrom.md."
+                f"node {node}: {message['broken']}. See docs/reference/client-programs.md."
             )
             for reply in self._pending_replies.values():
                 if not reply.done():

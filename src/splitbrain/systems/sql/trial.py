@@ -55,7 +55,7 @@ async def try_variant(
             if required:
                 raise HostError(
                     f"{label} does not work on this {layout.first.dialect.system} server: "
-                    f"{error.detail}. Choose another value; see docs/guides/sql-variants.md"
+                    f"{error.detail}. Choose another value; see docs/reference/workload-details.md"
                 ) from error
             return False
         return True

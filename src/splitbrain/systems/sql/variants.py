@@ -33,7 +33,7 @@ from splitbrain.systems.sql.table import (
     key_type_of,
 )
 
-_GUIDE: Final = "docs/guides/sql-variants.md"
+_GUIDE: Final = "docs/reference/workload-details.md"
 
 
 class Variant(msgspec.Struct, frozen=True, kw_only=True):

@@ -85,7 +85,7 @@ class Stack:
     """A system that consists of named services, such as an API, its workers and their databases.
 
     Add a stack to a plugin's ``SYSTEMS``, or pass it as ``system`` to ``run``. The guide
-    docs/guides/stacks.md lists the placeholders and the targets of faults.
+    docs/reference/stacks.md lists the placeholders and the targets of faults.
 
     Args:
         services: the services by name.

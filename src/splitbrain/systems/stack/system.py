@@ -286,8 +286,9 @@ class StackSystem(ServiceSystem):
     def _validate_service(self, service: ServiceView) -> None:
         system, spec = service.system, service.spec
         check_placeholders(self._stack, self.systems, service.name)
+        enabled_options = {name for name, value in spec.options.items() if value}
         for option in _UNSUPPORTED_OPTIONS:
-            if spec.options.get(option):
+            if option in enabled_options:
                 raise Unsupported(f"option {option} is not supported in a stack. Remove it")
         for file in self._stack.services[service.name].files.values():
             if isinstance(file, Path) and not Path(self._stack.directory, file).is_file():

@@ -125,7 +125,7 @@ class ClientPause(_ClientFault):
     further transactions are paused.
 
     On other systems, this fault pauses a client of the ``lock`` workload for longer than the lease
-    of its lock. See docs/guides/client-faults.md.
+    of its lock. See docs/reference/client-faults.md.
     """
 
     name = "client-pause"
