@@ -19,7 +19,7 @@ from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.objects import OBJECTS
 from splitbrain.checkers.linearizable.synthetic import (
     DISTINCT,
-    Shape,
+    HistoryProfile,
     broken,
     synthetic,
     synthetic_object,
@@ -31,28 +31,28 @@ from splitbrain.history.jsonl import encode_op, read_history, write_history
 
 CAS = ("read", "write", "cas")
 SHAPES = {
-    "register, 6000 ops, 50 keys, 10 clients, 5 % unknown": Shape(
+    "register, 6000 ops, 50 keys, 10 clients, 5 % unknown": HistoryProfile(
         calls=6000, keys=50, processes=10, crash=0.05
     ),
-    "register, 5 values, 6000 ops, 50 keys": Shape(
+    "register, 5 values, 6000 ops, 50 keys": HistoryProfile(
         calls=6000, keys=50, processes=10, crash=0.05, values=5
     ),
-    "cas-register, 6000 ops, 40 keys, 10 clients, 5 % unknown": Shape(
+    "cas-register, 6000 ops, 40 keys, 10 clients, 5 % unknown": HistoryProfile(
         calls=6000, keys=40, processes=10, crash=0.05, values=5, functions=CAS
     ),
-    "cas-register, one key, 150 ops, 10 clients, 13 % unknown": Shape(
+    "cas-register, one key, 150 ops, 10 clients, 13 % unknown": HistoryProfile(
         calls=150, processes=10, crash=0.13, values=5, functions=CAS
     ),
-    "cas-register, one key, 150 ops, 10 clients, 13 % unknown, failed cas observed": Shape(
+    "cas-register, one key, 150 ops, 10 clients, 13 % unknown, failed cas observed": HistoryProfile(
         calls=150, processes=10, crash=0.13, values=5, functions=CAS, observe=True
     ),
-    "cas-register, one key, 300 ops, 20 clients, 7 % unknown": Shape(
+    "cas-register, one key, 300 ops, 20 clients, 7 % unknown": HistoryProfile(
         calls=300, processes=20, crash=0.07, values=5, functions=CAS
     ),
-    "cas-register, one key, 10000 ops, 30 clients, 1 % unknown": Shape(
+    "cas-register, one key, 10000 ops, 30 clients, 1 % unknown": HistoryProfile(
         calls=10_000, processes=30, crash=0.01, values=5, functions=CAS
     ),
-    "register, one key, 100000 ops, 30 clients, 5 % unknown": Shape(
+    "register, one key, 100000 ops, 30 clients, 5 % unknown": HistoryProfile(
         calls=100_000, processes=30, crash=0.05
     ),
 }
@@ -100,7 +100,7 @@ def objects(seconds: float) -> None:
         model, locks = OBJECTS[name](), name in ("lock", "mutex")
         for crash in (0,) if locks else (0, 0.05):
             stream = Random(1).stream("benchmark", name)
-            shape = Shape(calls=100_000, processes=30, crash=crash)
+            shape = HistoryProfile(calls=100_000, processes=30, crash=crash)
             history = synthetic_object(stream, model, make_requests(stream), shape)
             for variant in (history,) if locks else (history, swap_results(history)):
                 began = time.process_time()
@@ -111,7 +111,9 @@ def objects(seconds: float) -> None:
 
 
 def codecs() -> None:
-    history = synthetic(Random(1).stream("codec"), Shape(calls=200_000, keys=50, crash=0.01))
+    history = synthetic(
+        Random(1).stream("codec"), HistoryProfile(calls=200_000, keys=50, crash=0.01)
+    )
     path = Path("/tmp/splitbrain-benchmark.jsonl")
     began = time.perf_counter()
     for op in history:

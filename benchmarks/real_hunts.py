@@ -19,7 +19,7 @@ from pathlib import Path
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import run_hunt
-from splitbrain.campaigns.hunt.request import Figures, Request
+from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
 
@@ -31,7 +31,7 @@ class Stopwatch:
         self._wanted = re.compile(wanted)
         self.found_s: float | None = None
 
-    def progress(self, figures: Figures) -> None:
+    def progress(self, figures: HuntFigures) -> None:
         if self.found_s is None and any(map(self._wanted.search, figures.kinds)):
             self.found_s = round(figures.seconds, 1)
             signal.raise_signal(signal.SIGINT)
@@ -46,7 +46,7 @@ class Stopwatch:
 def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[str, object]:
     names = ("system", "on", "bugs", "options")
     settings = {name: value for name in names if (value := getattr(arguments, name))}
-    request = Request(
+    request = HuntRequest(
         directory=directory,
         seconds=60 * arguments.minutes,
         seed=seed,

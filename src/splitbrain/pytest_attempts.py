@@ -224,7 +224,7 @@ class OutOfTime(pytest.fail.Exception):  # type: ignore[misc,name-defined]
     """The limit of pytest-timeout has expired. Actions and checks do not catch this exception."""
 
 
-class TimeLimit:
+class SharedTimeLimit:
     """Applies the limit of pytest-timeout to all attempts together.
 
     pytest-timeout would cancel its timer at the first failure, and with ``func_only`` it would

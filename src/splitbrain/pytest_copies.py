@@ -21,7 +21,7 @@ from typing import Any, Final
 
 import pytest
 
-from splitbrain.campaigns.sweep.copies import Copy, CopyCommand, take_connection
+from splitbrain.campaigns.sweep.copies import CopyCommand, CopySweeper, take_connection
 from splitbrain.pytest_items import EndedByPytest, ItemAttempts, marker_arguments
 
 PLUGIN: Final = "splitbrain-copy"
@@ -139,7 +139,7 @@ class CopyPlugin:
         """Make attempts until the sweep dismisses this copy."""
         application, _ = marker_arguments(attempts.item)
         try:
-            with Copy(self._connection, application) as copy:
+            with CopySweeper(self._connection, application) as copy:
                 attempts.run(copy)
         except EndedByPytest:
             for entry in attempts.runs[-1].reported:

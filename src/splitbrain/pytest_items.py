@@ -10,11 +10,11 @@ from typing import Any, Final
 
 import pytest
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.execution import Driven
 from splitbrain.campaigns.sweep.handle import Sweep
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
-from splitbrain.pytest_attempts import ItemRun, TimeLimit, decisive
+from splitbrain.pytest_attempts import ItemRun, SharedTimeLimit, decisive
 from splitbrain.runner.catalog import builtin
 from splitbrain.systems.stack.definition import Stack
 
@@ -25,7 +25,7 @@ class EndedByPytest(Exception):
     """An attempt has neither passed nor failed."""
 
 
-def marker_arguments(item: pytest.Item) -> tuple[Application, dict[str, Any]]:
+def marker_arguments(item: pytest.Item) -> tuple[SweptApplication, dict[str, Any]]:
     """Return the application and the settings. A function overrides its class and its module."""
     markers = list(item.iter_markers("sweep"))
     settings: dict[str, Any] = {}
@@ -46,7 +46,7 @@ def marker_arguments(item: pytest.Item) -> tuple[Application, dict[str, Any]]:
     return StackApplication(arguments[0], builtin()), settings
 
 
-def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> Application:
+def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> SweptApplication:
     """Remove the keyword arguments that describe the project from ``settings``."""
     from splitbrain.campaigns.sweep.compose import ComposeApplication
 
@@ -76,7 +76,7 @@ class ItemAttempts:
 
     def __init__(self, item: pytest.Item) -> None:
         self.item = item
-        self.limit = TimeLimit(item)
+        self.limit = SharedTimeLimit(item)
         self.runs: list[ItemRun] = []
         self._user_properties = list(item.user_properties)
         self._has_begun = False

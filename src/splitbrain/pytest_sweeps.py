@@ -17,7 +17,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.sweep.calls import Schedule
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
 from splitbrain.campaigns.sweep.machine import Neighbors
 from splitbrain.campaigns.sweep.replay import PYTEST_ATTEMPT, split_configuration
@@ -194,7 +194,7 @@ class SweptTest:
             application,
             SweepSettings.of(settings),
             store=self._store,
-            only=Schedule.parse(only) if only else None,
+            only=AttemptSchedule.parse(only) if only else None,
             repeat=self._repeat_command,
             copy_command=copy_command(item, self._environment),
             display=self._display,

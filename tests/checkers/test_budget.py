@@ -11,7 +11,7 @@ import pytest
 from splitbrain.checkers.budget import Budget, BudgetExhausted, try_in_rounds
 from splitbrain.checkers.compose import compose
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.env.random import Random
 from splitbrain.history.history import History, renumbered
@@ -102,7 +102,7 @@ def hard_and_easy(hard_first, functions=CAS):
     On the hard key, two values are written concurrently and then read in turn, so no pair of calls
     is wrong by itself.
     """
-    shape = Shape(calls=1000, processes=40, functions=functions, values=6, crash=0.1)
+    shape = HistoryProfile(calls=1000, processes=40, functions=functions, values=6, crash=0.1)
     again = msgspec.structs.replace
     hard = [again(op, key="hard") for op in synthetic(Random(3).stream("hard"), shape)]
     for process, kind, f, value in (
@@ -112,7 +112,7 @@ def hard_and_easy(hard_first, functions=CAS):
         (9001, "invoke", "read", None), (9001, "ok", "read", 72),
     ):  # fmt: skip
         hard.append(Op(process=process, type=kind, f=f, key="hard", value=value))
-    shape = Shape(calls=2000, processes=4, functions=CAS, values=3, keys=20)
+    shape = HistoryProfile(calls=2000, processes=4, functions=CAS, values=3, keys=20)
     easy = synthetic(Random(3).stream("easy"), shape)
     easy = [again(op, process=op.process + 10_000) for op in easy]
     return renumbered(hard + easy if hard_first else easy + hard)

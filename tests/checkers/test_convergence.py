@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.convergence import ConvergenceChecker
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.history import History
@@ -18,7 +18,7 @@ from splitbrain.history.op import NEMESIS, Op
 
 from .scripts import scripted, timed
 
-SHAPE = Shape(calls=25, processes=4, crash=0.15, refuse=0.05)
+SHAPE = HistoryProfile(calls=25, processes=4, crash=0.15, refuse=0.05)
 
 
 def check(history: History, settle_s: float = 0.0) -> Result:

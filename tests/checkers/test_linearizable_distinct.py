@@ -12,7 +12,11 @@ from splitbrain.checkers.linearizable.objects import OBJECTS
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
 from splitbrain.checkers.linearizable.sequential_object import ANY
-from splitbrain.checkers.linearizable.synthetic import DISTINCT, Shape, synthetic_object
+from splitbrain.checkers.linearizable.synthetic import (
+    DISTINCT,
+    HistoryProfile,
+    synthetic_object,
+)
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
@@ -83,7 +87,7 @@ def compare(name, seeds):
     verdicts = []
     for seed in seeds:
         stream = Random(seed).stream(name)
-        shape = Shape(
+        shape = HistoryProfile(
             calls=stream.randrange(3, 15),
             processes=stream.randrange(1, 7),
             crash=stream.choice([0, 0, 0.2, 0.5]),
@@ -127,7 +131,9 @@ def test_verdicts_match_brute_force_on_many_histories(name):
 def test_thirty_clients_and_thousands_of_calls_need_no_search(name):
     stream = Random(1).stream(name)
     crash = 0.0 if name in ("lock", "mutex") else 0.05
-    model, calls = simulated(stream, name, Shape(calls=3_000, processes=30, crash=crash))
+    model, calls = simulated(
+        stream, name, HistoryProfile(calls=3_000, processes=30, crash=crash)
+    )
     outcome = decide(calls, model, "auto", Budget(60))
     assert (outcome.verdict, outcome.engine) == (VALID, "distinct")
     assert is_linearization(calls, outcome.order, model)
@@ -223,7 +229,7 @@ def with_retries(stream, name, retries):
         return put, number
 
     crash = 0 if name == "stack" else stream.choice([0, 0.05])
-    shape = Shape(calls=1_000, processes=stream.choice([5, 20]), crash=crash)
+    shape = HistoryProfile(calls=1_000, processes=stream.choice([5, 20]), crash=crash)
     return model, synthetic_object(stream, model, next_operation, shape)
 
 

@@ -12,7 +12,7 @@ from splitbrain.checkers.linearizable.engines import decide
 from splitbrain.checkers.linearizable.explain import explain
 from splitbrain.checkers.linearizable.prepare import calls_of, renumbered
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
@@ -24,7 +24,9 @@ from .test_linearizable_chains import KV, calls_from, corrupt, simulated
 
 
 def test_an_interrupted_check_continues_with_the_same_method():
-    shape = Shape(calls=3_000, processes=3, functions=("read", "write", "cas"), values=5)
+    shape = HistoryProfile(
+        calls=3_000, processes=3, functions=("read", "write", "cas"), values=5
+    )
     calls = calls_of(synthetic(Random(1).stream("long"), shape), KV)
     uninterrupted = decide(calls, KV, "auto", UNLIMITED, 1)
     assert uninterrupted.verdict == VALID  # jit would need more than one step
@@ -37,7 +39,9 @@ def test_an_interrupted_check_continues_with_the_same_method():
 
 def test_explanation_takes_a_small_multiple_of_the_verdicts_time():
     """Each look at this clock takes 10 ms, and the possible states are countless."""
-    shape = Shape(calls=1_000, processes=30, functions=("read", "write", "cas"), crash=0.1)
+    shape = HistoryProfile(
+        calls=1_000, processes=30, functions=("read", "write", "cas"), crash=0.1
+    )
     ops = [*synthetic(Random(2).stream("wide"), shape)]
     ops += [
         Op(process=9_999, type=kind, f="read", key="k0", value=-1) for kind in ("invoke", "ok")

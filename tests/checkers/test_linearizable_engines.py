@@ -15,7 +15,7 @@ from splitbrain.checkers.linearizable.jit import check_jit
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, broken, synthetic
 from splitbrain.checkers.linearizable.zones import check_zones
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.env.random import Random
@@ -50,7 +50,7 @@ def mismatched(history):
 def histories(seed, calls_max):
     """Return a linearizable history and two corrupted copies, with a shape drawn from the seed."""
     stream = Random(seed).stream("differential")
-    shape = Shape(
+    shape = HistoryProfile(
         calls=stream.randrange(1, calls_max),
         processes=stream.randrange(1, 8),
         functions=stream.choice(FUNCTIONS),
@@ -227,7 +227,7 @@ def test_zones_that_touch_overlap():
 def test_thirty_clients_with_few_values_are_decided(crash):
     """Nearly every order is possible, so no search can try them all."""
     cas = ("read", "write", "cas")
-    shape = Shape(calls=1500, processes=30, functions=cas, values=5, crash=crash)
+    shape = HistoryProfile(calls=1500, processes=30, functions=cas, values=5, crash=crash)
     history = synthetic(Random(3).stream("hard"), shape)
     calls = calls_of(history, MODEL)
     outcome = decide(calls, MODEL, "auto", UNLIMITED, 100_000)
@@ -243,7 +243,7 @@ def test_thirty_clients_with_few_values_are_decided(crash):
 
 @pytest.mark.parametrize("engine", ["jit", "wgl", "reference"])
 def test_engines_respect_their_limits(engine):
-    shape = Shape(
+    shape = HistoryProfile(
         calls=1500, processes=30, functions=("read", "append", "delete"), values=3, crash=0.02
     )
     calls = calls_of(synthetic(Random(3).stream("hard"), shape), MODEL)
@@ -260,7 +260,7 @@ def test_engines_respect_their_limits(engine):
 
 
 def test_register_with_10_000_operations_is_decided():
-    shape = Shape(calls=10_000, processes=30, crash=0.05)
+    shape = HistoryProfile(calls=10_000, processes=30, crash=0.05)
     calls = calls_of(synthetic(Random(4).stream("long"), shape), MODEL)
     outcome = decide(calls, MODEL, "auto", Budget(5))
     assert (outcome.verdict, outcome.engine) == (VALID, "zones")

@@ -8,7 +8,7 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.explain import explain
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import Outcome, calls_of
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.history.history import History
@@ -124,7 +124,7 @@ def test_jit_violations_shrink_and_give_states_and_reasons():
 
 def test_violation_is_explained_even_without_time_to_shrink():
     """With an exhausted budget the whole history is explained, without being shortened."""
-    shape = Shape(calls=20_000, functions=("read", "write", "cas"), values=7)
+    shape = HistoryProfile(calls=20_000, functions=("read", "write", "cas"), values=7)
     model = make_model("cas-register")
     past = synthetic(Random(5).stream("long"), shape)
     ops = [Op(process=77, type="invoke", f="cas", key="k0", value=[1, 1]),

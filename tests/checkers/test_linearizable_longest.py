@@ -8,7 +8,7 @@ from splitbrain.checkers.linearizable.longest_order import calls_until
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, broken, synthetic
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
@@ -27,7 +27,9 @@ def test_order_ends_before_the_first_impossible_operation(engine):
         stream = Random(seed).stream("longest")
         functions = stream.choice([("read", "write"), ("read", "write", "cas")])
         values = stream.choice([0, 3])
-        shape = Shape(calls=12, processes=4, functions=functions, values=values, crash=0.2)
+        shape = HistoryProfile(
+            calls=12, processes=4, functions=functions, values=values, crash=0.2
+        )
         history = broken(stream, synthetic(stream, shape))
         (part,) = MODEL.split(history).values()
         calls = calls_of(part, MODEL)

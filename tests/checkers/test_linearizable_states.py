@@ -11,7 +11,7 @@ from splitbrain.checkers.linearizable.model import NIL, make_model
 from splitbrain.checkers.linearizable.possible_states import possible_states, why_not
 from splitbrain.checkers.linearizable.prepare import OPEN, calls_of, is_linearization
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, broken, synthetic
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.env.random import Random
 
@@ -48,7 +48,7 @@ class Deque:
 
 
 def history_of(stream):
-    shape = Shape(
+    shape = HistoryProfile(
         calls=stream.randrange(2, 13),
         processes=stream.randrange(1, 6),
         functions=stream.choice(FUNCTIONS),
@@ -137,7 +137,7 @@ def test_states_are_correct_for_a_non_register_model():
     invalid = 0
     stream = Random(4).stream("possible-other")
     for _ in range(120):
-        history = synthetic(stream, Shape(calls=7, processes=4, crash=0.2, values=2))
+        history = synthetic(stream, HistoryProfile(calls=7, processes=4, crash=0.2, values=2))
         invalid += compare(calls_of(history, KV), Deque())
     assert invalid >= 20
 

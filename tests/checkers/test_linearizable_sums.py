@@ -18,7 +18,7 @@ from splitbrain.checkers.linearizable.prepare import Calls, calls_of, is_lineari
 from splitbrain.checkers.linearizable.reference import check_reference
 from splitbrain.checkers.linearizable.sums.beam import Beam
 from splitbrain.checkers.linearizable.sums.problem import problem_of
-from splitbrain.checkers.linearizable.sums.search import Search
+from splitbrain.checkers.linearizable.sums.search import SumSearch
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -102,7 +102,7 @@ def test_verdicts_agree_with_the_reference(seeds: int, monkeypatch: pytest.Monke
             methods["search" if "no order" in outcome.reason else "bounds"] += 1
         # Each part must be right by itself, although the others usually come first.
         problem = problem_of(calls, MODEL)
-        assert _has_order(Search(problem)) == (expected == VALID), seed
+        assert _has_order(SumSearch(problem)) == (expected == VALID), seed
         beam = Beam(problem)
         assert _has_order(beam) == (expected == VALID), seed  # these need no greater width
         assert beam.order is None or is_linearization(
@@ -110,7 +110,7 @@ def test_verdicts_agree_with_the_reference(seeds: int, monkeypatch: pytest.Monke
         ), seed
         if problem.observations:
             window = problem.window(rng.choice(problem.observations), rng.randint(0, 3))
-            if not _has_order(Search(window, is_relaxed=True)):
+            if not _has_order(SumSearch(window, is_relaxed=True)):
                 assert expected == INVALID, seed
                 methods["window"] += 1
     assert len(methods) == 5
@@ -166,7 +166,7 @@ def test_the_checker_uses_the_engine_for_integers_only() -> None:
     assert checker.check(_counter_history(0.5, 0.5), {}, Budget()).kernel == "wgl"
 
 
-def _has_order(search: Search | Beam) -> bool:
+def _has_order(search: SumSearch | Beam) -> bool:
     for _ in search.steps():
         pass
     return search.order is not None

@@ -7,7 +7,7 @@ from splitbrain.checkers.linearizable.explain import renumbered
 from splitbrain.checkers.linearizable.longest_order import keeps_order
 from splitbrain.checkers.linearizable.prepare import calls_of
 from splitbrain.checkers.linearizable.reference import check_reference
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.linearizable.witness import witness
 from splitbrain.checkers.linearizable.zones import zones_apply, zones_order
 from splitbrain.checkers.verdict import INVALID, VALID
@@ -86,7 +86,7 @@ def test_witness_is_formatted_as_lines():
 
 
 def test_long_witness_shows_its_ends_and_needed_operations():
-    shape = Shape(calls=3000, processes=5, crash=0.002)
+    shape = HistoryProfile(calls=3000, processes=5, crash=0.002)
     history = synthetic(Random(8).stream("long"), shape)
     result = LinearizableChecker("register", witness=True).check(history, {}, UNLIMITED)
     line, needed = witness_lines(result)

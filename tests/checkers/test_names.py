@@ -12,7 +12,13 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.queue import QueueChecker
 from splitbrain.checkers.set_full import SetFullChecker
 from splitbrain.checkers.staleness import StalenessChecker
-from splitbrain.checkers.transactions.evidence import Dump, Footprint, Part, Step, WriteRecord
+from splitbrain.checkers.transactions.evidence import (
+    Dump,
+    Footprint,
+    Part,
+    TxnStep,
+    WriteRecord,
+)
 from splitbrain.checkers.transactions.invariants import InvariantChecker
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
 from splitbrain.checkers.undecodable import UndecodableChecker
@@ -37,9 +43,9 @@ END = {"": "ok", "!": "fail", "?": "info"}
 def txn(start_ts: int, commit_ts: int = 0, **steps: Any) -> Footprint:
     """Build the footprint of a transaction from reads (``x=("get", 1)``) and writes (``x=1``)."""
     listed = [
-        Step(value[0], key, value[1], 0, *value[2:])
+        TxnStep(value[0], key, value[1], 0, *value[2:])
         if isinstance(value, tuple)
-        else Step("put", key, value)
+        else TxnStep("put", key, value)
         for key, value in steps.items()
     ]
     return Footprint(

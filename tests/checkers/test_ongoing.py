@@ -4,7 +4,7 @@ import pytest
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.ongoing import OngoingCheck
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
@@ -51,7 +51,7 @@ def test_no_false_alarm_in_many_histories():
 
 
 def test_checked_operations_are_discarded():
-    shape = Shape(
+    shape = HistoryProfile(
         calls=20_000, processes=4, keys=2, functions=("read", "write", "cas"), values=5
     )
     history = synthetic(Random(2).stream("ongoing"), shape)

@@ -11,7 +11,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import decide
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.staleness import StalenessChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.env.random import Random, Stream
@@ -22,7 +22,7 @@ from splitbrain.history.op import Op
 from .scripts import scripted
 
 REGISTER = make_model("register")
-SHAPE = Shape(calls=60, processes=5, crash=0.1, refuse=0.1)
+SHAPE = HistoryProfile(calls=60, processes=5, crash=0.1, refuse=0.1)
 
 
 def check(history: History, **options: Any) -> Result:

@@ -8,7 +8,7 @@ import pytest
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.prepare import calls_of, is_linearization
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.linearizable.version_order import check_versions, versions_of
 from splitbrain.checkers.linearizable.wgl import check_wgl
 from splitbrain.checkers.verdict import INVALID, VALID
@@ -101,7 +101,7 @@ def test_version_verdicts_match_on_many_histories():
 
 def test_revisions_of_a_correct_register_increase_with_each_change():
     """This holds even if writes repeat a value, but two different values cannot share a revision."""
-    shape = Shape(
+    shape = HistoryProfile(
         calls=30,
         functions=("read", "write", "cas", "delete"),
         values=2,
@@ -223,7 +223,7 @@ def test_invalid_order_fields_are_rejected():
 
 
 def test_revisions_make_a_hard_history_easy():
-    shape = Shape(
+    shape = HistoryProfile(
         calls=10_000, processes=30, functions=("read", "write", "cas"), values=5, crash=0.01,
         revisions=True,
     )  # fmt: skip

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 import splitbrain as sb
 from splitbrain.checkers.early import EarlyCheck
 from splitbrain.checkers.isolation.levels import LEVELS
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.split import keys, parts, rounds
 from splitbrain.env.random import Random as Streams
@@ -37,7 +37,7 @@ def registers(random):
     model, ops = random.choice(list(FUNCTIONS)), []
     is_unwritten = random.random() < 0.1
     for key in range(3):
-        shape = Shape(
+        shape = HistoryProfile(
             calls=random.randint(1, 8),
             processes=3,
             functions=("read",) if is_unwritten else FUNCTIONS[model],

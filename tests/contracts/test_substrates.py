@@ -14,7 +14,7 @@ import pytest
 
 import splitbrain
 import splitbrain.substrates
-from splitbrain.campaigns.hunt.chooser import Choice
+from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.contracts import discovery
 from splitbrain.contracts.substrate_capabilities import FindsNodes, Settles, provides
@@ -158,8 +158,12 @@ def test_a_run_does_not_depend_on_the_name_of_its_substrate(add_cloud) -> None:
 
 def test_a_hunt_accepts_a_new_substrate(add_cloud) -> None:
     add_cloud("local")
-    original = Target(["register"], {"on": "local"}, builtin()).configuration(Choice(1))
-    renamed = Target(["register"], {"on": "cloud"}, builtin()).configuration(Choice(1))
+    original = Target(["register"], {"on": "local"}, builtin()).configuration(
+        ConfigurationChoice(1)
+    )
+    renamed = Target(["register"], {"on": "cloud"}, builtin()).configuration(
+        ConfigurationChoice(1)
+    )
     assert renamed == msgspec.structs.replace(original, substrate="cloud")
 
 

@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 import splitbrain as sb
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest, draw_options
 from splitbrain.env.random import Random
@@ -49,7 +49,7 @@ def catalog(tmp_path: Path) -> Catalog:
 
 
 def draws(system: SystemUnderTest, spec: TestSpec, count: int = 200) -> list[Mapping[str, Any]]:
-    return [draw_options(system, spec, Choices(Random(seed))) for seed in range(count)]
+    return [draw_options(system, spec, SettingChoices(Random(seed))) for seed in range(count)]
 
 
 def store_draws(catalog: Catalog, **options: Any) -> list[Mapping[str, Any]]:

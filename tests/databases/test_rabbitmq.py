@@ -24,7 +24,7 @@ from splitbrain.substrates.tools.procfs import find_program
 
 aiormq = pytest.importorskip("aiormq", reason="pip install aiormq")
 
-from splitbrain.systems.cluster import Cluster  # noqa: E402
+from splitbrain.systems.cluster import DeployedCluster  # noqa: E402
 from splitbrain.systems.rabbitmq.deployment import PASSWORD  # noqa: E402
 from splitbrain.systems.rabbitmq.session import (  # noqa: E402
     Broker,
@@ -179,9 +179,9 @@ def test_existing_brokers_are_left_unchanged(
 
     async def main() -> None:
         with pytest.raises(HostError, match=f"cannot log in.*{PASSWORD}"):
-            await Cluster(RabbitMQSystem(), spec, testbed).ready()
+            await DeployedCluster(RabbitMQSystem(), spec, testbed).ready()
         monkeypatch.setenv(PASSWORD, broker.password)
-        given_brokers = Cluster(RabbitMQSystem(), spec, testbed)
+        given_brokers = DeployedCluster(RabbitMQSystem(), spec, testbed)
         ledger = given_brokers.deployment._ledger
         prefix = given_brokers.deployment.namespace
         await given_brokers.ready()

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.hunt.configurations import Choice, Target
+from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Unsupported
@@ -138,7 +138,7 @@ def test_hunt_draws_supported_variants_and_keeps_given_options() -> None:
     settings = {"system": "mariadb", "on": "local", "nodes": 1, "nemesis": "none"}
     catalog = builtin()
     target = Target(["append", "kv"], {**settings, "options": ["sql-tables=4"]}, catalog)
-    specs = [target.configuration(Choice(seed)) for seed in range(24)]
+    specs = [target.configuration(ConfigurationChoice(seed)) for seed in range(24)]
     for spec in specs:
         resolve(spec, catalog)
     assert {spec.options["sql-tables"] for spec in specs} == {4}
@@ -151,7 +151,10 @@ def test_hunt_draws_supported_variants_and_keeps_given_options() -> None:
 def test_hunt_omits_workloads_that_an_option_rules_out() -> None:
     settings = {"system": "postgres", "on": "local", "nodes": 1, "nemesis": "none"}
     target = Target([], {**settings, "options": ["sql-upsert=delete-insert"]}, builtin())
-    specs = [resolve(target.configuration(Choice(seed)), builtin()).spec for seed in range(6)]
+    specs = [
+        resolve(target.configuration(ConfigurationChoice(seed)), builtin()).spec
+        for seed in range(6)
+    ]
     assert {spec.vocabulary for spec in specs} == {"txn"}
     assert len({spec.workload for spec in specs}) > 1
 

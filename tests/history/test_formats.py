@@ -15,7 +15,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import decide
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of
-from splitbrain.checkers.linearizable.synthetic import Shape, broken, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, broken, synthetic
 from splitbrain.env.random import Random
 from splitbrain.errors import MalformedFile, UnknownName
 from splitbrain.history.edn_ops import value_text
@@ -149,7 +149,7 @@ def test_every_format_yields_the_same_operations(
     seed, keys, is_wrong, encoding, tmp_path_factory
 ):
     stream = Random(seed).stream("forms")
-    shape = Shape(calls=14, processes=3, keys=max(keys, 1), functions=("read", "write", "cas"),
+    shape = HistoryProfile(calls=14, processes=3, keys=max(keys, 1), functions=("read", "write", "cas"),
                   values=3, crash=0.1, refuse=0.1)  # fmt: skip
     history = synthetic(stream, shape)
     if is_wrong:

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.env.random import Random
 from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.history import History
@@ -13,7 +13,7 @@ from splitbrain.history.op import Op
 
 
 def history(calls=8):
-    shape = Shape(
+    shape = HistoryProfile(
         calls=calls, functions=("read", "write", "cas", "append"), crash=0.2, refuse=0.1,
         observe=True, keys=2, values=3,
     )  # fmt: skip

@@ -12,7 +12,7 @@ import msgspec
 
 from splitbrain.cluster.messages import pd
 from splitbrain.cluster.rpc.grpc_caller import GrpcCaller
-from splitbrain.systems.minitikv.up.cluster import Shape
+from splitbrain.systems.minitikv.up.cluster import FixedLayout
 from tests.cluster.rpc.processes import Cluster, find_port
 
 __all__ = ["WholeCluster", "wait_for_bootstrap"]
@@ -29,7 +29,7 @@ class WholeCluster(Cluster):
 
     def __init__(self, directory: Path, mode: str, scale: float = 1 / 3) -> None:
         super().__init__(directory)
-        self._shape = Shape(mode=mode)
+        self._shape = FixedLayout(mode=mode)
         self._scale = scale
         self.members = self._shape.members
         assert (self._shape.names, len(self.members)) == (self.nodes, 3)

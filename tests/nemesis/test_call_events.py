@@ -43,7 +43,7 @@ def struck(result):
 
 
 @pytest.mark.parametrize(
-    ("point", "shape", "is_match"),
+    ("point", "signature", "is_match"),
     [
         ("after-request", "GET k", True),
         ("after-request(=> empty)", "GET k", False),
@@ -58,12 +58,12 @@ def struck(result):
         ("after-request(*a->>? FROM t)", "SELECT a->>? FROM t", True),
     ],
 )
-def test_a_pattern_matches_the_whole_call(point, shape, is_match):
+def test_a_pattern_matches_the_whole_call(point, signature, is_match):
     pattern = Event.parse(point).call_pattern
-    assert pattern.matches(["web-2", "web"], ["db-1", "db"], shape, "data") == is_match
+    assert pattern.matches(["web-2", "web"], ["db-1", "db"], signature, "data") == is_match
 
 
-def test_a_shortened_shape_may_have_unpaired_parentheses():
+def test_a_shortened_signature_may_have_unpaired_parentheses():
     points = (
         "before-request(a->b INSERT INTO t (x, y... #1f)#1",
         "before-request(a->b SELECT ...x), f(y), z)#2",

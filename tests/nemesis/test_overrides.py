@@ -17,7 +17,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import Unsupported
-from splitbrain.nemesis.rotation import Overrides, PlannedFault, TurnPlan
+from splitbrain.nemesis.rotation import Overrides, RotationFault, TurnPlan
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
 from splitbrain.substrates.sim import SimSubstrate
@@ -41,7 +41,7 @@ class Own(FaultInjector):
         return Injection(self.name, targets=("leader",) if aimed else ("rack-1",), aimed=aimed)
 
 
-def first_faults(seed: int, overrides: Overrides, count: int = 40) -> list[PlannedFault]:
+def first_faults(seed: int, overrides: Overrides, count: int = 40) -> list[RotationFault]:
     """Return the first faults of a plan with several kinds of faults."""
     bundled = {
         name: MINITIKV.nemeses[name] for name in ("partition", "kill", "clock", "network")
@@ -80,7 +80,7 @@ def test_overrides_leave_other_random_choices_unchanged(
         assert overridden == drawn
 
 
-def _with_draft(fault: PlannedFault, **changes: Any) -> PlannedFault:
+def _with_draft(fault: RotationFault, **changes: Any) -> RotationFault:
     return msgspec.structs.replace(fault, draft=msgspec.structs.replace(fault.draft, **changes))
 
 

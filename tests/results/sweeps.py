@@ -24,17 +24,17 @@ from splitbrain.results.sweeps import (
 REPEAT = "pytest test_shop.py '--splitbrain-attempt=lost-reply at p0'"
 
 
-def call(time_ns: int, shape: str = "POST /charges", **fields: Any) -> dict[str, Any]:
+def call(time_ns: int, signature: str = "POST /charges", **fields: Any) -> dict[str, Any]:
     return {
         "kind": "call", "time_ns": time_ns, "replied_ns": time_ns + 5, "node": "worker-1",
-        "caller": "worker", "callee": "bank", "shape": shape, "outcome": "data", "status": "200",
+        "caller": "worker", "callee": "bank", "shape": signature, "outcome": "data", "status": "200",
         "writes": True, "idle": False, "fault": "", "actor": "", **fields,
     }  # fmt: skip
 
 
-def swept(shape: str, **fields: Any) -> SweptCall:
+def swept(signature: str, **fields: Any) -> SweptCall:
     common = {"caller": "worker", "callee": "bank", "outcome": "data", "protocol": "http"}
-    return SweptCall(shape=shape, occurrence=1, **{**common, **fields})
+    return SweptCall(shape=signature, occurrence=1, **{**common, **fields})
 
 
 def attempt(number: int, result: Any, *faults: tuple[str, int], **fields: Any) -> AttemptRecord:

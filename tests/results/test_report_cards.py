@@ -12,7 +12,7 @@ from markupsafe import escape
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.env.random import Random
 from splitbrain.history.edn import read_edn
@@ -219,7 +219,7 @@ def test_linearizable_history_has_no_anomalous_marks(
     """Marks indicate violations, so 100 histories of an atomic register must have none."""
     for seed in range(100):
         stream = Random(seed).stream("versions")
-        shape = Shape(
+        shape = HistoryProfile(
             calls=20, processes=4, functions=functions, values=values, crash=0.2, refuse=0.1
         )
         frame = frame_of(synthetic(stream, shape))

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.results.attempt_calls import Comparison, calls_of, compare
+from splitbrain.results.attempt_calls import AttemptComparison, calls_of, compare
 from splitbrain.results.baselines import baseline_of, missing_writes_text
 from splitbrain.results.runs import at_work, read_run
 from splitbrain.results.stored_sweeps import read_sweep
@@ -26,7 +26,7 @@ def lines(directory: Path, usual: Path | None = None) -> list[str]:
     """Return the diagram as it appears before anything is unfolded."""
     run = read_run(directory)
     calls = calls_of(run)
-    comparison = compare(calls, calls_of(read_run(usual))) if usual else Comparison()
+    comparison = compare(calls, calls_of(read_run(usual))) if usual else AttemptComparison()
     texts = []
     for stretch in diagram_of(run, calls, comparison).stretches:
         if stretch.summary:

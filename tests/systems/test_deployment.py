@@ -20,7 +20,7 @@ from splitbrain.contracts.routine import PARAMETERS
 from splitbrain.runner.catalog import builtin, with_system_options
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.specify import make_spec
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.written_keys import ALL_WRITES, TrackedSession
 
 
@@ -186,7 +186,7 @@ def test_a_failed_cleanup_names_the_namespace(error, caplog):
             raise error("refused")
 
     spec = sb.TestSpec(workload="register", substrate="local", options={"endpoints": "a:1"})
-    cluster = Cluster(sb.SystemUnderTest(), spec, None, Servers)
+    cluster = DeployedCluster(sb.SystemUnderTest(), spec, None, Servers)
     asyncio.run(cluster.ready())
     with pytest.raises((sb.HostError, asyncio.CancelledError)) as caught:
         asyncio.run(cluster.stop())

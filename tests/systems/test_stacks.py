@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 import splitbrain as sb
 from splitbrain.campaigns.hunt.draws import Draws, Hints
-from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.campaigns.hunt.scope import HuntScope
 from splitbrain.campaigns.sweep.stack import StackApplication
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
@@ -188,7 +188,9 @@ def test_a_setting_that_applies_to_some_faults_is_accepted(settings):
 
 def test_a_hunt_draws_only_shapes_that_apply_between_services():
     catalog = replace(builtin(), systems={"shop": stack()})
-    scope = Scope(["queue"], {"on": "local", "system": "shop", "nemesis": "partition"}, catalog)
+    scope = HuntScope(
+        ["queue"], {"on": "local", "system": "shop", "nemesis": "partition"}, catalog
+    )
     shapes = [Draws(scope).draw(seed, Hints()).options.get("shapes") for seed in range(20)]
     assert set(shapes) == {None, "one-way-in,one-way-out"}
 

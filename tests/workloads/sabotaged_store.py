@@ -9,7 +9,7 @@ import random
 from itertools import count
 
 from splitbrain import Deployment, Driver, SystemUnderTest
-from splitbrain.checkers.transactions.evidence import Step
+from splitbrain.checkers.transactions.evidence import TxnStep
 from splitbrain.contracts.watch import WatchBatch, WatchEvent
 from splitbrain.errors import Definite
 
@@ -79,11 +79,11 @@ class Txn:
         return self.writes[key] if key in self.writes else self.stored(key)
 
     async def get(self, key):
-        self.steps.append(Step("get", key, self.value(key)))
+        self.steps.append(TxnStep("get", key, self.value(key)))
         return self.value(key)
 
     async def put(self, key, value):
-        self.steps.append(Step("delete" if value is None else "put", key, value))
+        self.steps.append(TxnStep("delete" if value is None else "put", key, value))
         self.writes[key] = value
 
     insert = put
@@ -94,7 +94,7 @@ class Txn:
     async def scan(self, start, end, limit=0):
         keys = sorted(key for key in {*self.store.versions, *self.writes} if start <= key < end)
         found = [(key, self.value(key)) for key in keys if self.value(key) is not None]
-        self.steps.append(Step("scan", [start, end, limit], found))
+        self.steps.append(TxnStep("scan", [start, end, limit], found))
         return found
 
     async def cas(self, key, old, new, code="cas-mismatch"):

@@ -48,7 +48,7 @@ from splitbrain.nemesis.custom import Action, FunctionFault, Observe, fault
 from splitbrain.nemesis.faults import ALL, partition
 from splitbrain.nemesis.ledger import Harm, Ledger
 from splitbrain.nemesis.packages import completion_of, fault_packages, injection_of
-from splitbrain.nemesis.rotation import Overrides, PlannedFault, Rotation, TriggerPointOptions
+from splitbrain.nemesis.rotation import Overrides, Rotation, RotationFault, TriggerPointOptions
 from splitbrain.runner.faults import bundled_faults, faults_of
 
 _PD_SHAPES = ("isolate-pd-leader", "isolate-pds")
@@ -330,7 +330,7 @@ class Plan(schedules.TurnPlan):
         draft = self._families[package].draft(package, stream)
         return draft, self._stand_in(draft)
 
-    def with_overrides(self, fault: PlannedFault, round_number: int) -> PlannedFault:
+    def with_overrides(self, fault: RotationFault, round_number: int) -> RotationFault:
         return self._with_overrides(fault, self._stand_in(fault.draft), round_number)
 
     def _stand_in(self, draft: Any) -> Any:

@@ -57,7 +57,7 @@ from splitbrain.campaigns.drill.matrix import (
     missing_systems,
     scenarios_of,
 )
-from splitbrain.campaigns.drill.plan import Plan, Turn
+from splitbrain.campaigns.drill.plan import DrillPlan, Turn
 from splitbrain.campaigns.drill.runner import DrillSettings
 from splitbrain.campaigns.drill.verdicts import exit_code
 from splitbrain.contracts.documents import TomlPath, line_of
@@ -338,7 +338,7 @@ def _settings(spec: TestSpec) -> Mapping[str, str]:
 # --- running it ---------------------------------------------------------------------------------
 
 
-def plan_of(experiment: Experiment) -> Plan:
+def plan_of(experiment: Experiment) -> DrillPlan:
     """Interleave the arms, rotating their order for each seed so that warm-up favors none of them."""
     arm_count = len(experiment.drill.scenarios)
     turns = [
@@ -346,7 +346,9 @@ def plan_of(experiment: Experiment) -> Plan:
         for seed_index, seed in enumerate(experiment.seeds)
         for arm_index in range(arm_count)
     ]
-    return Plan(drill=experiment.drill, turns=tuple(turns), members=frozenset(range(arm_count)))
+    return DrillPlan(
+        drill=experiment.drill, turns=tuple(turns), members=frozenset(range(arm_count))
+    )
 
 
 def perform(

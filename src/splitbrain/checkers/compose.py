@@ -42,7 +42,7 @@ from splitbrain.checkers.verdict import (
     worst,
 )
 from splitbrain.errors import HarnessError, RequestError, describe_origin, mistake_in
-from splitbrain.history.excerpt import Excerpt
+from splitbrain.history.excerpt import HistoryExcerpt
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op, unwritable
 
@@ -235,7 +235,7 @@ def _problems(result: Result, history: History) -> Iterator[str]:
             yield f"anomaly {number} is a {type(anomaly).__name__}, not an Anomaly"
             continue
         if indexes is None:
-            is_whole = history.whole is history and not isinstance(history, Excerpt)
+            is_whole = history.whole is history and not isinstance(history, HistoryExcerpt)
             indexes = range(len(history)) if is_whole else {op.index for op in history}
         yield from _anomaly_problems(number, anomaly, indexes)
     if not isinstance(result.observations, tuple | list) or not all(

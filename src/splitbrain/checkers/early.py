@@ -17,7 +17,7 @@ from splitbrain.checkers.linearizable.ongoing import OngoingCheck
 from splitbrain.checkers.scope import scope_of
 from splitbrain.checkers.verdict import Anomaly, Checker
 from splitbrain.errors import SplitbrainError
-from splitbrain.history.excerpt import Excerpt
+from splitbrain.history.excerpt import HistoryExcerpt
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -93,7 +93,7 @@ class EarlyCheck:
         if len(self._ops) <= growth * self._checked_count:
             return None
         self._checked_count = len(self._ops)
-        history = History(self._ops) if self._keeps_all else Excerpt(self._ops)
+        history = History(self._ops) if self._keeps_all else HistoryExcerpt(self._ops)
         anomaly = early_anomaly(self._others, history, Budget(), may_lag=self._may_lag)
         return None if anomaly is None else f"the history has an anomaly ({anomaly.kind})"
 

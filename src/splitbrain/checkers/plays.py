@@ -31,7 +31,7 @@ NO_NEW_CALL: Final = "none"
 """Takes the place of a crash point if a node made no disk call that was still untried."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class PlayStep(msgspec.Struct, frozen=True):
     """An action of a sequence, or a state that it observed."""
 
     time_ns: int
@@ -53,7 +53,7 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
     variant: int
     begin_ns: int
     end_ns: int
-    steps: tuple[Step, ...] = ()
+    steps: tuple[PlayStep, ...] = ()
     crash_points: tuple[str, ...] = ()
     omitted: tuple[str, ...] = ()
     problem: str = ""
@@ -89,7 +89,9 @@ def _record(events: Sequence[Op], bands: Mapping[str, Band]) -> PlayRecord:
         begin_ns=events[0].time_ns,
         end_ns=events[-1].time_ns,
         steps=tuple(
-            Step(op.time_ns, str(op.value["text"])) for op in events if "text" in value_of(op)
+            PlayStep(op.time_ns, str(op.value["text"]))
+            for op in events
+            if "text" in value_of(op)
         ),
         crash_points=tuple(value["crash_point"] for value in values if "crash_point" in value),
         problem=values[-1].get("problem", CUT_SHORT) or next(filter(None, unmet_needs), ""),

@@ -38,7 +38,7 @@ Split = Literal["whole", "key", "register", "round", "result", "unique-result", 
 """
 
 
-class Scope(msgspec.Struct, frozen=True, kw_only=True):
+class CheckerScope(msgspec.Struct, frozen=True, kw_only=True):
     """What a checker has declared.
 
     Attributes:
@@ -53,7 +53,9 @@ class Scope(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _PUBLIC_SPLITS: Final = ("whole", "key")
-_declarations: Final[WeakKeyDictionary[type, Callable[[Any], Scope]]] = WeakKeyDictionary()
+_declarations: Final[WeakKeyDictionary[type, Callable[[Any], CheckerScope]]] = (
+    WeakKeyDictionary()
+)
 _splits_by_key: Final[WeakSet[Callable[..., Any]]] = WeakSet()
 
 
@@ -83,11 +85,13 @@ def declare_scope(
     split: Split = "whole", *, prefixes: bool = False
 ) -> Callable[[CheckerClass], CheckerClass]:
     """Declare the scope of a bundled checker."""
-    scope = Scope(split=split, prefixes=prefixes)
+    scope = CheckerScope(split=split, prefixes=prefixes)
     return computed_scope(lambda _checker: scope)
 
 
-def computed_scope(compute: Callable[[Any], Scope]) -> Callable[[CheckerClass], CheckerClass]:
+def computed_scope(
+    compute: Callable[[Any], CheckerScope],
+) -> Callable[[CheckerClass], CheckerClass]:
     """Declare a scope that depends on the arguments with which a checker was created."""
 
     def declare(checker_class: CheckerClass) -> CheckerClass:
@@ -97,21 +101,21 @@ def computed_scope(compute: Callable[[Any], Scope]) -> Callable[[CheckerClass], 
     return declare
 
 
-def scope_of(checker: object) -> Scope:
+def scope_of(checker: object) -> CheckerScope:
     """Return the scope that a checker has declared, or else the whole history."""
     if "check" in getattr(checker, "__dict__", ()):
-        return Scope()
+        return CheckerScope()
     added_names: set[str] = set()
     for base in type(checker).__mro__:
         if base in _declarations:
             if any(hasattr(base, name) for name in added_names):
-                return Scope()
+                return CheckerScope()
             return _declarations[base](checker)
         added_names.update(name for name in vars(base) if not name.startswith("__"))
-    return Scope()
+    return CheckerScope()
 
 
-def scope_of_inner(wrapper: Any) -> Scope:
+def scope_of_inner(wrapper: Any) -> CheckerScope:
     """Return the scope of a wrapper that hides some operations of each key from its ``inner``."""
     inner = scope_of(wrapper.inner)
     # The other splits interpret operations themselves, including those that the wrapper hides.

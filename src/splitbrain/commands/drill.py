@@ -44,7 +44,7 @@ from splitbrain.results.text import plural
 if TYPE_CHECKING:
     from splitbrain.campaigns.drill.execution import DrillResult
     from splitbrain.campaigns.drill.form import MalformedDrill
-    from splitbrain.campaigns.drill.plan import Plan, Turn
+    from splitbrain.campaigns.drill.plan import DrillPlan, Turn
     from splitbrain.campaigns.drill.runner import RunReport
     from splitbrain.results.drill.record import ScenarioRecord
 
@@ -176,7 +176,7 @@ def exit_malformed(error: MalformedDrill, *, as_json: bool) -> NoReturn:
 # --- the plan -----------------------------------------------------------------------------------
 
 
-def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
+def print_plan(plan: DrillPlan, *, as_json: bool, jobs: int = 1) -> None:
     rows = plan_rows(plan)
     if as_json:
         seconds = round(plan.wall_s(jobs))
@@ -200,7 +200,7 @@ def print_plan(plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
 
 
 def plan_text(
-    plan: Plan, jobs: int = 1, *, noun: str = "drill", parts: str = "scenarios"
+    plan: DrillPlan, jobs: int = 1, *, noun: str = "drill", parts: str = "scenarios"
 ) -> str:
     shard = f" (shard {plan.shard})" if plan.shard else ""
     members = plural(len(plan.members), parts.removesuffix("s"))
@@ -210,7 +210,7 @@ def plan_text(
     )
 
 
-def plan_rows(plan: Plan) -> list[dict[str, Any]]:
+def plan_rows(plan: DrillPlan) -> list[dict[str, Any]]:
     """Return the scenarios of a plan as JSON objects."""
     from splitbrain.campaigns.drill.plan import estimate_s
 
@@ -263,7 +263,7 @@ def seeds_text(seeds: list[int]) -> str:
 class Screen(LiveScreen):
     """Prints the progress and the results of a drill."""
 
-    def __init__(self, plan: Plan, *, as_json: bool, jobs: int = 1) -> None:
+    def __init__(self, plan: DrillPlan, *, as_json: bool, jobs: int = 1) -> None:
         super().__init__(as_json=as_json)
         self._plan = plan
         self._jobs = jobs

@@ -20,7 +20,7 @@ from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.drill.plan import Plan
+    from splitbrain.campaigns.drill.plan import DrillPlan
     from splitbrain.campaigns.experiment import Experiment
     from splitbrain.results.experiment.record import ExperimentRecord
 
@@ -145,7 +145,7 @@ def print_plan(experiment: Experiment, jobs: int = 1) -> None:
     click.echo(aligned([(arm.name, differences_text(differs)) for arm, differs in arms]))
 
 
-def experiment_text(plan: Plan, jobs: int = 1) -> str:
+def experiment_text(plan: DrillPlan, jobs: int = 1) -> str:
     return plan_text(plan, jobs, noun="experiment", parts="arms")
 
 

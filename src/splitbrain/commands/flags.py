@@ -11,7 +11,7 @@ import click
 
 from splitbrain.commands import completers
 from splitbrain.contracts.durations import Unit, parse_duration
-from splitbrain.contracts.settings import SETTINGS, Seconds, Setting, size_bytes
+from splitbrain.contracts.settings import SETTINGS, RunSetting, Seconds, size_bytes
 
 if TYPE_CHECKING:
     from splitbrain.results.prune import Retention
@@ -110,13 +110,13 @@ _COMPLETERS: Mapping[str, Any] = {
 }
 
 
-def shown_default(setting: Setting) -> Any:
+def shown_default(setting: RunSetting) -> Any:
     """Return a setting's default as the help shows it, with 60 instead of 60.0."""
     default = setting.default
     return int(default) if isinstance(default, float) and default.is_integer() else default
 
 
-def setting_option(setting: Setting) -> Callable[[Any], Any]:
+def setting_option(setting: RunSetting) -> Callable[[Any], Any]:
     """Return the decorator that adds the flag for a test setting."""
     names = [setting.flag, setting.name, *(["-o"] if setting.name == "options" else [])]
     if setting.type is bool:

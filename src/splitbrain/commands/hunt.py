@@ -38,7 +38,7 @@ from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
     from splitbrain.campaigns.hunt.findings import HuntTotals
-    from splitbrain.campaigns.hunt.request import Figures, HuntResult, Request
+    from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest, HuntResult
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.results.hunts import Finding, HuntOutput
 
@@ -154,10 +154,10 @@ def command(
     of minitikv accepts only --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.hunt.chooser import Choice
+    from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
     from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import run_hunt
-    from splitbrain.campaigns.hunt.request import Request
+    from splitbrain.campaigns.hunt.request import HuntRequest
     from splitbrain.campaigns.hunt.tasks import command_of, why_slow
     from splitbrain.contracts.settings import DEFAULTS
     from splitbrain.contracts.spec import TestSpec
@@ -185,7 +185,7 @@ def command(
                 renamed, make_system(with_variant(spec, catalog), catalog), catalog
             )
     target = Target(workloads, settings, catalog)
-    request = Request(
+    request = HuntRequest(
         directory=directory or store / "hunt",
         seconds=60 * minutes,
         seed=secrets.randbelow(1_000_000) if seed is None else seed,
@@ -198,7 +198,7 @@ def command(
             "--dask cannot be used with existing servers, containers or SSH hosts, because all "
             "workers would share them. Remove --dask"
         )
-    system = target.configuration(Choice(0)).system
+    system = target.configuration(ConfigurationChoice(0)).system
     print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json, command_of=lambda spec: command_of(spec, catalogs))
     if target.simulated:
@@ -233,7 +233,7 @@ class Screen(LiveScreen):
         self._groups: set[Hashable] = set()
         self._announced: dict[str, Finding] = {}
 
-    def progress(self, figures: Figures) -> None:
+    def progress(self, figures: HuntFigures) -> None:
         for finding in figures.followed:
             if finding.key not in self._announced:
                 self._announced[finding.key] = finding
@@ -265,7 +265,7 @@ class Screen(LiveScreen):
 
     def end(
         self,
-        request: Request,
+        request: HuntRequest,
         outcome: HuntResult,
         coverage_points: Sequence[str],
         program: str = "",
@@ -328,7 +328,7 @@ def _effort_text(knowledge: HuntTotals) -> str:
 
 
 def hunt_output(
-    request: Request, outcome: HuntResult, coverage_points: Sequence[str], program: str = ""
+    request: HuntRequest, outcome: HuntResult, coverage_points: Sequence[str], program: str = ""
 ) -> HuntOutput:
     """Return the JSON object for a hunt."""
     from splitbrain.campaigns.hunt.findings import harm_of
@@ -366,11 +366,11 @@ def hunt_output(
     )
 
 
-def figures_text(figures: Figures) -> str:
+def figures_text(figures: HuntFigures) -> str:
     """Format the progress of a hunt as one line. A step takes the place of the less useful counts.
 
-    >>> from splitbrain.campaigns.hunt.request import Figures
-    >>> figures_text(Figures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
+    >>> from splitbrain.campaigns.hunt.request import HuntFigures
+    >>> figures_text(HuntFigures(seconds=75, runs=120, simulated_s=4000, places=31, findings=1))
     '  1:15  120 runs (1 h 6 min of test time), 31 coverage points, 1 finding'
     """
     minutes, seconds = divmod(int(figures.seconds), 60)

@@ -14,7 +14,7 @@ from splitbrain.commands.help import CommandGroup
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.image import Built
-    from splitbrain.substrates.docker.image.base import Step
+    from splitbrain.substrates.docker.image.base import BuildStep
 
 
 @click.group(
@@ -85,7 +85,7 @@ def build(
     click.echo(f"{image.tag}: {image.size_bytes / 1e6:.0f} MB, based on {image.base}, {status}")
 
 
-def _print_step(step: Step) -> None:
+def _print_step(step: BuildStep) -> None:
     """Print a line for each finished step. On a terminal, also show the current step."""
     if step.name == "note":
         click.echo(f"note: {step.words}", err=True)

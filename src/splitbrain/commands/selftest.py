@@ -18,7 +18,7 @@ from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.hunt.request import HuntResult, Request
+    from splitbrain.campaigns.hunt.request import HuntRequest, HuntResult
     from splitbrain.results.hunts import Finding, Trial
 
 
@@ -108,7 +108,7 @@ def command(
     screen = Trials(as_json=as_json)
     with hunter(catalogs, screen, jobs, load=load, outside=outside) as hunt:
 
-        def hunt_for(bug: str, request: Request) -> HuntResult:
+        def hunt_for(bug: str, request: HuntRequest) -> HuntResult:
             screen.live.restart()
             return hunt(bug, request)
 

@@ -20,7 +20,7 @@ from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, UnknownName
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.sweep.application import Application
+    from splitbrain.campaigns.sweep.application import SweptApplication
     from splitbrain.campaigns.sweep.commands import CommandTest
     from splitbrain.campaigns.sweep.execution import Driven, Sweeper
 
@@ -285,9 +285,9 @@ def command(
 
     Durations accept units, as in 500ms, 90s or 5m.
     """
-    from splitbrain.campaigns.sweep.calls import Schedule
+    from splitbrain.campaigns.sweep.calls import AttemptSchedule
     from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.copies import Copy, CopyCommand, take_connection
+    from splitbrain.campaigns.sweep.copies import CopyCommand, CopySweeper, take_connection
     from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
     from splitbrain.campaigns.sweep.settings import SweepSettings
     from splitbrain.runner.checking.evaluation import EXIT_CODES
@@ -298,7 +298,10 @@ def command(
     test = CommandTest(actions, check)
     application = _application(load, system, compose, protect, setup, roles, passive)
     if connection is not None:
-        with suppress(KeyboardInterrupt, EOFError), Copy(connection, application) as copy:
+        with (
+            suppress(KeyboardInterrupt, EOFError),
+            CopySweeper(connection, application) as copy,
+        ):
             _run(copy, test)
         return
     with closing(SweepDisplay()) as display:
@@ -307,7 +310,7 @@ def command(
             application,
             SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
             store=store,
-            only=Schedule.parse(attempt) if attempt else None,
+            only=AttemptSchedule.parse(attempt) if attempt else None,
             repeat=lambda texts: _repeat_command(ctx, texts),
             copy_command=copy_command,
             display=display,
@@ -333,7 +336,7 @@ def _application(
     setup: Sequence[str],
     roles: Sequence[str],
     passive: Sequence[str],
-) -> Application:
+) -> SweptApplication:
     if not compose:
         flags = {"--protect": protect, "--setup": setup, "--role": roles, "--passive": passive}
         for flag, values in flags.items():
@@ -360,7 +363,7 @@ def _application(
     )
 
 
-def _stack_application(load: Sequence[str], system: str | None) -> Application:
+def _stack_application(load: Sequence[str], system: str | None) -> SweptApplication:
     from splitbrain.campaigns.sweep.stack import StackApplication
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack

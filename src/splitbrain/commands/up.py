@@ -183,10 +183,10 @@ def command(mode: str, stores: int, pds: str, pd: str, as_json: bool, **argument
     The command prints the addresses of the placement driver (PD), and runs until you press Ctrl-C.
     """
     from splitbrain.cluster.frontends.serving import PASSWORD, ServerOptions
-    from splitbrain.systems.minitikv.up.cluster import Form, Shape, bring_up
+    from splitbrain.systems.minitikv.up.cluster import FixedLayout, Form, bring_up
 
     spec, dry_run = arguments["spec_path"], arguments["dry_run"]
-    form: Form = Shape(mode=mode, stores=stores, pds=int(pds), pd=pd)
+    form: Form = FixedLayout(mode=mode, stores=stores, pds=int(pds), pd=pd)
     if spec is not None:
         from splitbrain.systems.minitikv.up.declared import Declared
 

@@ -15,13 +15,14 @@ _REDRAWN = 0.15
 """The fraction of inherited settings that are redrawn."""
 
 
-class Choices:
+class SettingChoices:
     """Draws random settings by name. A value of None means that the setting is omitted.
 
     Each name has its own random stream, so adding a setting does not change the values of the
     others.
 
-    >>> Choices(Random(7)).choice("nodes", (3, 5)) == Choices(Random(7)).choice("nodes", (3, 5))
+    >>> first, second = SettingChoices(Random(7)), SettingChoices(Random(7))
+    >>> first.choice("nodes", (3, 5)) == second.choice("nodes", (3, 5))
     True
 
     Args:
@@ -67,7 +68,7 @@ class Choices:
         )
 
 
-def sparse_choice(choices: Choices, name: str, values: Sequence[T]) -> T:
+def sparse_choice(choices: SettingChoices, name: str, values: Sequence[T]) -> T:
     """Draw a setting of the workload or the client, whose default is the first value.
 
     Most runs change only a few such settings. Together, unusual values tend to leave little

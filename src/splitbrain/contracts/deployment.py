@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     import typing_extensions  # typing.TypeVar accepts a default only since Python 3.13
 
     # With this default, a plugin that names no system can still use its system's own attributes.
-    S = typing_extensions.TypeVar("S", bound="Description", default=Any)
+    S = typing_extensions.TypeVar("S", bound="SystemDescription", default=Any)
 else:
     S = TypeVar("S")
 
@@ -62,7 +62,7 @@ _POLL_S: Final = 0.05
 _LEADER_TIMEOUT_S: Final = 1.0
 
 
-class Description(Protocol):
+class SystemDescription(Protocol):
     """Stands for ``SystemUnderTest``, whose module imports this one."""
 
     def consistency(self, spec: TestSpec) -> str: ...

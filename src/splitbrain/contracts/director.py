@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     import asyncio
 
 
-class Load(msgspec.Struct, kw_only=True, eq=False):
+class ClientLoad(msgspec.Struct, kw_only=True, eq=False):
     """A request for client operations, which also counts their results.
 
     Attributes:
@@ -41,7 +41,7 @@ class Load(msgspec.Struct, kw_only=True, eq=False):
 class Controls(Protocol):
     """The driver, as a director sees it."""
 
-    def set_load(self, load: Load | None) -> None:
+    def set_load(self, load: ClientLoad | None) -> None:
         """Let the clients perform these operations from now on. With None, they are idle."""
 
     def invoke_fault(self, op: Op) -> asyncio.Future[Op]:

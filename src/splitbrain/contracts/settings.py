@@ -40,7 +40,7 @@ _UNITS_BYTES = {"": 1, "K": 1 << 10, "M": 1 << 20, "G": 1 << 30, "T": 1 << 40}
 _SPEC = TestSpec(workload="")
 
 
-class Setting(msgspec.Struct, frozen=True):
+class RunSetting(msgspec.Struct, frozen=True):
     """One setting of a test.
 
     Attributes:
@@ -80,15 +80,15 @@ class Setting(msgspec.Struct, frozen=True):
 
 
 _ROWS = (
-    Setting("workload", NonEmptyStr),
-    Setting(
+    RunSetting("workload", NonEmptyStr),
+    RunSetting(
         "system",
         NonEmptyStr,
         "System under test, such as minitikv, etcd or postgres (see 'splitbrain list systems').",
         _SPEC.system,
         metavar="NAME",
     ),
-    Setting(
+    RunSetting(
         "on",
         NonEmptyStr,
         "Where the nodes run: sim (deterministic simulation), local (processes), "
@@ -96,21 +96,21 @@ _ROWS = (
         _SPEC.substrate,
         metavar="SUBSTRATE",
     ),
-    Setting(
+    RunSetting(
         "nodes",
         Annotated[int, Meta(ge=1, le=100_000)],
         "Number of nodes, from 1 to 100000.",
         len(_SPEC.nodes),
         metavar="N",
     ),
-    Setting(
+    RunSetting(
         "topology",
         NonEmptyStr,
         "Spread the nodes over three sites with latency between them. Requires --on sim or --on "
         "local. Default: one site.",
         metavar="3dc",
     ),
-    Setting(
+    RunSetting(
         "hosts",
         StrTuple,
         "With --on ssh, run a node on this host, given as [user@]host[:port]. Repeat for "
@@ -120,7 +120,7 @@ _ROWS = (
         "HOST",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "hosts_file",
         NonEmptyStr,
         "With --on ssh, run a node on each host in this file (one per line). Default: none.",
@@ -129,7 +129,7 @@ _ROWS = (
         "FILE",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "own",
         bool,
         "With --on ssh, confirm that splitbrain may inject faults on the hosts.",
@@ -137,7 +137,7 @@ _ROWS = (
         "--yes-i-own-these-hosts",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "compose",
         NonEmptyStr,
         "With --on docker, use the existing containers of this Compose project as nodes, and "
@@ -145,7 +145,7 @@ _ROWS = (
         metavar="PROJECT",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "containers",
         StrTuple,
         "With --on docker, use this existing container as a node. Repeat for each node.",
@@ -154,7 +154,7 @@ _ROWS = (
         metavar="NAME",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "endpoints",
         NonEmptyStr,
         "Test an existing cluster at these addresses, such as HOST:PORT for TiKV or "
@@ -162,7 +162,7 @@ _ROWS = (
         metavar="ADDRESS,...",
         scope="python",
     ),
-    Setting(
+    RunSetting(
         "client_program",
         NonEmptyStr,
         "Use this program as the client. It exchanges JSON lines with splitbrain; see "
@@ -170,7 +170,7 @@ _ROWS = (
         metavar="COMMAND",
         scope="python",
     ),
-    Setting(
+    RunSetting(
         "concurrency",
         int | NonEmptyStr,
         "Number of concurrent clients: a number such as 10, or a multiple of the node count "
@@ -178,7 +178,7 @@ _ROWS = (
         str(_SPEC.concurrency),
         metavar="N",
     ),
-    Setting(
+    RunSetting(
         "rate",
         Amount,
         "Operations per second across all clients (0: no limit).",
@@ -186,7 +186,7 @@ _ROWS = (
         metavar="N",
         field="rate_hz",
     ),
-    Setting(
+    RunSetting(
         "time_limit",
         Seconds,
         "How long each run performs operations and injects faults, in seconds or as a "
@@ -195,7 +195,7 @@ _ROWS = (
         metavar="SECONDS",
         field="time_limit_s",
     ),
-    Setting(
+    RunSetting(
         "nemesis",
         NonEmptyStr,
         "Faults to inject at random, such as partition,kill (see 'splitbrain list faults'). "
@@ -203,7 +203,7 @@ _ROWS = (
         "none",
         metavar="FAULT,...",
     ),
-    Setting(
+    RunSetting(
         "nemesis_interval",
         Seconds,
         "Mean time between faults, in seconds or as a duration such as 500ms. "
@@ -211,7 +211,7 @@ _ROWS = (
         metavar="SECONDS",
         field="nemesis_interval_s",
     ),
-    Setting(
+    RunSetting(
         "sequences",
         StrTuple,
         "Play this fault sequence instead of random faults (see 'splitbrain list sequences'). "
@@ -220,21 +220,21 @@ _ROWS = (
         "--sequence",
         "NAME",
     ),
-    Setting(
+    RunSetting(
         "faults",
         NonEmptyStr,
         "Inject faults at fixed times, from a JSON Lines file or a bundled schedule. If there is "
         "no such file, fault names are accepted as for --nemesis. Default: none.",
         metavar="FILE",
     ),
-    Setting(
+    RunSetting(
         "skip_unsupported",
         bool,
         "Skip the faults in --faults that this test does not support, instead of exiting "
         "with an error.",
         False,
     ),
-    Setting(
+    RunSetting(
         "operations",
         NonEmptyStr,
         "Read the operations that clients perform from this JSON Lines file, such as the "
@@ -242,14 +242,14 @@ _ROWS = (
         metavar="FILE",
         scope="python",
     ),
-    Setting(
+    RunSetting(
         "seed",
         int,
         "Random seed, any integer. Default: chosen at random and printed.",
         metavar="N",
         scope="python",
     ),
-    Setting(
+    RunSetting(
         "bugs",
         StrTuple,
         "Enable a seeded bug (see 'splitbrain list bugs'). Can be repeated. Default: none.",
@@ -257,7 +257,7 @@ _ROWS = (
         "--bug",
         "NAME",
     ),
-    Setting(
+    RunSetting(
         "checks",
         StrTuple,
         "Additional check to run at the end of the test: replicas (verify that all replicas "
@@ -268,14 +268,14 @@ _ROWS = (
         "NAME",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "stop_on_anomaly",
         bool,
         "Check the history during the run, and stop at the first violation.",
         False,
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "level",
         NonEmptyStr,
         "Isolation level to check transactions against, such as read-committed, "
@@ -283,7 +283,7 @@ _ROWS = (
         metavar="LEVEL",
         scope="run",
     ),
-    Setting(
+    RunSetting(
         "options",
         Mapping[str, NonEmptyStr | int | float | bool],
         "Set an option of the workload, system, faults or environment (see 'splitbrain list "
@@ -292,9 +292,9 @@ _ROWS = (
         "--option",
         "NAME=VALUE",
     ),
-    Setting("load", StrTuple, "Load a plugin file. Can be repeated.", (), metavar="FILE.py"),
+    RunSetting("load", StrTuple, "Load a plugin file. Can be repeated.", (), metavar="FILE.py"),
 )
-SETTINGS: Mapping[str, Setting] = {setting.name: setting for setting in _ROWS}
+SETTINGS: Mapping[str, RunSetting] = {setting.name: setting for setting in _ROWS}
 DEFAULTS: Mapping[str, Any] = {setting.name: setting.default for setting in _ROWS}
 
 

@@ -12,7 +12,7 @@ from typing import Any, Final, Protocol, runtime_checkable
 import msgspec
 
 from splitbrain.contracts import deployment
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.declarations import Driver, FaultModel, Server, Timeouts
 from splitbrain.contracts.option import Option, Options
 from splitbrain.contracts.shared_options import RunOptions
@@ -158,7 +158,7 @@ class HasAlternative(Protocol):
 class DrawsOptions(Protocol):
     """A system whose hunts vary more than ``Variations`` can express."""
 
-    def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]: ...
+    def draw_options(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]: ...
 
 
 def has_program(system: SystemUnderTest | type[SystemUnderTest]) -> bool:
@@ -179,7 +179,7 @@ def declared_options(system: type[SystemUnderTest]) -> dict[str, Option]:
 
 
 def draw_options(
-    system: SystemUnderTest, spec: TestSpec, choices: Choices
+    system: SystemUnderTest, spec: TestSpec, choices: SettingChoices
 ) -> Mapping[str, Scalar]:
     """Choose the system's options for one run of a hunt."""
     if isinstance(system, DrawsOptions):

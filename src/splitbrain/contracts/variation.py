@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -151,7 +151,10 @@ def varied_options(variations: Variations, spec: TestSpec) -> Mapping[str, Value
 
 
 def draw_variation(
-    variations: Variations, spec: TestSpec, choices: Choices, level: Callable[[TestSpec], str]
+    variations: Variations,
+    spec: TestSpec,
+    choices: SettingChoices,
+    level: Callable[[TestSpec], str],
 ) -> Mapping[str, Scalar]:
     """Choose the options of one run. A function in a table sees the earlier draws.
 

@@ -19,7 +19,7 @@ NO_WITNESS: Final = "no-witness"
 """The error code with which a workload's client rejects witness keys, so that none is retried."""
 
 
-class Request(NamedTuple):
+class WitnessRequest(NamedTuple):
     """An operation of the workload's client."""
 
     f: str
@@ -31,8 +31,8 @@ class Request(NamedTuple):
 class WitnessOperations(NamedTuple):
     """The write of one witness key, its read, and the value with which that read must complete."""
 
-    write: Request
-    read: Request
+    write: WitnessRequest
+    read: WitnessRequest
     result: Any
 
 

@@ -24,7 +24,7 @@ from typing import Any, Final
 from splitbrain.guest import coverage, scheduler, sockets, stalls, threads
 from splitbrain.guest.patching import Builtin
 from splitbrain.guest.scheduler import state
-from splitbrain.guest.stalls import Site
+from splitbrain.guest.stalls import StallSite
 
 _GUEST: Final = f"{os.path.dirname(__file__)}/"
 _STANDARD_LIBRARY: Final = f"{os.path.dirname(os.__file__)}/", "<frozen "
@@ -56,7 +56,7 @@ class _Function:
         module = str(frame.f_globals.get("__name__", ""))
         path = code.co_filename
         self.code = code
-        self.sites: dict[int, Site] = {}
+        self.sites: dict[int, StallSite] = {}
         self.label = coverage.file_label(path, "" if module == "__main__" else module)
         self.is_guest = path.startswith(_GUEST)
         self.is_user = not self.is_guest and coverage.is_user_file(path, module)
@@ -73,7 +73,7 @@ class _Function:
             type(owner) is type(io.RawIOBase) and io.RawIOBase in getattr(owner, "__mro__", ())
         )
 
-    def add_site(self, frame: FrameType, callee: CodeType) -> Site:
+    def add_site(self, frame: FrameType, callee: CodeType) -> StallSite:
         is_file_call = (
             bool(_replacements.get(id(callee))) and callee.co_filename != sockets.__file__
         )
@@ -148,7 +148,7 @@ def _enters_kernel(callee: Any) -> bool:
     return callee.__module__ == "posix" or isinstance(callee.__self__, io.FileIO)
 
 
-def _on_due(site: Site, frame: Any, event: str) -> None:
+def _on_due(site: StallSite, frame: Any, event: str) -> None:
     is_near = any(function.is_user for function in islice(_stack(frame), _NEAR_FRAMES))
     duration_ns = stalls.draw_duration_ns(site, is_near)
     if duration_ns and _can_switch(frame, event):
@@ -177,7 +177,7 @@ def _can_switch(frame: Any, event: str) -> bool:
     return not any(function.is_guest or function.is_atomic for function in stack)
 
 
-def _stall(site: Site, duration_ns: int) -> None:
+def _stall(site: StallSite, duration_ns: int) -> None:
     if sys.version_info < (3, 12):
         sys.setprofile(_on_event)  # the other threads inherit that it is suspended
     stalls.stall(site, duration_ns)

@@ -52,7 +52,7 @@ _FOR_GAP, _FOR_LENGTH, _FOR_SKIP = range(3)
 """The purposes of a site's draws. Stored simulations depend on these numbers."""
 
 
-class Site:
+class StallSite:
     """A line at which a thread can be stalled.
 
     Attributes:
@@ -109,8 +109,8 @@ class _Plan:
 
 
 _plan: Final = _Plan()
-_sites: Final[dict[str, Site]] = {}
-stalled: Final[dict[int, dict[Site, int]]] = {}
+_sites: Final[dict[str, StallSite]] = {}
+stalled: Final[dict[int, dict[StallSite, int]]] = {}
 """For each stalled thread, the sites that other threads have visited meanwhile."""
 
 
@@ -124,14 +124,14 @@ def _is_selected(name: str) -> bool:
     return ALL in _plan.selection or name in _plan.selection
 
 
-def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: bool) -> Site:
+def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: bool) -> StallSite:
     function = code.co_qualname.replace(".<locals>", "")
     offset = len(
         {number for _, _, number in code.co_lines() if number is not None and number < line}
     )
     name = f"{file}:{function}+{offset}".replace(",", "_")
     if name not in _sites:
-        _sites[name] = Site(name, f"{file}:{line} in {code.co_name}", code, origin)
+        _sites[name] = StallSite(name, f"{file}:{line} in {code.co_name}", code, origin)
         _advance(_sites[name])
     site = _sites[name]
     if is_file_call and site.backoff:  # it releases the GIL, so a switch is likely
@@ -142,7 +142,7 @@ def site_at(file: str, code: CodeType, line: int, origin: str, is_file_call: boo
     return site
 
 
-def _advance(site: Site, factor: float = 1.0) -> None:
+def _advance(site: StallSite, factor: float = 1.0) -> None:
     """Draw the number of visits until the site is due again."""
     site.countdown = 1 + int(
         -log1p(-site.draw(_FOR_GAP)) * factor * site.gap * (1 + site.visits) ** site.backoff
@@ -151,7 +151,7 @@ def _advance(site: Site, factor: float = 1.0) -> None:
     _plan.work += site.countdown
 
 
-def draw_duration_ns(site: Site, is_near: bool) -> int:
+def draw_duration_ns(site: StallSite, is_near: bool) -> int:
     """Return how long to stall at a site that is due, or 0.
 
     ``is_near`` is whether the user's code has called it, rather than only a framework.
@@ -186,13 +186,13 @@ def _cost_ns(duration_ns: int) -> int:
     return max(0, duration_ns - max(0, _plan.until_ns - state.now_ns))
 
 
-def note_visit(site: Site) -> None:
+def note_visit(site: StallSite) -> None:
     ident = scheduler.current_ident()
     for visited in stalled.values():
         visited.setdefault(site, ident)
 
 
-def stall(site: Site, duration_ns: int) -> None:
+def stall(site: StallSite, duration_ns: int) -> None:
     """Stop the current thread, and report the most closely related code that ran meanwhile."""
     ident = scheduler.current_ident()
     visited = stalled[ident] = {}
@@ -214,7 +214,7 @@ def stall(site: Site, duration_ns: int) -> None:
     channel.effects.append(("stall", {**fields, "duration_ns": duration_ns, "rivals": rivals}))
 
 
-def _closest(site: Site, visited: dict[Site, int]) -> list[Site]:
+def _closest(site: StallSite, visited: dict[StallSite, int]) -> list[StallSite]:
     """Return a site in each of the functions that share the most names with the stalled one."""
     names = set(site.code.co_names)
     code = site.code

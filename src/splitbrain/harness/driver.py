@@ -36,7 +36,7 @@ from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
 from splitbrain.checkers.saturation import SATURATION
-from splitbrain.contracts.director import Director, Load
+from splitbrain.contracts.director import ClientLoad, Director
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.spec import ScheduledFault
@@ -574,7 +574,7 @@ class _Driver:
             self._gate.is_closed, self._step = True, ""
             self.set_load(None)
 
-    def set_load(self, load: Load | None) -> None:
+    def set_load(self, load: ClientLoad | None) -> None:
         self._gate.set_load(load)
         self._interpreter.begin(self._interpreter.generator)  # discards a waiting operation
         self._wake()

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.first_write import is_read, is_write
-from splitbrain.contracts.director import Load
+from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.harness import context
 from splitbrain.harness.generator.lift import Wrapper
@@ -33,12 +33,12 @@ class LoadGate:
     def __init__(self, worker_nodes: Sequence[str], answers: Collection[str]) -> None:
         self._answers = answers
         self._worker_nodes = worker_nodes
-        self._load: Load | None = None
+        self._load: ClientLoad | None = None
         self._mask = self._due_ns = 0
-        self._loads_by_process: dict[int, Load] = {}
+        self._loads_by_process: dict[int, ClientLoad] = {}
         self.is_closed = False
 
-    def set_load(self, load: Load | None) -> None:
+    def set_load(self, load: ClientLoad | None) -> None:
         self._load = load
         self._due_ns = 0
         self._mask = sum(

@@ -25,7 +25,7 @@ from splitbrain.checkers.queue import TAKEN
 from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.unhandled import MISTAKE
 from splitbrain.checkers.witness_keys import WITNESS_KEYS, Witness, WitnessRead, WitnessRecord
-from splitbrain.contracts.witness_keys import KEYS_END, NO_WITNESS, Request, WitnessPlan
+from splitbrain.contracts.witness_keys import KEYS_END, NO_WITNESS, WitnessPlan, WitnessRequest
 from splitbrain.harness.context import thread_bit
 from splitbrain.harness.setup import Setup
 from splitbrain.harness.workers import ClientWorker, Worker
@@ -316,7 +316,7 @@ class WitnessKeys:
                     witness.is_found = True
                     witness.reappeared_ns = self._now_ns()
 
-    def _invocation(self, worker: int, request: Request) -> Op:
+    def _invocation(self, worker: int, request: WitnessRequest) -> Op:
         return Op(
             index=0,  # clients vary their behavior by the index, and a negative one means sleep
             time_ns=self._now_ns(),
@@ -329,7 +329,7 @@ class WitnessKeys:
             ext=request.ext,
         )
 
-    async def _execute(self, worker: int, request: Request) -> Op:
+    async def _execute(self, worker: int, request: WitnessRequest) -> Op:
         op = self._invocation(worker, request)
         client_worker = self._workers[worker]
         assert isinstance(client_worker, ClientWorker)

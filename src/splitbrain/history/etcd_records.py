@@ -15,7 +15,7 @@ class _Strict(msgspec.Struct, rename="pascal", forbid_unknown_fields=True, froze
     pass
 
 
-class Value(_Strict, frozen=True):
+class EtcdValue(_Strict, frozen=True):
     """A short value, or the hash of a long one."""
 
     value: str = ""
@@ -33,7 +33,7 @@ class Value(_Strict, frozen=True):
         return f"#{self.hash or digest}"
 
 
-class Range(_Strict, frozen=True):
+class EtcdRange(_Strict, frozen=True):
     start: str = ""
     end: str = ""
     limit: int = 0
@@ -41,23 +41,23 @@ class Range(_Strict, frozen=True):
     revision: int = 0
 
 
-class Put(_Strict, frozen=True):
+class EtcdPut(_Strict, frozen=True):
     key: str = ""
-    value: Value = Value()
+    value: EtcdValue = EtcdValue()
     lease_id: int = field(default=0, name="LeaseID")
 
 
-class Delete(_Strict, frozen=True):
+class EtcdDelete(_Strict, frozen=True):
     key: str = ""
 
 
-class Access(_Strict, frozen=True):
+class EtcdOperation(_Strict, frozen=True):
     """One operation of a transaction."""
 
     type: Literal["range-operation", "put-operation", "delete-operation"]
-    range: Range = Range()
-    put: Put = Put()
-    delete: Delete = Delete()
+    range: EtcdRange = EtcdRange()
+    put: EtcdPut = EtcdPut()
+    delete: EtcdDelete = EtcdDelete()
 
     @property
     def key(self) -> str:
@@ -66,28 +66,28 @@ class Access(_Strict, frozen=True):
         return self.put.key if self.type == "put-operation" else self.delete.key
 
 
-class Condition(_Strict, frozen=True):
+class EtcdCondition(_Strict, frozen=True):
     key: str = ""
     expected_revision: int = 0
     expected_version: int = 0
 
 
-class Txn(_Strict, frozen=True):
-    conditions: list[Condition] | None = None
-    on_success: list[Access] | None = field(default=None, name="OperationsOnSuccess")
-    on_failure: list[Access] | None = field(default=None, name="OperationsOnFailure")
+class EtcdTxn(_Strict, frozen=True):
+    conditions: list[EtcdCondition] | None = None
+    on_success: list[EtcdOperation] | None = field(default=None, name="OperationsOnSuccess")
+    on_failure: list[EtcdOperation] | None = field(default=None, name="OperationsOnFailure")
 
 
-class Lease(_Strict, frozen=True):
+class EtcdLease(_Strict, frozen=True):
     lease_id: int = field(default=0, name="LeaseID")
 
 
-class Request(_Strict, frozen=True):
+class EtcdRequest(_Strict, frozen=True):
     type: Literal["range", "txn", "leaseGrant", "leaseRevoke", "defragment", "compact"]
-    range: Range | None = None
-    txn: Txn | None = None
-    lease_grant: Lease | None = None
-    lease_revoke: Lease | None = None
+    range: EtcdRange | None = None
+    txn: EtcdTxn | None = None
+    lease_grant: EtcdLease | None = None
+    lease_revoke: EtcdLease | None = None
     defragment: Any = None
     compact: Any = None
 
@@ -97,27 +97,27 @@ class Request(_Strict, frozen=True):
             raise ValueError(f"the fields of the request do not match its type, {self.type}")
 
 
-class Pair(_Strict, frozen=True):
+class EtcdPair(_Strict, frozen=True):
     key: str
-    value: Value = Value()
+    value: EtcdValue = EtcdValue()
     revision: int = field(default=0, name="ModRevision")
     version: int = 0
 
 
-class Result(_Strict, frozen=True):
-    pairs: list[Pair] | None = field(default=None, name="KVs")
+class EtcdResult(_Strict, frozen=True):
+    pairs: list[EtcdPair] | None = field(default=None, name="KVs")
     count: int = 0
     deleted: int = 0
 
 
-class TxnResponse(_Strict, frozen=True):
+class EtcdTxnResponse(_Strict, frozen=True):
     failure: bool = False
-    results: list[Result] | None = None
+    results: list[EtcdResult] | None = None
 
 
-class Response(_Strict, frozen=True):
-    range: Result | None = None
-    txn: TxnResponse | None = None
+class EtcdResponse(_Strict, frozen=True):
+    range: EtcdResult | None = None
+    txn: EtcdTxnResponse | None = None
     lease_grant: Any = None
     lease_revoke: Any = None
     defragment: Any = None
@@ -131,11 +131,11 @@ class Response(_Strict, frozen=True):
     member: Any = field(default=None, name="member-id")
 
 
-class Record(_Strict, frozen=True):
+class EtcdRecord(_Strict, frozen=True):
     """A request and its response. ``metadata`` is a copy of the response."""
 
-    input: Request
-    output: Response
+    input: EtcdRequest
+    output: EtcdResponse
     call: int
     end: int = field(name="Return")
     client_id: int = 0
@@ -162,16 +162,16 @@ class Record(_Strict, frozen=True):
         return self.output.txn is not None and self.output.txn.failure
 
     @property
-    def accesses(self) -> list[Access]:
+    def accesses(self) -> list[EtcdOperation]:
         """The operations that the transaction performed, or may have performed."""
-        txn = self.input.txn or Txn()
+        txn = self.input.txn or EtcdTxn()
         if self.is_unknown:
             return [*(txn.on_success or ()), *(txn.on_failure or ())]
         branch = txn.on_failure if self.took_failure_branch else txn.on_success
         return branch or []
 
     @property
-    def results(self) -> list[Result]:
+    def results(self) -> list[EtcdResult]:
         if self.output.txn is not None:
             return self.output.txn.results or []
         return [] if self.output.range is None else [self.output.range]

@@ -29,7 +29,13 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.etcd_records import Access, Range, Record, Result, Txn
+from splitbrain.history.etcd_records import (
+    EtcdOperation,
+    EtcdRange,
+    EtcdRecord,
+    EtcdResult,
+    EtcdTxn,
+)
 from splitbrain.history.file_events import FileEvents, Remarks
 from splitbrain.history.foreign_json import entries
 from splitbrain.history.operation_records import Operation, events_of
@@ -75,12 +81,12 @@ def gather_etcd_report(path: str | os.PathLike[str]) -> FileEvents:
     return msgspec.structs.replace(events_of(operations, path), remarks=remarks)
 
 
-def _records(path: str | os.PathLike[str]) -> Iterator[Record]:
+def _records(path: str | os.PathLike[str]) -> Iterator[EtcdRecord]:
     with plain_file(path) as file:
         data = read_utf8(file)
     for line, value in entries(data, path):
         try:
-            yield msgspec.convert(value, Record)
+            yield msgspec.convert(value, EtcdRecord)
         except msgspec.ValidationError as error:
             problem = (
                 f"not an operation of an etcd robustness report: {error}. A request or field that "
@@ -90,7 +96,7 @@ def _records(path: str | os.PathLike[str]) -> Iterator[Record]:
             raise MalformedFile(path, line, problem) from None
 
 
-def _require_all_writes(records: Sequence[Record], path: str | os.PathLike[str]) -> None:
+def _require_all_writes(records: Sequence[EtcdRecord], path: str | os.PathLike[str]) -> None:
     """Reject a report with more revisions than requests that can create one."""
     revision = max((record.output.revision for record in records), default=0)
     writes = sum(record.may_write for record in records)
@@ -111,10 +117,10 @@ class _Report:
         skipped: for each kind of information that is left out, how often it occurs.
     """
 
-    def __init__(self, records: Sequence[Record]) -> None:
+    def __init__(self, records: Sequence[EtcdRecord]) -> None:
         self.skipped = Counter[str]()
         self._operations: list[Operation] = []
-        self._ranges: list[tuple[Record, str, str, set[str]]] = []
+        self._ranges: list[tuple[EtcdRecord, str, str, set[str]]] = []
         """Each range's record, the keys that it covered (from and before), and those returned."""
         puts = [
             (record, access.put)
@@ -143,7 +149,7 @@ class _Report:
     def _value(self, key: str, text: str, revision: int) -> str:
         return text if (key, text) in self._uncertain else f"{text}@{revision}"
 
-    def add(self, record: Record) -> None:
+    def add(self, record: EtcdRecord) -> None:
         request = record.input
         if request.type in _NO_WRITES:
             self.skipped["lease grants, compactions and defragmentations were not checked"] += 1
@@ -160,7 +166,7 @@ class _Report:
             else:
                 self._add_range(record, request.range, record.results[0])
 
-    def _add_transaction(self, record: Record, txn: Txn) -> None:
+    def _add_transaction(self, record: EtcdRecord, txn: EtcdTxn) -> None:
         keys = {access.key for access in record.accesses}
         keys.update(condition.key for condition in txn.conditions or ())
         if len(keys) > 1:
@@ -188,7 +194,7 @@ class _Report:
         for key, value in expected.items():
             self._emit(record, "read", key, result=value)
 
-    def _expected_values(self, txn: Txn) -> dict[str, str | None]:
+    def _expected_values(self, txn: EtcdTxn) -> dict[str, str | None]:
         """Return the value that each key must have for the conditions to hold, where it is known."""
         expected: dict[str, str | None] = {}
         for condition in txn.conditions or ():
@@ -203,7 +209,9 @@ class _Report:
                 ] += 1
         return expected
 
-    def _add_write(self, record: Record, access: Access, expected: dict[str, Any]) -> None:
+    def _add_write(
+        self, record: EtcdRecord, access: EtcdOperation, expected: dict[str, Any]
+    ) -> None:
         """Add a put or a delete. It consumes the condition on its key, and becomes a cas."""
         if access.type == "range-operation":
             return
@@ -221,7 +229,7 @@ class _Report:
             if not record.is_unknown:
                 self._exclude(record, key, None)
 
-    def _add_range(self, record: Record, request: Range, result: Result) -> None:
+    def _add_range(self, record: EtcdRecord, request: EtcdRange, result: EtcdResult) -> None:
         pairs = result.pairs or []
         for pair in pairs:
             value = self._value(pair.key, pair.value.text, pair.revision)
@@ -243,14 +251,14 @@ class _Report:
             end = max(pair.key for pair in pairs)
         self._ranges.append((record, request.start, end, {pair.key for pair in pairs}))
 
-    def _exclude(self, record: Record, key: str, value: str | None) -> None:
+    def _exclude(self, record: EtcdRecord, key: str, value: str | None) -> None:
         """Record that the key had another value at some time during the request."""
         if (key, value) not in self._uncertain:  # such a text may have several revisions
             self._emit(record, "cas", key, [value, value], type_="fail")
 
     def _emit(
         self,
-        record: Record,
+        record: EtcdRecord,
         f: str,
         key: str,
         argument: Any = None,

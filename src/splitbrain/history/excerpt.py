@@ -56,7 +56,7 @@ class Overview(msgspec.Struct, frozen=True, kw_only=True):
         )
 
 
-class Excerpt(History):
+class HistoryExcerpt(History):
     """Whole operations of a longer history. They keep their indexes, and may come in any order."""
 
     __slots__ = ("overview",)
@@ -71,7 +71,7 @@ class Excerpt(History):
         self.overview = overview
 
     def with_ops(self, changed: Mapping[int, Op]) -> History:
-        return Excerpt([changed.get(op.index, op) for op in self], self.overview)
+        return HistoryExcerpt([changed.get(op.index, op) for op in self], self.overview)
 
 
 _INDEX = attrgetter("index")
@@ -83,7 +83,7 @@ def events_of(operations: Iterable[Operation]) -> list[Op]:
 
 def overview_of(history: Sequence[Op]) -> Overview | None:
     """Return the figures of the long history that an excerpt stands for, or None if it is whole."""
-    return history.overview if isinstance(history, Excerpt) else None
+    return history.overview if isinstance(history, HistoryExcerpt) else None
 
 
 def operation_count(history: Sequence[Op]) -> int:

@@ -30,7 +30,7 @@ def scalars_in(value: Any) -> Iterator[Any]:
             yield from scalars_in(item)
 
 
-class Clock:
+class ClockCandidate:
     """Measures two fields, which may be the same, as the call and return times of operations.
 
     Attributes:
@@ -76,7 +76,7 @@ class Clock:
         return counts_own_events or (self._numbers_operations and self._count > 2)
 
 
-class Partition:
+class GroupingCandidate:
     """Measures a field as the key or the process of operations.
 
     Attributes:
@@ -131,8 +131,8 @@ class FieldSequences:
     """Follows the unused fields of the operations without a time, and of those without a key."""
 
     def __init__(self) -> None:
-        self.clocks: dict[tuple[str, str], Clock] = defaultdict(Clock)
-        self.partitions: dict[str, Partition] = {}
+        self.clocks: dict[tuple[str, str], ClockCandidate] = defaultdict(ClockCandidate)
+        self.partitions: dict[str, GroupingCandidate] = {}
         self._sampled = Counter[Any]()
         self._open: dict[int, tuple[Op, Mapping[str, Any]]] = {}
 
@@ -180,7 +180,9 @@ class FieldSequences:
                 if name not in self.partitions:
                     if len(self.partitions) >= _FIELDS_MAX:
                         continue
-                    self.partitions[name] = Partition(invoke if name in request else end)
+                    self.partitions[name] = GroupingCandidate(
+                        invoke if name in request else end
+                    )
                 if response.get(name, value) == value:
                     self.partitions[name].add(invoke, end, value)
                 else:

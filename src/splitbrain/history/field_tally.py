@@ -31,7 +31,7 @@ _COLUMNS_MAX: Final = 10_000
 _OUTCOME_NAME: Final = re.compile("err|status|code|outcome|reason|result", re.IGNORECASE)
 
 
-class Column:
+class FieldValues:
     """The values, other than nil, of one field in the events of one kind.
 
     Attributes:
@@ -89,7 +89,7 @@ class FieldTally:
         self._members = members
         self.counts = Counter[str]()
         self.kinds = Counter[Kind]()
-        self.columns: dict[tuple[str, Kind], Column] = {}
+        self.columns: dict[tuple[str, Kind], FieldValues] = {}
         self.written_types: set[type] = set()
         self.valueless = False
         self.omitted: Op | None = None
@@ -190,7 +190,7 @@ class FieldTally:
         if (path, kind) not in self.columns:
             if len(self.columns) >= _COLUMNS_MAX:
                 return
-            self.columns[path, kind] = Column(path, kind, ops[0])
+            self.columns[path, kind] = FieldValues(path, kind, ops[0])
         column = self.columns[path, kind]
         column.add(ops, values)
         if column.type == "ok" and not column.has_value and column.written is None:

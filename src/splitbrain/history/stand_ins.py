@@ -24,8 +24,8 @@ import msgspec
 
 from splitbrain.history.edn_ops import is_transaction
 from splitbrain.history.error_texts import stated_meaning
-from splitbrain.history.field_sequences import Partition
-from splitbrain.history.field_tally import Column, FieldTally
+from splitbrain.history.field_sequences import GroupingCandidate
+from splitbrain.history.field_tally import FieldTally, FieldValues
 from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.op import Op
 from splitbrain.history.renaming import is_error, word_of
@@ -74,7 +74,7 @@ def stand_ins(tally: FieldTally, *, has_keys: bool, is_custom: bool) -> list[Sta
         has_keys: whether the model treats each key as a separate object.
         is_custom: whether the model may have functions with other names than the usual ones.
     """
-    by_path: dict[str, list[Column]] = defaultdict(list)
+    by_path: dict[str, list[FieldValues]] = defaultdict(list)
     for column in tally.columns.values():
         by_path[column.path].append(column)
     candidates = [*_arguments(tally, is_custom=is_custom), *_times(tally)]
@@ -166,7 +166,7 @@ def _varies(tally: FieldTally, path: str) -> bool:
     return in_columns or len(tally.sequences.partitions[path].values) > 1
 
 
-def _key(path: str, partition: Partition) -> StandIn:
+def _key(path: str, partition: GroupingCandidate) -> StandIn:
     problem = f'the operations have no key, but they have the field "{path}"'
     return StandIn(partition.first, path, problem, f"key={path}")
 
@@ -175,7 +175,7 @@ def _name(path: str) -> str:
     return path.rpartition(".")[2].lower()
 
 
-def _is_process(tally: FieldTally, path: str, partition: Partition) -> bool:
+def _is_process(tally: FieldTally, path: str, partition: GroupingCandidate) -> bool:
     has_processes = len(partition.processes) < partition.count or tally.kinds.total() < 4
     if has_processes or len(partition.values) == partition.count:
         return False
@@ -229,7 +229,7 @@ def _arguments(tally: FieldTally, *, is_custom: bool) -> Iterator[StandIn]:
         yield StandIn(column.first, column.path, problem, f"value={path}")
 
 
-def _results(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
+def _results(tally: FieldTally, columns: Sequence[FieldValues]) -> Iterator[StandIn]:
     for column in columns:
         f = column.f
         takes_argument = f in WITH_ARGUMENT - {"txn", "contains", "echo"}
@@ -256,7 +256,7 @@ def _results(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
             yield StandIn(op, path, problem, f"output={path}")
 
 
-def _is_general(column: Column, columns: Sequence[Column]) -> bool:
+def _is_general(column: FieldValues, columns: Sequence[FieldValues]) -> bool:
     """Return whether a field also occurs where it cannot be the result of this function."""
     for other in columns:
         if other.f == column.f and other.type == "invoke" and other.f != "txn":
@@ -271,11 +271,11 @@ def _is_general(column: Column, columns: Sequence[Column]) -> bool:
     return False
 
 
-def _repeats_transaction(column: Column) -> bool:
+def _repeats_transaction(column: FieldValues) -> bool:
     return column.f == "txn" and is_transaction((column.first.ext or {}).get(column.path))
 
 
-def _outcomes(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]:
+def _outcomes(tally: FieldTally, columns: Sequence[FieldValues]) -> Iterator[StandIn]:
     path = columns[0].path
     name = _name(columns[0].path)
     is_named = _SUCCESS.fullmatch(name) or _FAILURE.fullmatch(name)
@@ -301,7 +301,7 @@ def _outcomes(tally: FieldTally, columns: Sequence[Column]) -> Iterator[StandIn]
                 yield StandIn(op, path, problem, option, others)
 
 
-def _other_outcomes(tally: FieldTally, completions: Sequence[Column]) -> tuple[str, ...]:
+def _other_outcomes(tally: FieldTally, completions: Sequence[FieldValues]) -> tuple[str, ...]:
     """Return the options for the other functions that use the flag of a cas to report failures."""
     options = set()
     for column in completions:
@@ -314,7 +314,11 @@ def _other_outcomes(tally: FieldTally, completions: Sequence[Column]) -> tuple[s
 
 
 def _outcome_option(
-    tally: FieldTally, column: Column, completions: Sequence[Column], value: Any, op: Op
+    tally: FieldTally,
+    column: FieldValues,
+    completions: Sequence[FieldValues],
+    value: Any,
+    op: Op,
 ) -> str | None:
     """Return the option that maps a field, if this value of it may mean that ``op`` failed."""
     path = column.path
@@ -351,7 +355,7 @@ def _outcome_option(
 
 
 def _is_unrelated_flag(
-    tally: FieldTally, completions: Sequence[Column], with_result: Sequence[Column]
+    tally: FieldTally, completions: Sequence[FieldValues], with_result: Sequence[FieldValues]
 ) -> bool:
     """Return whether a flag is also false for reads with results, or for nearly all updates."""
     if any((bool, False) in column.sample for column in with_result):

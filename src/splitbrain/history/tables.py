@@ -38,7 +38,7 @@ class Accesses(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return None if self.value[row] < 0 else self.values[self.value[row]]
 
 
-class Lazy(Sequence[T]):
+class LazySequence(Sequence[T]):
     """A sequence that creates each item when it is first used."""
 
     def __init__(self, length: int, make: Callable[[int], T]) -> None:
@@ -81,7 +81,7 @@ class TableHistory(History):
         notable: Sequence[Op] = (),
     ) -> None:
         """``notable`` has the events of the nemesis, and those with extra fields."""
-        self._ops = self._by_index = Lazy(len(partner), event)
+        self._ops = self._by_index = LazySequence(len(partner), event)
         self._partner = array("q", partner.tobytes())
         self._whole = None
         self._operations = operations
@@ -97,7 +97,7 @@ class TableHistory(History):
         return self._view(self._notable).nemesis_ops()
 
     def failed_invocations(self) -> Sequence[Op]:
-        return Lazy(len(self.failed), lambda number: self.at(self.failed[number]))
+        return LazySequence(len(self.failed), lambda number: self.at(self.failed[number]))
 
 
 class RegisterTable(TableHistory):

@@ -22,8 +22,8 @@ from splitbrain.history.op import Op
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.rotation import (
     Overrides,
-    PlannedFault,
     Rotation,
+    RotationFault,
     TurnPlan,
     can_retarget,
 )
@@ -40,7 +40,7 @@ def _log_uniform(stream: Stream, least: float, most: float) -> float:
 
 
 class _ChainPlan(TurnPlan):
-    def _draw(self, number: int) -> PlannedFault:
+    def _draw(self, number: int) -> RotationFault:
         round_number, package = self._package_at(number)
         stream = self._random.stream("fault", number)
         draft, injector = self._draw_from(package, stream)
@@ -55,7 +55,7 @@ class _ChainPlan(TurnPlan):
             parameters = {k: v for k, v in draft.parameters.items() if k != "shape"}
             draft = replace(draft, targets=(target,), parameters=parameters)
         quiet = _QUIET_I if position == CHAIN_SIZE - 1 else _GAP_I
-        fault = PlannedFault(
+        fault = RotationFault(
             package=package,
             draft=draft,
             duration_ns=int(self._interval_ns * _log_uniform(stream, *_DURATION_I)),
@@ -77,7 +77,7 @@ class Chains(Rotation, frozen=True, kw_only=True):
     nodes: tuple[str, ...]
     recovering: tuple[str, ...] = ("leader",)
 
-    def _next_fault(self) -> PlannedFault:
+    def _next_fault(self) -> RotationFault:
         fault = super()._next_fault()
         if fault.draft.targets != (_RECOVERING,):
             return fault

@@ -39,7 +39,7 @@ from splitbrain.nemesis.rotation import (
     random_schedule,
 )
 from splitbrain.nemesis.sequences.faults import SequenceFaults
-from splitbrain.nemesis.sequences.player import Player, Program
+from splitbrain.nemesis.sequences.player import Player, SequenceProgram
 from splitbrain.nemesis.targets import follow_leader
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
 from splitbrain.nemesis.triggers.call_faults import strike_call
@@ -236,7 +236,7 @@ class FaultNemesis:
             return proof
         return msgspec.structs.replace(proof, effective=None, masked=cause)
 
-    async def play(self, program: Program, controls: Controls) -> None:
+    async def play(self, program: SequenceProgram, controls: Controls) -> None:
         """Play fault sequences, whose operations the driver passes back to ``invoke``."""
         injectors = {name: type(each) for name, each in self._injectors.items()}
         faults = SequenceFaults(
@@ -313,7 +313,7 @@ def fault_packages(
     faults: FaultSet,
     waiting: TriggerPointOptions = TriggerPointOptions(),  # noqa: B008 - frozen
     minority_kinds: frozenset[Fault] = frozenset(),
-    program: Program | None = None,
+    program: SequenceProgram | None = None,
     *,
     awaits_restarts: bool = False,
 ) -> Sequence[FaultPackage]:

@@ -200,7 +200,7 @@ class Overrides(msgspec.Struct, frozen=True, kw_only=True):
 _NO_OVERRIDES = Overrides()
 
 
-class PlannedFault(msgspec.Struct, frozen=True):
+class RotationFault(msgspec.Struct, frozen=True):
     """One fault in the plan.
 
     Attributes:
@@ -259,23 +259,23 @@ class TurnPlan:
         self._overrides = overrides
         self._interval_ns = interval_ns
         self._random = random
-        self._faults: dict[int, PlannedFault] = {}
+        self._faults: dict[int, RotationFault] = {}
 
     def first_ns(self, now_ns: int) -> int:
         """Return the start time of the first fault, which is 0.3 to 1 intervals from now."""
         return now_ns + int(self._interval_ns * self._random.stream("first").uniform(0.3, 1.0))
 
-    def fault(self, number: int) -> PlannedFault:
+    def fault(self, number: int) -> RotationFault:
         planned_fault = self._faults.get(number)
         if planned_fault is None:
             planned_fault = self._faults[number] = self._draw(number)
         return planned_fault
 
-    def _draw(self, number: int) -> PlannedFault:
+    def _draw(self, number: int) -> RotationFault:
         round_number, package = self._package_at(number)
         stream = self._random.stream("fault", number)
         draft, injector = self._draw_from(package, stream)
-        fault = PlannedFault(
+        fault = RotationFault(
             package=package,
             draft=draft,
             duration_ns=int(self._interval_ns * stream.uniform(0.5, 1.0)),
@@ -298,8 +298,8 @@ class TurnPlan:
         return draft, nemesis.context.instance(members[draft.fault]) if members else nemesis
 
     def _with_overrides(
-        self, fault: PlannedFault, injector: FaultInjector, round_number: int
-    ) -> PlannedFault:
+        self, fault: RotationFault, injector: FaultInjector, round_number: int
+    ) -> RotationFault:
         """Apply the user's options to a fault that was drawn in the given round."""
         draft, overrides = fault.draft, self._overrides
         if overrides.limits(injector):
@@ -373,7 +373,7 @@ class TurnPlan:
         targets = draft.targets if hits_all else ("leader",) if hits_leader else ()
         return replace(draft, targets=targets, parameters=parameters)
 
-    def at_event(self, number: int, wait_number: int) -> PlannedFault:
+    def at_event(self, number: int, wait_number: int) -> RotationFault:
         """Return a fault, which may wait for an event. ``wait_number`` faults have waited so far."""
         fault, waiting = self.fault(number), self.waiting
         stream = self._random.stream("event", number)
@@ -493,12 +493,12 @@ class Rotation(msgspec.Struct, frozen=True, kw_only=True):
         )
         return Emit(_op(now_ns, f"start-{draft.fault}", value), next_rotation)
 
-    def _next_fault(self) -> PlannedFault:
+    def _next_fault(self) -> RotationFault:
         if self.plan.waiting.are_events:
             return self.plan.at_event(self.count, self.wait_count)
         return self.plan.fault(self.count)
 
-    def _due_after_start(self, fault: PlannedFault, now_ns: int, active_count: int) -> int:
+    def _due_after_start(self, fault: RotationFault, now_ns: int, active_count: int) -> int:
         """Return the start time of the next fault, or NEVER_NS if a later stop will set it."""
         if not active_count:
             return now_ns + fault.quiet_ns
@@ -554,7 +554,7 @@ class EventTurns(Rotation, frozen=True, kw_only=True):
         """Whether another fault may start. A call needs no other fault to cause it."""
         return self.event is None or (self.plan.waiting.provokes and not self.event.is_held)
 
-    def _next_fault(self) -> PlannedFault:
+    def _next_fault(self) -> RotationFault:
         if self.event is None:
             return super()._next_fault()
         fault = self.plan.fault(self.count)
@@ -601,7 +601,7 @@ class _WavePlan(TurnPlan):
 
     quiet_range = 0.9, 1.4
 
-    def _draw(self, number: int) -> PlannedFault:
+    def _draw(self, number: int) -> RotationFault:
         wave, position_in_wave = divmod(number, WAVE_SIZE)
         members = [
             self._package_at(wave * WAVE_SIZE + position) for position in range(WAVE_SIZE)
@@ -611,7 +611,7 @@ class _WavePlan(TurnPlan):
         draft, injector = self._draw_from(package, stream)
         starts_alone = self._starts_alone(round_number, package)
         gap = _LONG_GAP if self._nemeses[package].slowness >= _SLOW else _GAP
-        fault = PlannedFault(
+        fault = RotationFault(
             package=package,
             draft=_adapt_targets(draft, injector, stream, position_in_wave),
             duration_ns=int(self._interval_ns * self._draw_duration(stream, starts_alone)),
@@ -682,7 +682,7 @@ class Waves(Rotation, frozen=True, kw_only=True):
 
     max_active: int = 3
 
-    def _due_after_start(self, fault: PlannedFault, now_ns: int, active_count: int) -> int:
+    def _due_after_start(self, fault: RotationFault, now_ns: int, active_count: int) -> int:
         if not fault.overlaps_next:
             return NEVER_NS if active_count else now_ns + fault.quiet_ns
         must_wait = active_count >= self.max_active or (

@@ -26,13 +26,14 @@ CallName = tuple[str, str, str]
 CallKey = tuple[bool, CallName]
 
 
-class Call(msgspec.Struct, frozen=True, kw_only=True, eq=False):
+class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     """An event of the kind ``call``. ``campaigns.sweep.calls.Observed`` describes its fields."""
 
     time_ns: int
     caller: str
     callee: str
     shape: str
+    """The signature, under its stored name."""
     node: str = ""
     replied_ns: int | None = None
     outcome: str = ""
@@ -61,7 +62,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return self.idle and not self.fault and self.caller != CLIENT
 
 
-class Comparison(msgspec.Struct, frozen=True, kw_only=True):
+class AttemptComparison(msgspec.Struct, frozen=True, kw_only=True):
     """How an attempt differs from one without faults. Background calls are not compared.
 
     Attributes:
@@ -70,16 +71,16 @@ class Comparison(msgspec.Struct, frozen=True, kw_only=True):
         missing: the usual calls that were not made, each with the time at which it was due.
     """
 
-    usual: Sequence[Call] = ()
-    marks: dict[Call, str] = {}
-    missing: dict[Call, int] = {}
+    usual: Sequence[StoredCall] = ()
+    marks: dict[StoredCall, str] = {}
+    missing: dict[StoredCall, int] = {}
 
 
-def calls_of(run: StoredRun) -> list[Call]:
+def calls_of(run: StoredRun) -> list[StoredCall]:
     """Return the calls of an attempt in the order of their requests, or raise MalformedFile."""
     events = [event for event in run.events if event.get("kind") == CALL]
     try:
-        calls = msgspec.convert(events, list[Call])
+        calls = msgspec.convert(events, list[StoredCall])
     except msgspec.ValidationError as error:
         raise MalformedFile(run.path, None, f"malformed call: {error}") from error
     for call in calls:
@@ -88,22 +89,24 @@ def calls_of(run: StoredRun) -> list[Call]:
     return sorted(calls, key=lambda call: call.time_ns)
 
 
-def has_startup(calls: Iterable[Call]) -> bool:
+def has_startup(calls: Iterable[StoredCall]) -> bool:
     return any(call.startup for call in calls)
 
 
-def is_startup_struck(calls: Iterable[Call]) -> bool:
+def is_startup_struck(calls: Iterable[StoredCall]) -> bool:
     return any(call.startup and call.fault for call in calls)
 
 
-def by_name(calls: Iterable[Call]) -> dict[CallName, list[Call]]:
-    groups = defaultdict[CallName, list[Call]](list)
+def by_name(calls: Iterable[StoredCall]) -> dict[CallName, list[StoredCall]]:
+    groups = defaultdict[CallName, list[StoredCall]](list)
     for call in calls:
         groups[call.name].append(call)
     return dict(groups)
 
 
-def without_startup_polls(calls: Sequence[Call], others: Sequence[Call]) -> list[Call]:
+def without_startup_polls(
+    calls: Sequence[StoredCall], others: Sequence[StoredCall]
+) -> list[StoredCall]:
     """Remove the startup's calls that are idle in either attempt.
 
     The first recording learns which calls are idle only after its startup.
@@ -112,15 +115,15 @@ def without_startup_polls(calls: Sequence[Call], others: Sequence[Call]) -> list
     return [call for call in calls if not (call.startup and (call.name, call.outcome) in idle)]
 
 
-def compare(calls: Sequence[Call], usual: Sequence[Call]) -> Comparison:
+def compare(calls: Sequence[StoredCall], usual: Sequence[StoredCall]) -> AttemptComparison:
     """Compare the calls of the test, and those of a startup with a fault if both have been stored."""
     compares_startup = is_startup_struck(calls) and has_startup(usual)
-    phases = (True, False) if compares_startup else (False,)  # values of Call.startup
+    phases = (True, False) if compares_startup else (False,)  # values of StoredCall.startup
     calls, usual = without_startup_polls(calls, usual), without_startup_polls(usual, calls)
     usual = [call for call in usual if call.startup in phases and not call.is_background]
     busy = [call for call in calls if not call.idle or call.caller == CLIENT]
-    marks: dict[Call, str] = {}
-    counterparts: dict[Call, Call] = {}
+    marks: dict[StoredCall, str] = {}
+    counterparts: dict[StoredCall, StoredCall] = {}
     for phase in phases:
         made = by_name(call for call in busy if call.startup == phase)
         expected = by_name(call for call in usual if call.startup == phase)
@@ -129,10 +132,10 @@ def compare(calls: Sequence[Call], usual: Sequence[Call]) -> Comparison:
             counterparts.update(zip(expected.get(name, []), group, strict=False))
     missing = _missing(usual, counterparts)
     marks.update(dict.fromkeys(missing, MISSING))
-    return Comparison(usual=usual, marks=marks, missing=missing)
+    return AttemptComparison(usual=usual, marks=marks, missing=missing)
 
 
-def _marks(made: Sequence[Call], expected: Sequence[Call]) -> dict[Call, str]:
+def _marks(made: Sequence[StoredCall], expected: Sequence[StoredCall]) -> dict[StoredCall, str]:
     """Compare the calls with one name."""
     marks = dict.fromkeys(made[len(expected) :], REPEATED if expected else NEW)
     replies = Counter(call.reply for call in expected)
@@ -144,7 +147,9 @@ def _marks(made: Sequence[Call], expected: Sequence[Call]) -> dict[Call, str]:
     return marks
 
 
-def _missing(usual: Sequence[Call], counterparts: dict[Call, Call]) -> dict[Call, int]:
+def _missing(
+    usual: Sequence[StoredCall], counterparts: dict[StoredCall, StoredCall]
+) -> dict[StoredCall, int]:
     """A call was due after all earlier requests, and after the earlier replies to its caller."""
     missing = {}
     sent_ns = 0

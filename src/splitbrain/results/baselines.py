@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.errors import MalformedFile, NewerStore
 from splitbrain.results.attempt_calls import (
-    Call,
+    StoredCall,
     by_name,
     calls_of,
     compare,
@@ -27,11 +27,11 @@ _SIGNATURE_MAX: Final = 50
 
 class Baseline(NamedTuple):
     number: int
-    calls: Sequence[Call]
+    calls: Sequence[StoredCall]
 
 
 def baseline_of(
-    record: SweepRecord, directory: Path, calls: Sequence[Call], read: Reader = read_run
+    record: SweepRecord, directory: Path, calls: Sequence[StoredCall], read: Reader = read_run
 ) -> Baseline | None:
     """Return the last readable recording that has passed, for an attempt with these calls.
 
@@ -54,7 +54,7 @@ def baseline_of(
     )
 
 
-def _startup_size(usual: Sequence[Call], calls: Sequence[Call]) -> int:
+def _startup_size(usual: Sequence[StoredCall], calls: Sequence[StoredCall]) -> int:
     return len({call.name for call in without_startup_polls(usual, calls) if call.startup})
 
 

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.checkers.first_write import is_write
-from splitbrain.checkers.plays import SEQUENCE_STEP, PlayRecord, Step, plays
+from splitbrain.checkers.plays import SEQUENCE_STEP, PlayRecord, PlayStep, plays
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import Op
@@ -24,7 +24,7 @@ _LOSSES: Final = frozenset({"lost", "lost-write", "lost-element", "lost-event"})
 """The kinds of anomalies that a client may observe long after their cause."""
 
 
-class Suspect(msgspec.Struct, frozen=True, kw_only=True):
+class SuspectPlay(msgspec.Struct, frozen=True, kw_only=True):
     """The play that most likely led to an anomaly.
 
     Attributes:
@@ -35,7 +35,7 @@ class Suspect(msgspec.Struct, frozen=True, kw_only=True):
 
     play: PlayRecord
     number: int
-    steps: tuple[Step, ...]
+    steps: tuple[PlayStep, ...]
     alternatives: tuple[PlayRecord, ...]
 
 
@@ -62,7 +62,7 @@ def suspect_of(
     history: Sequence[Op],
     plays: Sequence[PlayRecord],
     bands: Sequence[Application],
-) -> Suspect | None:
+) -> SuspectPlay | None:
     """Return the last play that injected a fault before an anomaly, or None if none did.
 
     For lost data, return the first play with an active fault after the data was last observed.
@@ -88,7 +88,7 @@ def suspect_of(
     if not candidates:
         return None
     play, *alternatives = candidates
-    return Suspect(
+    return SuspectPlay(
         play=play,
         number=plays.index(play) + 1,
         steps=tuple(step for step in play.steps if step.time_ns <= failed_ns),

@@ -32,7 +32,7 @@ BEYOND: Final = "beyond depth"
 UNDECIDED: Final = "undecided"
 
 
-class Trial(msgspec.Struct, frozen=True):
+class StoredTrial(msgspec.Struct, frozen=True):
     """All attempts with the same faults and order, including retries and confirmations.
 
     Attributes:
@@ -78,15 +78,15 @@ class Trial(msgspec.Struct, frozen=True):
         return decisive.result
 
 
-def trials_of(record: SweepRecord) -> list[Trial]:
+def trials_of(record: SweepRecord) -> list[StoredTrial]:
     """Group the attempts that have run and those that remain, in order."""
-    trials: dict[tuple[str, ...], Trial] = {}
+    trials: dict[tuple[str, ...], StoredTrial] = {}
     for attempt in record.attempts:
-        trials.setdefault(steps_of(attempt), Trial([])).attempts.append(attempt)
+        trials.setdefault(steps_of(attempt), StoredTrial([])).attempts.append(attempt)
     deeper = DEPTHS[DEPTHS.index(record.depth) + 1 :]
     for attempt in record.remaining:
         trials.setdefault(
-            steps_of(attempt), Trial([attempt], is_beyond=attempt.depth in deeper)
+            steps_of(attempt), StoredTrial([attempt], is_beyond=attempt.depth in deeper)
         )
     return list(trials.values())
 

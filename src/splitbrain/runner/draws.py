@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import DATA_FAULTS, Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import TestbedOptions
@@ -73,7 +73,7 @@ def _link_options(spec: TestSpec) -> Mapping[str, Scalar]:
         return {}
     if spec.traits.has_link_proxies and not LocalOptions.of(spec).proxies:
         return {}
-    choices = Choices(Random(spec.seed).child("draws"))
+    choices = SettingChoices(Random(spec.seed).child("draws"))
     return TestbedOptions.named(link_jitter_ms=choices.choice("link-jitter-ms", _JITTERS_MS))
 
 

@@ -15,7 +15,7 @@ from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE, FaultSequence
-from splitbrain.nemesis.sequences.player import Program
+from splitbrain.nemesis.sequences.player import SequenceProgram
 from splitbrain.nemesis.triggers.events import REQUESTS
 from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import Catalog
@@ -99,7 +99,7 @@ def program_of(
     sees_disk_calls: bool,
     why_impossible: Callable[[str], str | None],
     minority_kinds: frozenset[Fault],
-) -> Program:
+) -> SequenceProgram:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
     reject_conflicts(spec)
     nemeses = {name: faults.nemeses[name] for name in spec.nemesis}
@@ -124,7 +124,7 @@ def program_of(
         if reasons:
             raise Unsupported(f"cannot play the sequence {name}: {reasons[0]}")
     roles = () if faults.system.missing(spec, system) else faults.system.roles
-    return Program(
+    return SequenceProgram(
         sequences=sequences,
         options=SequenceOptions.of(spec),
         usable=usable,

@@ -36,7 +36,7 @@ from splitbrain.contracts.testbed import EventSink, Inhabited, RunInfo, Substrat
 from splitbrain.env.tasks import run_loop
 from splitbrain.harness.workers import one_line
 from splitbrain.runner.run import open_journal
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.reuse import ClusterReuse
 
 T = TypeVar("T")
@@ -139,7 +139,7 @@ class SharedCluster:
         testbed = self._testbed
         assert testbed is not None
         running = self._running = await test.start_system(system, spec, testbed, *rest)
-        if type(running) is Cluster and not provides(testbed, Inhabited):
+        if type(running) is DeployedCluster and not provides(testbed, Inhabited):
             self._reuse = ClusterReuse(running)
         return cast("RunningSystem", _Proxy(running, stop=_do_nothing))
 

@@ -66,7 +66,7 @@ _POLL_S: Final = 0.05
 _SERVER_ERRORS: Final = (Definite, Undetermined, OSError)
 
 
-class Cluster(RunningSystem):
+class DeployedCluster(RunningSystem):
     """Runs one ``Deployment``. The test's nodes are assigned to any endpoints round-robin.
 
     Args:

@@ -10,7 +10,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.systems.client_program import client_adapter
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.requirements import reject_unproxied, validate_deployment
 from splitbrain.systems.sql.database import SqlDatabase, validate_sql
@@ -37,11 +37,11 @@ async def start_system(
     """Start the system on every node, without waiting for it to become ready."""
     uses_program = client_adapter.has_client_program(spec)
     if uses_program and spec.has_endpoints:
-        return Cluster(system, spec, testbed, client_adapter.ProgramDeployment)
+        return DeployedCluster(system, spec, testbed, client_adapter.ProgramDeployment)
     if isinstance(system, SelfManaged):
         running = await system.start(spec, testbed, random, pacer)
     else:
-        running = cluster = Cluster(system, spec, testbed)
+        running = cluster = DeployedCluster(system, spec, testbed)
         await cluster.launch()
     if uses_program:
         running.openers = client_adapter.program_openers(system, spec, testbed)

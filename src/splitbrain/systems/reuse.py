@@ -25,7 +25,7 @@ from splitbrain.contracts.testbed import Program
 from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.systems.client_program.client_adapter import has_client_program
 from splitbrain.systems.clients import Prefixed
-from splitbrain.systems.cluster import Cluster, prefixes_transactions
+from splitbrain.systems.cluster import DeployedCluster, prefixes_transactions
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.programs import program_on
 
@@ -42,7 +42,7 @@ class ClusterReuse:
         openers: the openers of the test that was admitted last.
     """
 
-    def __init__(self, cluster: Cluster) -> None:
+    def __init__(self, cluster: DeployedCluster) -> None:
         self._cluster = cluster
         self._deployment = cluster.deployment
         self._first_spec = self._deployment.spec

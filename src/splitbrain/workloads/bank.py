@@ -15,7 +15,12 @@ from splitbrain.checkers.durability import Access, Balance
 from splitbrain.checkers.read_values import SumValues
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.witness_keys import FIRST_KEY, KEYS_END, Request, WitnessOperations
+from splitbrain.contracts.witness_keys import (
+    FIRST_KEY,
+    KEYS_END,
+    WitnessOperations,
+    WitnessRequest,
+)
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
@@ -128,8 +133,8 @@ def _witness_operations(options: BankOptions, key: int) -> WitnessOperations:
     balances["0"] -= 1
     balances["1"] += 1
     return WitnessOperations(
-        Request("transfer", number, {"from": 0, "to": 1, "amount": 1}),
-        Request("read", number, None, FINAL),
+        WitnessRequest("transfer", number, {"from": 0, "to": 1, "amount": 1}),
+        WitnessRequest("read", number, None, FINAL),
         balances,
     )
 

@@ -21,7 +21,7 @@ from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Of
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import PredicateIndexOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.witness_keys import Request, WitnessOperations
+from splitbrain.contracts.witness_keys import WitnessOperations, WitnessRequest
 from splitbrain.contracts.workload import ROW_CHANGED, Transactions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
@@ -211,8 +211,8 @@ def _groups(op: Op) -> Iterable[int]:
 def _witness_operations(key: int) -> WitnessOperations:
     """Insert one row into a separate group."""
     return WitnessOperations(
-        Request("txn", None, [["insert", [key, key], 1]]),
-        Request("txn", None, [["select", [key, "all"], None]], FINAL),
+        WitnessRequest("txn", None, [["insert", [key, key], 1]]),
+        WitnessRequest("txn", None, [["select", [key, "all"], None]], FINAL),
         [["select", [key, "all"], [[key, 1]]]],
     )
 

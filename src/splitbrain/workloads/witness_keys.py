@@ -12,7 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.witness_keys import Request, WitnessOperations, WitnessPlan
+from splitbrain.contracts.witness_keys import WitnessOperations, WitnessPlan, WitnessRequest
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError
 from splitbrain.workloads.durability import DurabilityOptions
@@ -120,14 +120,14 @@ def write_and_read(f: str, value: Any, result: Any, *, read: str = "read") -> Op
         result: what the read then returns.
     """
     return lambda key: WitnessOperations(
-        Request(f, key, value), Request(read, key, None, FINAL), result
+        WitnessRequest(f, key, value), WitnessRequest(read, key, None, FINAL), result
     )
 
 
 def micro_operations(key: int) -> WitnessOperations:
     """Return the operations of a workload whose transactions are lists of reads and writes."""
     return WitnessOperations(
-        Request("txn", None, [["r", key, None], ["w", key, _TXN_VALUE]]),
-        Request("txn", None, [["r", key, None]], FINAL),
+        WitnessRequest("txn", None, [["r", key, None], ["w", key, _TXN_VALUE]]),
+        WitnessRequest("txn", None, [["r", key, None]], FINAL),
         [["r", key, _TXN_VALUE]],
     )

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers, execution
-from splitbrain.campaigns.hunt.chooser import Choice
+from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.goals import Smoke
 from splitbrain.campaigns.hunt.tasks import Run
@@ -88,7 +88,9 @@ def hunt(directory, path, *, until=lambda figures: figures.runs, time_limit=3.0)
     screen = Watcher(as_json=False)
     with cluster_workers.ClusterWorkers(1, complain=screen.complain) as workers:
         return execution.Hunt(
-            execution.Request(directory=directory / "hunt", seconds=600, seed=1, shrink=False),
+            execution.HuntRequest(
+                directory=directory / "hunt", seconds=600, seed=1, shrink=False
+            ),
             configuration=Target(["register"], settings, catalogs.of((path,))).configuration,
             workers=workers,
             reporter=screen,
@@ -183,7 +185,7 @@ def test_a_recovery_that_the_hunt_cuts_short_is_reported(recovery_s, tmp_path):
     settings = {"system": "own-service", "load": (path,), "on": "local", "nodes": 1}
     settings |= {"nemesis": "none", "rate": 100.0, "time_limit": 3.0}
     target = Target(["register"], settings, Catalogs().of((path,)))
-    spec = target.configuration(Choice(1, goal=Smoke("register")))
+    spec = target.configuration(ConfigurationChoice(1, goal=Smoke("register")))
     warnings, now_s = [], 0.0
     with cluster_workers.ClusterWorkers(
         1, complain=warnings.append, clock=lambda: now_s
@@ -236,7 +238,7 @@ def test_a_crash_on_a_shared_cluster_keeps_the_verdict_of_the_first_run(lies, tm
     first, later = (
         Target(
             [name], {**settings, "nemesis": "none", "rate": 100.0}, catalogs.of((path,))
-        ).configuration(Choice(seed, goal=Smoke(name)))
+        ).configuration(ConfigurationChoice(seed, goal=Smoke(name)))
         for seed, name in enumerate(["register", "cas-register"])
     )
     with cluster_workers.ClusterWorkers(1) as workers:

@@ -24,7 +24,7 @@ import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import dask_connection
 from splitbrain.campaigns.hunt.code_digest import local_code
-from splitbrain.campaigns.hunt.configurations import Choice, Target
+from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
 from splitbrain.campaigns.hunt.dask_connection import check_address
 from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
 from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
@@ -128,7 +128,7 @@ def test_a_worker_simulates_a_python_program_as_this_process_does(cluster: Clust
     settings = {"on": "sim", "system": "own-service", "load": (str(plugin),)}
     catalogs = Catalogs()
     target = Target(["register"], settings, catalogs.of(settings["load"]))
-    task = Run(1, target.configuration(Choice(1)))
+    task = Run(1, target.configuration(ConfigurationChoice(1)))
     with (
         LocalWorkers(1) as local_workers,
         connect_when_ready(cluster, local_workers, settings["load"]) as workers,

@@ -7,12 +7,12 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.chooser import RandomRuns
-from splitbrain.campaigns.hunt.evidence import Evidence
+from splitbrain.campaigns.hunt.evidence import AnomalyEvidence
 from splitbrain.campaigns.hunt.records import Records
-from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.tasks import Reply, Run, Shrink, ShrinkConfiguration
 from splitbrain.campaigns.shrink.execution import SmallRun
-from splitbrain.campaigns.shrink.plays import Repeat, repeats_of
+from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
 from splitbrain.checkers.plays import plays
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands.hunt import Screen
@@ -46,7 +46,7 @@ class Failing(Scripted):
         elif not isinstance(task, Run):
             value = SmallRun(shrunk=SMALL, finished=value, test=Path("t"), failed=1, tried=1)
         kinds = ("lost-write", "stale-read", "vanished-write")
-        evidence = {kind: Evidence(f"about {kind}", (), self.repeats) for kind in kinds}
+        evidence = {kind: AnomalyEvidence(f"about {kind}", (), self.repeats) for kind in kinds}
         self.reply, self.free = Reply(task.number, value, 1, None, evidence), 0
 
 
@@ -70,7 +70,7 @@ def test_each_kind_is_a_finding_with_its_own_evidence_and_shrinking(tmp_path, ca
     by_seed = {1: (VANISHED,), 2: (VANISHED, STALE, LOST)}
     workers = Failing(lambda spec: by_seed.get(spec.seed, ()))
     result, _ = hunt(tmp_path, workers)
-    Screen(as_json=True).end(Request(directory=tmp_path), result, ())
+    Screen(as_json=True).end(HuntRequest(directory=tmp_path), result, ())
     out, err = capsys.readouterr()
     by_harm = ["lost-write", "stale-read", "vanished-write"]
     findings = json.loads(out)["findings"]
@@ -96,8 +96,8 @@ def test_a_finding_of_an_earlier_version_is_not_duplicated(tmp_path):
 
 def test_a_confirmation_falls_back_to_more_plays_and_shrinking_awaits_the_first_pass(tmp_path):
     spec = TestSpec(workload="register", substrate="local")
-    single = Repeat(replace(spec, seed=-1), 5, "play 3")
-    longer = Repeat(replace(spec, seed=-2), 9, "plays 1 to 3")
+    single = RepeatRun(replace(spec, seed=-1), 5, "play 3")
+    longer = RepeatRun(replace(spec, seed=-2), 9, "plays 1 to 3")
     workers = Failing(lambda spec: (STALE,) * (spec.seed in (1, -2)), (single, single, longer))
     result, _ = hunt(tmp_path, workers, seconds=80, substrate="local", chooser=FirstPass(3))
     assert [task.spec.seed for task in workers.tasks[:8]] == [1, -1, -1, -2, 2, 3, -2, 4]

@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Choice
-from splitbrain.campaigns.hunt.execution import Hunt, Request
+from splitbrain.campaigns.hunt.configurations import ConfigurationChoice
+from splitbrain.campaigns.hunt.execution import Hunt, HuntRequest
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, Tally, finding_of
 from splitbrain.campaigns.hunt.records import Records
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
@@ -151,13 +151,13 @@ def hunt(
     watcher = watcher or Watcher()
     now_s = [0]
 
-    def configuration(choice: Choice) -> TestSpec:
+    def configuration(choice: ConfigurationChoice) -> TestSpec:
         now_s[0] += choice.seed > 0
         seed = choice.seed and now_s[0]
         return TestSpec(workload="register", substrate=substrate, seed=seed, nemesis=nemesis)
 
     hunt_result = Hunt(
-        Request(directory=directory, seconds=seconds, seed=1, **request_fields),
+        HuntRequest(directory=directory, seconds=seconds, seed=1, **request_fields),
         configuration=configuration,
         workers=workers,
         reporter=watcher,
@@ -261,7 +261,9 @@ def test_summary_includes_the_totals_of_earlier_hunts(
     summaries = []
     for _ in range(2):
         hunt_result, _ = hunt(tmp_path, Scripted({}))
-        Screen(as_json=False).end(Request(directory=tmp_path), hunt_result, ["leader-changed"])
+        Screen(as_json=False).end(
+            HuntRequest(directory=tmp_path), hunt_result, ["leader-changed"]
+        )
         summaries.append(capsys.readouterr().out)
     assert summaries[0].splitlines()[0] == summaries[1].splitlines()[0]
     assert "all hunts" not in summaries[0]
@@ -312,7 +314,7 @@ def test_selftest_resumes_from_its_earlier_results(tmp_path: Path) -> None:
     causes_by_seed = {"easy": {1: STALE}, "hard": {1: broken}}
     hunted_bugs: list[str] = []
 
-    def hunt_for(bug: str, request: Request) -> Any:
+    def hunt_for(bug: str, request: HuntRequest) -> Any:
         hunted_bugs.append(bug)
         workers = Scripted(causes_by_seed[bug], repeat_cause=causes_by_seed[bug][1])
         ending = {"first": request.first, "past_errors": request.past_errors}
@@ -388,7 +390,7 @@ def test_a_hunt_on_real_nodes_keeps_a_rate_of_zero(invoke: Any, monkeypatch: Any
     rates = []
 
     def record_rate(self: Hunt) -> None:
-        rates.append(self._configuration(Choice(1)).rate_hz)
+        rates.append(self._configuration(ConfigurationChoice(1)).rate_hz)
         raise RequestError("stop before the first run")
 
     monkeypatch.setattr(Hunt, "run", record_rate)
@@ -500,7 +502,7 @@ def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path, invoke:
     watcher = Watcher()
     with LocalWorkers(1) as workers:
         Hunt(
-            Request(directory=tmp_path, seconds=200, first=True),
+            HuntRequest(directory=tmp_path, seconds=200, first=True),
             configuration=lambda _: spec,
             workers=workers,
             reporter=watcher,

@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.chooser import Choice
+from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.goals import ClusterNeeds, Composed, Sequences, Smoke
+from splitbrain.campaigns.hunt.goals import ClusterNeeds, ComposedFaults, Sequences, Smoke
 from splitbrain.campaigns.hunt.inventory import Inventory
 from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.plan import Plan
+from splitbrain.campaigns.hunt.plan import HuntPlan
 from splitbrain.checkers.plays import CUT_SHORT, PlayRecord
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
@@ -51,7 +51,7 @@ def test_plan_covers_every_sequence_with_its_presets_before_random_runs():
     assert {*first, "composed-faults"} == set(target.sequences) == with_leader
     assert first["rival-leaders"].options["entries-per-append"] == 1
     assert first["unanswered-failover"].options["keys"] == 50
-    composed = target.configuration(Choice(1, goal=Composed(limit_s=20.0)))
+    composed = target.configuration(ConfigurationChoice(1, goal=ComposedFaults(limit_s=20.0)))
     assert (composed.sequences, composed.time_limit_s) == (("composed-faults",), 20)
 
 
@@ -92,7 +92,7 @@ class FakeHunt:
             can_share=True,
         )
         self.now_s, self._seeds = 0.0, count(0, 100)
-        self.plan = Plan(inventory, seconds, lambda: self.now_s)
+        self.plan = HuntPlan(inventory, seconds, lambda: self.now_s)
 
     def start(self):
         seed = next(self._seeds)
@@ -116,7 +116,7 @@ def test_composed_faults_get_a_third_of_the_time(seconds, composed_run_s):
         seed, goal, later = hunt.start()
         for later_seed in later:
             hunt.finish(later_seed)
-        if isinstance(goal, Composed):
+        if isinstance(goal, ComposedFaults):
             run_s = max(1, min(composed_run_s, goal.limit_s))
             composed_s += run_s
             hunt.finish(seed, run_s)
@@ -153,7 +153,7 @@ def test_extremes_keep_to_the_values_that_a_system_declares(tmp_path):
     (tmp_path / "server.py").touch()
     settings = {"system": "own-service", "on": "local", "load": (str(plugin),)}
     target = Target(["register"], settings, Catalogs().of(settings["load"]))
-    specs = [target.configuration(Choice(seed)) for seed in range(80)]
+    specs = [target.configuration(ConfigurationChoice(seed)) for seed in range(80)]
     assert {spec.options["own-service.stale"] for spec in specs} == {7, 8, 9}
     assert 500 in {spec.options.get("keys") for spec in specs}
 

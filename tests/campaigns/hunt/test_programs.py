@@ -13,7 +13,7 @@ from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.policies import SimulatedProgramPolicy
-from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.state import HuntState
 from splitbrain.campaigns.hunt.tasks import Reply, Run, broken_run
 from splitbrain.contracts.spec import TestSpec
@@ -124,7 +124,7 @@ def test_a_hunt_stops_when_the_program_leaves_the_simulation(tmp_path):
 
 
 def test_a_hunt_preloads_libraries_until_a_run_ends_with_an_error(tmp_path):
-    state = HuntState(Request(directory=tmp_path, seconds=60, seed=1), print, lambda: 0.0)
+    state = HuntState(HuntRequest(directory=tmp_path, seconds=60, seed=1), print, lambda: 0.0)
     policy, plain = SimulatedProgramPolicy(state, Catalogs()), TestSpec(workload="register")
     policy.intercept(
         Run(1, plain), Reply(1, None, observation=Observation(preloads=("a", "b")))

@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt import cluster_workers
-from splitbrain.campaigns.hunt.configurations import Choice, Target
+from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
 from splitbrain.campaigns.hunt.draws import Hints
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
 from splitbrain.campaigns.hunt.observations import Observation
@@ -34,7 +34,7 @@ SPEC = TestSpec(workload="register", substrate="local")
 
 def draws(count, **settings):
     target = Target([], {"on": "local", **settings}, builtin())
-    return [target.configuration(Choice(seed)) for seed in range(count)]
+    return [target.configuration(ConfigurationChoice(seed)) for seed in range(count)]
 
 
 def test_draws_vary_every_setting_within_the_fault_model():
@@ -53,7 +53,9 @@ def test_draws_vary_every_setting_within_the_fault_model():
 
 def test_faults_leave_a_slow_system_time_to_start():
     target = Target(["register"], {"on": "local", "nemesis": "kill"}, builtin())
-    specs = [target.configuration(Choice(n, Hints(startup_s=20))) for n in range(10)]
+    specs = [
+        target.configuration(ConfigurationChoice(n, Hints(startup_s=20))) for n in range(10)
+    ]
     assert min(spec.nemesis_interval_s for spec in specs) >= 6
 
 
@@ -107,11 +109,11 @@ def test_a_plugin_is_hunted_with_the_workloads_that_its_client_supports():
     catalog = Catalogs().of((OWN_SERVICE,))
     target = Target([], {"system": "own-service", "load": (OWN_SERVICE,)}, catalog)
     assert not target.simulated
-    workloads = {target.configuration(Choice(seed)).workload for seed in range(40)}
+    workloads = {target.configuration(ConfigurationChoice(seed)).workload for seed in range(40)}
     assert {"own-kv", "register"} <= workloads
     assert "append" not in workloads
     hints = Hints(skipped=frozenset(workloads - {"own-kv"}))
-    assert target.configuration(Choice(1, hints)).workload == "own-kv"
+    assert target.configuration(ConfigurationChoice(1, hints)).workload == "own-kv"
 
 
 @pytest.mark.parametrize("has_worked", [False, True])

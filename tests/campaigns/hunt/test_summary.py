@@ -7,7 +7,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import run_hunt
 from splitbrain.campaigns.hunt.records import Records
-from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.commands.hunt import Screen
 from splitbrain.results.hunts import NOT_REACHED
 from splitbrain.runner.specify import make_spec
@@ -36,7 +36,7 @@ def test_plays_crash_points_and_omissions_are_listed(tmp_path, capsys, monkeypat
     spec = make_spec(settings | run, catalogs.of(load))
     target = Target([], settings, catalogs.of(load))
     monkeypatch.setattr(target, "configuration", lambda _: spec)
-    request, screen = Request(directory=tmp_path, processor_s=0.001), Screen(as_json=True)
+    request, screen = HuntRequest(directory=tmp_path, processor_s=0.001), Screen(as_json=True)
     screen.end(request, run_hunt(target, request, catalogs, screen, jobs=1), ())
 
     out, err = capsys.readouterr()

@@ -12,11 +12,11 @@ from types import SimpleNamespace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.campaigns.sweep.calls import Schedule
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.exclusions import Exclusions
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.traffic import Habits, Traffic
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic, Habits
 from splitbrain.substrates.proxy import HeldCall
 from splitbrain.substrates.proxy.digests import digests_of
 
@@ -56,7 +56,7 @@ class Simulation:
                     side=side,
                     link="link",
                     protocol=self.protocol,
-                    shape="POST /rpc",
+                    signature="POST /rpc",
                     writes=True,
                     outcome=outcome,
                     request_digests=digests_of(content),
@@ -68,7 +68,7 @@ class Simulation:
     def attempt(self, events, *, idle_ticks=0):
         """Events are heartbeats (h), writes (w) and the end of the action (|)."""
         attempt, ticks, writes = next(self.attempts), itertools.count(), []
-        traffic = Traffic(APPLICATION, self.habits, 0, is_learning=bool(idle_ticks))
+        traffic = AttemptTraffic(APPLICATION, self.habits, 0, is_learning=bool(idle_ticks))
         self.habits.idle.begin_attempt()
         traffic.is_watching = True
         for _ in range(idle_ticks):
@@ -105,10 +105,10 @@ def test_each_write_gets_a_fault_and_every_other_call_is_counted(
     for ticks in watches:
         simulation.attempt("|", idle_ticks=ticks)
     recordings = [simulation.attempt(f"{during}|{after}") for during, after in scripts]
-    plan = Plan(SweepSettings(), (), ())
+    plan = SweepPlan(SweepSettings(), (), ())
     plan.add_recordings([traffic.calls for traffic, _ in recordings])
     for traffic, _ in recordings:
-        plan.account(Schedule(), traffic.all_calls)
+        plan.account(AttemptSchedule(), traffic.all_calls)
 
     steps = [schedule.steps[0] for schedule in plan.remaining]
     lost_replies = {step.point for step in steps if step.fault == "lost-reply"}
@@ -127,7 +127,7 @@ def test_a_constant_heartbeat_gets_faults_after_a_write_that_it_may_commit():
     for ticks in (3, 6):
         simulation.attempt("|", idle_ticks=ticks)
     traffic, _ = simulation.attempt("|hhhhwhhhh")
-    plan = Plan(SweepSettings(faults=("lost-reply",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("lost-reply",)), (), ())
     plan.add_recordings([traffic.calls] * 2)
 
     points = {schedule.steps[0].point for schedule in plan.remaining}

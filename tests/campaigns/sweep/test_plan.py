@@ -7,10 +7,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, Choice, Observed, Schedule, Step
+from splitbrain.campaigns.sweep.calls import (
+    FAULT_SIDES,
+    AttemptSchedule,
+    FaultStep,
+    Observed,
+    RaceChoice,
+)
 from splitbrain.campaigns.sweep.gaps import unswept_writes
 from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
@@ -18,21 +24,21 @@ from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.triggers.call_points import Name, Point
+from splitbrain.nemesis.triggers.call_points import CallPoint, Name
 
 
-def call(shape, occurrence=1, *, caller="web", callee="db", **fields):
-    name = Name(caller, callee, shape)
+def call(signature, occurrence=1, *, caller="web", callee="db", **fields):
+    name = Name(caller, callee, signature)
     return Observed(
         name=name,
         node=f"{caller}-1",
         target="db-1",
         protocol="postgres",
-        writes=shape.startswith("COMMIT"),
+        writes=signature.startswith("COMMIT"),
         sent_ns=0,
         outcome="data",
-        before=Point("before", name, "", occurrence, "is_startup" in fields),
-        after=Point("after", name, "data", occurrence, "is_startup" in fields),
+        before=CallPoint("before", name, "", occurrence, "is_startup" in fields),
+        after=CallPoint("after", name, "data", occurrence, "is_startup" in fields),
         **fields,
     )
 
@@ -44,18 +50,18 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
         call("COMMIT"),
         call("COMMIT", caller="bank"),
     ]
-    plan = Plan(SweepSettings(), protected=["bank"], unkillable=[])
+    plan = SweepPlan(SweepSettings(), protected=["bank"], unkillable=[])
     recordings = [stable, [*stable, call("ONCE")]]
     plan.add_recordings(recordings)
     for calls in recordings:
-        plan.account(Schedule(), calls)
+        plan.account(AttemptSchedule(), calls)
     steps = [schedule.steps[0] for schedule in plan.remaining]
 
-    assert [(step.fault, step.point.name.shape) for step in steps[:2]] == [
+    assert [(step.fault, step.point.name.signature) for step in steps[:2]] == [
         ("lost-reply", "COMMIT"),
         ("kill", "COMMIT"),
     ]
-    assert steps[-1].point.name.shape == "POLL"
+    assert steps[-1].point.name.signature == "POLL"
     rows = [entry.row for entry in plan.ledger.entries]
     for position, row in enumerate(rows):
         faults = {step.fault for step in steps if position in plan.describe(step).calls}
@@ -67,23 +73,25 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
 def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():
     acknowledgment = replace(call("ack", has_reply=False), after=None, outcome="")
     write, other = call("COMMIT"), call("COMMIT", caller="other")
-    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("kill",)), (), ())
     plan.add_recordings([[acknowledgment, write, other]] * 2)
 
-    points = {Schedule.parse(schedule.texts).steps[0].point for schedule in plan.remaining}
+    points = {
+        AttemptSchedule.parse(schedule.texts).steps[0].point for schedule in plan.remaining
+    }
     assert points == {acknowledgment.before, write.before, write.after, other.after}
 
 
 def test_calls_that_the_recordings_lack_get_faults():
     late, losing = call("COMMIT[late]"), call("INSERT of no rows")
-    plan = Plan(SweepSettings(faults=("dropped-request",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("dropped-request",)), (), ())
     plan.add_recordings([[]] * 2)
     plan.add_first_calls([late])
-    plan.account(Schedule(order="AB"), [losing])
+    plan.account(AttemptSchedule(order="AB"), [losing])
 
     assert set(plan.remaining) == {
-        Schedule((Step("dropped-request", late.before),)),
-        Schedule((Step("dropped-request", losing.before),), "AB"),
+        AttemptSchedule((FaultStep("dropped-request", late.before),)),
+        AttemptSchedule((FaultStep("dropped-request", losing.before),), "AB"),
     }
 
 
@@ -101,7 +109,7 @@ def test_the_depths_divide_the_attempts_and_every_possible_write_is_in_the_first
         (startup if is_startup else test).append(observed)
 
     def attempts(depth):
-        plan = Plan(SweepSettings.of({"faults": faults, "depth": depth}), (), ())
+        plan = SweepPlan(SweepSettings.of({"faults": faults, "depth": depth}), (), ())
         plan.add_recordings([test] * 2)
         plan.add_startups([startup] * 2)
         return [plan.pop().steps[0] for _ in range(len(plan))]
@@ -120,14 +128,14 @@ def test_the_depths_divide_the_attempts_and_every_possible_write_is_in_the_first
 
 def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
     timer = call("COMMIT[timer]")
-    plan = Plan(SweepSettings(), (), ())
+    plan = SweepPlan(SweepSettings(), (), ())
     plan.add_recordings([[]] * 2)
 
-    plan.account(Schedule(), [timer], is_parallel=True)
+    plan.account(AttemptSchedule(), [timer], is_parallel=True)
     assert {each.steps[0].fault for each in plan.remaining} == {"lost-reply", "dropped-request"}
     assert not unswept_writes(plan.ledger, IdleCalls(), plan.depth)
 
-    plan.account(Schedule(), [timer])
+    plan.account(AttemptSchedule(), [timer])
     assert len(plan) == len(FAULT_SIDES.keys() - ERROR_FAULTS)
     assert unswept_writes(plan.ledger, IdleCalls(), plan.depth) == [timer]
 
@@ -137,14 +145,16 @@ def struck(observed):
 
 
 def test_only_calls_that_a_fault_causes_get_a_second_fault():
-    plan = Plan(SweepSettings(faults=("lost-reply",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("lost-reply",)), (), ())
     plan.add_recordings([[call("SELECT"), call("COMMIT")]] * 2)
     first, _ = plan.pop(), plan.pop()
     retried = [call("SELECT"), struck(call("COMMIT")), call("SELECT", 2), call("COMMIT", 2)]
     plan.add_recovery(first, retried)
     plan.add_recovery(first, retried)
 
-    assert plan.remaining == [Schedule((*first.steps, Step("lost-reply", retried[-1].after)))]
+    assert plan.remaining == [
+        AttemptSchedule((*first.steps, FaultStep("lost-reply", retried[-1].after)))
+    ]
     plan.add_recovery(plan.pop(), [*retried, call("COMMIT[other]")])
     assert not plan.remaining
 
@@ -156,13 +166,13 @@ def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect()
         call("COMMIT", callee="bank"),
     )
     requeue = call("COMMIT[requeue]")
-    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("kill",)), (), ())
     plan.add_recordings([[claim, note, charge]] * 2)
     while len(plan):
         plan.pop()
     for calls in ([claim, note, charge], [claim], [claim, note]):
         plan.add_recovery(
-            Schedule((Step("kill", calls[-1].after),)),
+            AttemptSchedule((FaultStep("kill", calls[-1].after),)),
             [*calls[:-1], struck(calls[-1]), requeue],
         )
 
@@ -173,19 +183,19 @@ def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect()
 def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():
     steps = [call("COMMIT", occurrence, is_startup=True) for occurrence in (1, 2)]
     repair = call("COMMIT[repair]", is_startup=True)
-    plan = Plan(SweepSettings(faults=("kill",)), (), ())
+    plan = SweepPlan(SweepSettings(faults=("kill",)), (), ())
     plan.add_startups([steps] * 3)
     plan.add_recovery(plan.pop(), [struck(steps[0]), repair, steps[1]])
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
     assert points == [[steps[0].after, repair.after], [steps[1].after]]
-    plan.add_recovery(Schedule((Step("late-request", steps[1].before),)), steps[:1])
+    plan.add_recovery(AttemptSchedule((FaultStep("late-request", steps[1].before),)), steps[:1])
     assert len(plan) == 2
 
 
 def test_a_call_that_is_retried_is_delayed_first():
     calls = [call("COMMIT[a]"), call("COMMIT[b]")]
-    plan = Plan(SweepSettings(faults=("lost-reply", "late-request"), max_faults=1), (), ())
+    plan = SweepPlan(SweepSettings(faults=("lost-reply", "late-request"), max_faults=1), (), ())
     plan.add_recordings([calls] * 2)
     plan.add_recovery(plan.pop(), [struck(calls[0])])
     plan.add_recovery(plan.pop(), [calls[0], struck(calls[1]), call("COMMIT[b]", 2)])
@@ -213,7 +223,7 @@ def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_fi
             chosen = previous or enabled[0]
             if len(enabled) > 1:
                 chosen = prefix[len(choices) :][:1] or chosen
-                choices.append(Choice(chosen, enabled, previous))
+                choices.append(RaceChoice(chosen, enabled, previous))
             left.remove(chosen)
             order += chosen
         plan.add_orders(prefix, choices)
@@ -223,7 +233,7 @@ def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_fi
         rests = ((it, left.replace(it, "", 1)) for it in set(left))
         return {it + rest for it, others in rests for rest in all_orders(others)} or {""}
 
-    plan = Plan(SweepSettings(preemptions=limit), (), ())
+    plan = SweepPlan(SweepSettings(preemptions=limit), (), ())
     tried = [execute("")]
     while len(plan):
         tried.append(execute(plan.pop().order))
@@ -238,13 +248,13 @@ def test_a_race_tries_each_order_within_the_limit_once_and_fewest_preemptions_fi
     st.text(st.characters(categories=("L", "P", "S", "N")) | st.just(" "), min_size=1),
     st.sampled_from(list(FAULT_SIDES)),
 )
-def test_the_text_of_a_schedule_gives_the_same_schedule(shape, fault):
-    observed = call(shape)
+def test_the_text_of_a_schedule_gives_the_same_schedule(signature, fault):
+    observed = call(signature)
     point = observed.after if FAULT_SIDES[fault] == "after" else observed.before
     points = point._replace(is_startup=True), point._replace(skips_idle=True), point
-    steps = tuple(Step(fault, each) for each in points)
-    for schedule in (Schedule(steps), Schedule(order="ABA"), Schedule()):
-        assert Schedule.parse(schedule.texts) == schedule
+    steps = tuple(FaultStep(fault, each) for each in points)
+    for schedule in (AttemptSchedule(steps), AttemptSchedule(order="ABA"), AttemptSchedule()):
+        assert AttemptSchedule.parse(schedule.texts) == schedule
 
 
 @pytest.mark.parametrize(

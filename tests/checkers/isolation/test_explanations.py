@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.appends import Appends, Transaction
 from splitbrain.checkers.isolation.checker import ListAppendChecker
-from splitbrain.checkers.isolation.cycles import Cycle, Step
+from splitbrain.checkers.isolation.cycles import Cycle, CycleEdge
 from splitbrain.checkers.isolation.explain import Explainer
 from splitbrain.checkers.isolation.graph import RW, WR
 from splitbrain.checkers.verdict import Anomaly, Result
@@ -198,7 +198,7 @@ def test_read_skew_on_registers_is_explained() -> None:
         writers={"x": {1: 0}, "y": {1: 0}},
         orders={"x": [1], "y": [1]},
     )
-    cycle = Cycle((Step(0, 1, WR, 0), Step(1, 0, RW, 1)))
+    cycle = Cycle((CycleEdge(0, 1, WR, 0), CycleEdge(1, 0, RW, 1)))
     anomaly = Explainer(data, ("x", "y"), events, registers=True).cycle("G-single", cycle)
     assert anomaly.picture is not None
     assert anomaly.picture["graph"]["versions"] == (

@@ -9,12 +9,14 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable import checker, engines, keys
 from splitbrain.checkers.linearizable.model import Register
 from splitbrain.checkers.linearizable.prepare import calls_of
-from splitbrain.checkers.linearizable.synthetic import Shape, synthetic
+from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.env.random import Random
 from splitbrain.history.history import renumbered
 from splitbrain.history.op import Op
 
-SHAPE = Shape(calls=40, processes=4, functions=("read", "write", "cas"), values=3, crash=0.05)
+SHAPE = HistoryProfile(
+    calls=40, processes=4, functions=("read", "write", "cas"), values=3, crash=0.05
+)
 
 
 def one_key(key, is_valid):

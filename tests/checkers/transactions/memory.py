@@ -26,7 +26,7 @@ from splitbrain.checkers.transactions.evidence import (
     Footprint,
     LockRecord,
     Part,
-    Step,
+    TxnStep,
     WriteRecord,
 )
 from splitbrain.contracts.workload import TxnOptions
@@ -439,7 +439,7 @@ class Transaction:
             )
         )
 
-    def _plain_reads(self) -> Iterator[tuple[Step, set[str]]]:
+    def _plain_reads(self) -> Iterator[tuple[TxnStep, set[str]]]:
         """Yield each plain read, with the keys that the transaction had written before it."""
         written_keys: set[str] = set()
         for step in self.foot.steps:
@@ -448,7 +448,7 @@ class Transaction:
             elif step.kind in WRITES:
                 written_keys.add(step.key)
 
-    def _has_phantoms(self, step: Step, written_keys: set[str]) -> bool:
+    def _has_phantoms(self, step: TxnStep, written_keys: set[str]) -> bool:
         """Return whether a scanned range now contains a key that the scan did not return."""
         start, end, _ = step.key
         found_keys = {key for key, _ in step.value}
@@ -509,7 +509,7 @@ class Transaction:
     def _record_step(
         self, kind: str, key: Any, value: Any = None, at: int = 0, commit_ts: int = 0
     ) -> None:
-        self.foot.steps.append(Step(kind, key, value, at, commit_ts))  # type: ignore[arg-type]
+        self.foot.steps.append(TxnStep(kind, key, value, at, commit_ts))  # type: ignore[arg-type]
 
 
 class Recorder:

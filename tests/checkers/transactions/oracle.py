@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.transactions.evidence import Step
+from splitbrain.checkers.transactions.evidence import TxnStep
 from splitbrain.checkers.transactions.timelines import Timelines
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction
 from splitbrain.history.history import freeze
@@ -127,7 +127,7 @@ def unserializable(gathered: Gathered, lines: Timelines) -> set[int]:
                 [step.key] if step.kind == "get" and step.key not in written_keys else []
             )
             if read_keys and step.value is None:  # treat it as an empty scan
-                step, read_keys = Step("scan", [step.key, f"{step.key}\0", 0], []), []
+                step, read_keys = TxnStep("scan", [step.key, f"{step.key}\0", 0], []), []
             if step.kind == "scan":
                 read_keys = [key for key, _ in step.value if key not in written_keys]
                 if _has_phantoms(gathered, lines, txn, step, written_keys):

@@ -14,7 +14,7 @@ from splitbrain.checkers.transactions.evidence import (
     Footprint,
     LockRecord,
     Part,
-    Step,
+    TxnStep,
     WriteRecord,
 )
 from splitbrain.checkers.transactions.invariants import NAMES, InvariantChecker
@@ -34,12 +34,12 @@ def check(history: History) -> Result:
     return result
 
 
-def foot(start_ts: int, commit_ts: int = 0, *steps: Step, **more: Any) -> Footprint:
+def foot(start_ts: int, commit_ts: int = 0, *steps: TxnStep, **more: Any) -> Footprint:
     return Footprint(start_ts=start_ts, commit_ts=commit_ts, steps=list(steps), **more)
 
 
-def put(key: str, value: Any) -> Step:
-    return Step("put", key, value)
+def put(key: str, value: Any) -> TxnStep:
+    return TxnStep("put", key, value)
 
 
 def make_history(
@@ -81,7 +81,7 @@ def test_a_correct_database_satisfies_all_invariants(seed: int) -> None:
 
 def test_dumps_without_violations_are_valid() -> None:
     replica = part(*TXN_RECORDS, applied=7, resolved_ts=20)
-    read = foot(10, 0, Step("get", "a", 1, 0, 9))
+    read = foot(10, 0, TxnStep("get", "a", 1, 0, 9))
     with_times = msgspec.structs.replace(TXN, prewritten_ns=5, commit_asked_ns=6)
     result = check(make_history(with_times, read, parts=(replica, replica)))
     assert result.verdict == VALID
@@ -122,7 +122,9 @@ BROKEN: dict[str, tuple[str, History]] = {
     "a lock was reacquired after a locking read": (
         "I2",
         make_history(
-            msgspec.structs.replace(PESSIMISTIC, steps=[Step("lock", "a", 0, 8), put("a", 2)]),
+            msgspec.structs.replace(
+                PESSIMISTIC, steps=[TxnStep("lock", "a", 0, 8), put("a", 2)]
+            ),
             parts=(part(commit("a", 5, 9), commit("a", 6, 12, 2)),),
         ),
     ),
@@ -190,7 +192,7 @@ BROKEN: dict[str, tuple[str, History]] = {
     "a snapshot that changed": (
         "I6",
         make_history(
-            foot(10, 0, Step("get", "a", 1, 0, 4)),
+            foot(10, 0, TxnStep("get", "a", 1, 0, 4)),
             parts=(part(commit("a", 3, 4), commit("a", 5, 9, 2)),),
         ),
     ),
@@ -302,7 +304,7 @@ PERMITTED: dict[str, History] = {
     ),
     "an idle lock": make_history(parts=(part(locks=(lock("a", 5),)),)),
     "a read of an old version": make_history(
-        foot(10, 0), foot(5, 0, Step("get", "a", None), version=5)
+        foot(10, 0), foot(5, 0, TxnStep("get", "a", None), version=5)
     ),
 }
 
@@ -321,8 +323,8 @@ def replay(history: History) -> Result:
 
 def test_a_dump_resolves_a_transaction_with_an_unknown_outcome() -> None:
     unsure = foot(5, 0, put("a", 1))
-    late = foot(12, 0, Step("get", "a", 1))
-    early = foot(8, 0, Step("get", "a", 1))
+    late = foot(12, 0, TxnStep("get", "a", 1))
+    early = foot(8, 0, TxnStep("get", "a", 1))
     for reader, verdict in ((late, VALID), (early, INVALID)):
         assert (
             replay(
@@ -332,16 +334,19 @@ def test_a_dump_resolves_a_transaction_with_an_unknown_outcome() -> None:
         )
     alone = replay(make_history(unsure, early, kinds="io"))
     assert (alone.verdict, alone.stats["supposed"]) == (VALID, 1)
-    begun_later = replay(make_history(foot(4, 0, Step("get", "a", 1)), unsure, kinds="oi"))
+    begun_later = replay(make_history(foot(4, 0, TxnStep("get", "a", 1)), unsure, kinds="oi"))
     assert [anomaly.kind for anomaly in begun_later.anomalies] == ["future-read"]
 
 
 def test_no_commit_timestamp_explains_a_write_that_is_seen_and_then_missed() -> None:
     unsure = foot(5, 0, put("a", 1), put("b", 1))
-    seeing, missing = foot(12, 0, Step("get", "a", 1)), foot(14, 0, Step("get", "b", None))
+    seeing, missing = (
+        foot(12, 0, TxnStep("get", "a", 1)),
+        foot(14, 0, TxnStep("get", "b", None)),
+    )
     result = replay(make_history(unsure, seeing, missing, kinds="ioo"))
     assert (result.verdict, result.reason) == (UNKNOWN, "no-evidence")
-    earlier = foot(11, 0, Step("get", "b", None))
+    earlier = foot(11, 0, TxnStep("get", "b", None))
     assert replay(make_history(unsure, seeing, earlier, kinds="ioo")).verdict == VALID
     # The dump covers the transaction's other key, and has no record of the transaction.
     with_dump = make_history(unsure, seeing, parts=(part(start="b"),), kinds="io")
@@ -352,8 +357,8 @@ def test_async_locks_on_all_keys_count_as_a_commit() -> None:
     unsure = foot(5, 0, put("a", 1), put("b", 2), primary="a")
     first = lock("a", 5, async_commit=True, min_commit_ts=8, secondaries=("b",))
     second = lock("b", 5, primary="a", async_commit=True, min_commit_ts=9, value=2)
-    late, early = (foot(at, 0, Step("get", "b", 2)) for at in (12, 8))
-    missed = foot(12, 0, Step("get", "b", None))
+    late, early = (foot(at, 0, TxnStep("get", "b", 2)) for at in (12, 8))
+    missed = foot(12, 0, TxnStep("get", "b", None))
 
     def verdict(reader: Footprint, *parts: Part) -> str:
         return replay(make_history(unsure, reader, parts=parts, kinds="io")).verdict
@@ -373,15 +378,15 @@ def test_async_locks_on_all_keys_count_as_a_commit() -> None:
 
 def test_a_read_resolves_a_transaction_with_an_unknown_outcome() -> None:
     unsure = foot(5, 0, put("a", 1), put("b", 2))
-    seen = foot(12, 0, Step("get", "a", 1, 0, 9))
-    missed = foot(11, 0, Step("get", "b", None))
+    seen = foot(12, 0, TxnStep("get", "a", 1, 0, 9))
+    missed = foot(11, 0, TxnStep("get", "b", None))
     assert replay(make_history(unsure, seen, kinds="io")).verdict == VALID
     result = replay(make_history(unsure, missed, seen, kinds="ioo"))
     assert {anomaly.kind for anomaly in result.anomalies} == {"stale-read"}
 
 
 def test_the_evidence_for_a_fractured_read_has_the_write_and_the_read() -> None:
-    reader = foot(12, 0, Step("get", "a", 1), Step("get", "b", None))
+    reader = foot(12, 0, TxnStep("get", "a", 1), TxnStep("get", "b", None))
     assert evidence(replay(make_history(TXN, reader))) == [
         (1, "process 0 wrote 1 to key b in a transaction that committed at timestamp 9"),
         (3, "process 1 read key b as nil at timestamp 12"),
@@ -397,7 +402,7 @@ def test_the_evidence_for_a_fractured_read_has_the_write_and_the_read() -> None:
 
 def test_the_evidence_for_a_lost_update_has_both_transactions() -> None:
     first = foot(5, 9, put("a", 1))
-    second = foot(8, 12, Step("get", "a", None), put("a", 2))
+    second = foot(8, 12, TxnStep("get", "a", None), put("a", 2))
     ops = [Op(process=process, type="invoke", f="txn") for process in (0, 1)]
     ops += [
         Op(process=process, type="ok", f="txn", ext=footprint.ext())
@@ -456,9 +461,9 @@ def test_malformed_evidence_is_a_request_error() -> None:
 
 def test_a_serializable_transaction_may_leave_lock_records_on_keys_it_only_read() -> None:
     serializable = foot(
-        5, 9, Step("get", "a", None), put("b", 1), isolation="serializable", primary="b"
+        5, 9, TxnStep("get", "a", None), put("b", 1), isolation="serializable", primary="b"
     )
-    reader = foot(3, 0, Step("get", "a", None))
+    reader = foot(3, 0, TxnStep("get", "a", None))
     later_writer = foot(20, 22, put("a", 2), primary="a")
     records = part(WriteRecord("a", 9, 5, "lock"), commit("b", 5, 9), commit("a", 20, 22, 2))
     history = make_history(reader, serializable, later_writer, parts=(records,))
@@ -468,8 +473,8 @@ def test_a_serializable_transaction_may_leave_lock_records_on_keys_it_only_read(
 
 def test_a_scan_of_an_own_write_is_not_a_read_of_that_key() -> None:
     """The transaction locked x after the other's commit, so it did not have to see that commit."""
-    other = foot(11, 12, Step("delete", "x"), primary="x")
-    own_write, scan = put("x", 1), Step("scan", ["a", "z", 0], [["x", 1]])
+    other = foot(11, 12, TxnStep("delete", "x"), primary="x")
+    own_write, scan = put("x", 1), TxnStep("scan", ["a", "z", 0], [["x", 1]])
     options = {"mode": "pessimistic", "isolation": "serializable", "for_update_ts": {"x": 13}}
     ends = [(1, other), (0, foot(10, 20, own_write, scan, **options))]
     invocations = [Op(process=process, type="invoke", f="txn") for process in (0, 1)]
@@ -481,8 +486,8 @@ def test_a_scan_of_an_own_write_is_not_a_read_of_that_key() -> None:
 
 def test_an_insert_proves_that_an_indeterminate_delete_committed() -> None:
     writer = foot(5, 9, put("a", 1))
-    unsure = foot(12, 0, Step("delete", "a"))
-    insert = foot(20, 25, Step("insert", "a", 2))
+    unsure = foot(12, 0, TxnStep("delete", "a"))
+    insert = foot(20, 25, TxnStep("insert", "a", 2))
     assert replay(make_history(writer, unsure, insert, kinds="oio")).verdict == VALID
     refuted = replay(make_history(writer, insert))
     assert [anomaly.kind for anomaly in refuted.anomalies] == ["insert-over-value"]
@@ -500,7 +505,7 @@ ARCHIVED_COMMITS = (commit("a", 10, 14, 5), commit("b", 10, 14, 5))
 
 def replay_verdict(seen: Any, dump: Part) -> str:
     """Return the verdict for a read of key a between the two writers, after garbage collection."""
-    reader = foot(20, 0, Step("get", "a", seen))
+    reader = foot(20, 0, TxnStep("get", "a", seen))
     history = make_history(UNKNOWN_WRITER, reader, LATER_WRITER, parts=(dump,), kinds="i")
     assert check(history).verdict == VALID
     return replay(history).verdict
@@ -532,7 +537,7 @@ def test_a_garbage_collected_version_does_not_refute_a_commit() -> None:
 
 def test_a_version_missing_from_the_archive_was_never_committed() -> None:
     """The archive has no version from the indeterminate transaction, so it did not commit."""
-    reader = foot(20, 0, Step("get", "a", 5))
+    reader = foot(20, 0, TxnStep("get", "a", 5))
     dump = part(commit("a", 30, 34, 6), safe_point=40, archive=())
     history = make_history(UNKNOWN_WRITER, reader, LATER_WRITER, parts=(dump,), kinds="i")
     assert replay(history).verdict == INVALID

@@ -12,7 +12,7 @@ from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, HostError, Undetermined
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.etcd import EtcdSystem
 from splitbrain.systems.etcd import etcd_pb2 as pb
 from splitbrain.systems.etcd.member import Access, Member
@@ -173,7 +173,7 @@ def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
     async def main():
         await (await connect(address)).close()
         existing = msgspec.structs.replace(spec, options={"endpoints": f"http://{address}"})
-        return await Cluster(EtcdSystem(), existing, None).settings()
+        return await DeployedCluster(EtcdSystem(), existing, None).settings()
 
     settings = asyncio.run(main())
     assert settings["version"].startswith("3.")

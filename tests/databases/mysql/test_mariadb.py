@@ -26,7 +26,7 @@ from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.common.sql_connection import Connection
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.replication import GALERA_PORTS as PORTS
 from splitbrain.systems.mysql.replication import galera_settings as settings_of
@@ -80,7 +80,7 @@ class Running:
         os.waitid(os.P_PID, self.child.pid, os.WSTOPPED)
 
     async def open(self, timeout_s: float = 5) -> Connection:
-        server = Server(
+        server = MysqlServer(
             host="127.0.0.1", port=self.port, user=USER, password=PASSWORD, tls=False
         )
         connection: Connection = await session.Connection.open(server, timeout_s)

@@ -232,7 +232,7 @@ def test_a_source_change_builds_a_new_image_and_removes_the_old_one(
     mark = {"splitbrain/env/mark.py": b'"""Changed."""\n'}
     changed = msgspec.structs.replace(real_source, files={**real_source.files, **mark})
     monkeypatch.setattr(image, "read_source", lambda *_: changed)
-    steps: list[image.Step] = []
+    steps: list[image.BuildStep] = []
     first = image.build_image(client, base=built.base, tag=tag, on_step=steps.append)
     assert "splitbrain.env.mark" in run_in_image(client, tag, f"python3 -c '{IMPORT_ALL}'")
     assert first.source == image.source_hash() != built.source

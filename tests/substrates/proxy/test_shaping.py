@@ -8,11 +8,11 @@ from hypothesis import strategies as st
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Flow
-from splitbrain.substrates.proxy.relay import END, RESET, Pipe, Wire
+from splitbrain.substrates.proxy.relay import END, RESET, DelayPipe, Wire
 
 
-def pipe(**flow: object) -> Pipe:
-    pipe = Pipe(Random(7).stream("jitter"))
+def pipe(**flow: object) -> DelayPipe:
+    pipe = DelayPipe(Random(7).stream("jitter"))
     pipe.shape(Flow(**flow), 0.0)
     return pipe
 
@@ -114,7 +114,7 @@ STEPS = st.lists(
 @given(STEPS, st.integers(0, 9))
 def test_bytes_are_only_ever_delayed(steps: list, seed: int) -> None:
     """Under any faults, a pipe never loses, duplicates, modifies or reorders a byte."""
-    subject = Pipe(Random(seed).stream("jitter"))
+    subject = DelayPipe(Random(seed).stream("jitter"))
     sent, received, now = b"", [], 0.0
     for step, argument in steps:
         now += 0.013
@@ -136,7 +136,7 @@ def test_bytes_are_only_ever_delayed(steps: list, seed: int) -> None:
 
 def test_connections_of_one_link_share_its_rate() -> None:
     wire = Wire()
-    pipes = [Pipe(Random(7).stream("jitter"), wire) for _ in range(4)]
+    pipes = [DelayPipe(Random(7).stream("jitter"), wire) for _ in range(4)]
     for pipe in pipes:
         pipe.shape(Flow(rate_kbps=80), 0.0)
         pipe.put(bytes(1000), 0.0)

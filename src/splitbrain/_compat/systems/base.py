@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.instrumented import Bug, Instrumented
 from splitbrain.contracts.option import Option
@@ -152,7 +152,7 @@ class System(Instrumented):
     def level(self, spec: TestSpec) -> str:
         return ""
 
-    def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def world_options(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         return draw_variation(variations_of(self), spec, choices, self.level)
 
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:

@@ -25,7 +25,7 @@ from splitbrain._compat.systems.programs import (
     Running,
 )
 from splitbrain.contracts.capabilities import SelfManaged
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.declarations import FaultModel
 from splitbrain.contracts.deployment import Deployment, Sessions, accepts_connections
 from splitbrain.contracts.fault import Fault, Limit
@@ -39,7 +39,7 @@ from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.env.random import Random
 from splitbrain.env.threads import call_plugin
 from splitbrain.substrates.tools.procfs import LAUNCHER
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.lifecycle import start_system, validate_system
 from splitbrain.systems.requirements import impossible_for_server
 
@@ -139,7 +139,7 @@ class Extended(System):
         names = self.also_withstands
         return tuple(name for name in names if name not in omitted) if omitted else names
 
-    def world_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def world_options(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         return draw_options(self._current(), spec, choices)
 
     def hunt_node_counts(self, spec: TestSpec) -> Sequence[int]:
@@ -147,7 +147,7 @@ class Extended(System):
 
 
 class ExtendedProgram(Extended, ProgramSystem):
-    _cluster: Cluster | None = None
+    _cluster: DeployedCluster | None = None
 
     def _overrides(self, name: str) -> bool:
         return hasattr(self, name) and not is_bundled(getattr(self, name))
@@ -199,13 +199,13 @@ class ExtendedProgram(Extended, ProgramSystem):
             await self.launch(spec, testbed)
         return cluster
 
-    def _deploy(self, spec: TestSpec, testbed: Testbed) -> Cluster:
+    def _deploy(self, spec: TestSpec, testbed: Testbed) -> DeployedCluster:
         kind = self._current_class.Deployment
         calls = Running(self, spec, testbed, NamespacedCalls).deployment
         overrides = {name: _forward(calls, name) for name in self._overridden_calls(spec)}
         if self._overrides("program"):  # its server may have other settings
             overrides["applied_settings"] = lambda *_: ()
-        self._cluster = Cluster(
+        self._cluster = DeployedCluster(
             self._current(), spec, testbed, type(kind.__name__, (kind,), overrides)
         )
         if isinstance(self, NamespacedSystem):
@@ -242,7 +242,9 @@ class ExtendedProgram(Extended, ProgramSystem):
         if self._cluster is not None:
             return self._cluster.deployment
         testbed: Any = SimpleNamespace(nodes={})
-        return Cluster(self._current(), spec or TestSpec(workload=""), testbed).deployment
+        return DeployedCluster(
+            self._current(), spec or TestSpec(workload=""), testbed
+        ).deployment
 
     async def _call(self, method: str, *arguments: Any) -> Any:
         function = getattr(self._current_class.Deployment, method)

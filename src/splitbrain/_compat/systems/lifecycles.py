@@ -1,4 +1,4 @@
-"""The old constructors of running systems. Each creates the one ``Cluster`` that replaces them."""
+"""The old constructors of running systems. Each creates a ``DeployedCluster``."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from splitbrain.systems.client_program.client_adapter import (
     has_client_program,
     with_client_program,
 )
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.sql.database import SqlDatabase
 from splitbrain.systems.sql.deployment import SqlDeployment
@@ -36,7 +36,7 @@ def _bundled(name: str, spec: TestSpec, timeout_s: float) -> tuple[SystemUnderTe
     return Table[Any]("SYSTEMS")[name](), replace(spec, options=options)
 
 
-class Started(Cluster):
+class Started(DeployedCluster):
     """The launched servers of a bundled database. The system determines the remaining arguments."""
 
     def __init__(
@@ -48,19 +48,19 @@ class Started(Cluster):
         """Do nothing, because ``ready`` starts any replication."""
 
 
-class ExistingEtcd(Cluster):
+class ExistingEtcd(DeployedCluster):
     def __init__(self, spec: TestSpec, op_timeout_s: float) -> None:
         super().__init__(*_bundled("etcd", spec, op_timeout_s), _NO_NODES)
         self.prefix = self.deployment.namespace
 
 
-class ExistingRedis(Cluster):
+class ExistingRedis(DeployedCluster):
     def __init__(self, spec: TestSpec, timeout_s: float) -> None:
         super().__init__(*_bundled("redis", spec, timeout_s), _NO_NODES)
         self.prefix = self.deployment.namespace
 
 
-class ExistingBrokers(Cluster):
+class ExistingBrokers(DeployedCluster):
     def __init__(
         self, spec: TestSpec, endpoints: Sequence[Endpoint], broker: Any, ledger: Any
     ) -> None:
@@ -71,7 +71,7 @@ class ExistingBrokers(Cluster):
         self.prefix = self.deployment.namespace
 
 
-class TrackedSystem(Cluster):
+class TrackedSystem(DeployedCluster):
     _is_old_plugin = True
 
     def __init__(
@@ -93,7 +93,7 @@ class TrackedSystem(Cluster):
         self.changed = self._written_keys
 
 
-class ExistingSystem(Cluster):
+class ExistingSystem(DeployedCluster):
     def __init__(
         self,
         spec: TestSpec,
@@ -113,13 +113,13 @@ class ExistingSystem(Cluster):
         self.prefix = self.deployment.namespace
 
 
-class ExistingSystemByProgram(Cluster):
+class ExistingSystemByProgram(DeployedCluster):
     def __init__(self, spec: TestSpec, clients: Any) -> None:
         super().__init__(with_client_program(AnyServers(), spec), spec, _NO_NODES)
         vars(self.deployment)["_clients"] = clients
 
 
-class SqlServers(Cluster):
+class SqlServers(DeployedCluster):
     def __init__(
         self,
         system: Any,

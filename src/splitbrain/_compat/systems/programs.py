@@ -28,7 +28,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import RequestError
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.deployment_calls import portable
 from splitbrain.systems.programs import program_on, start_programs
 from splitbrain.systems.requirements import (
@@ -262,7 +262,7 @@ class NamespacedCalls(ProgramCalls):
         await self.system.inner.disconnect()
 
 
-class Running(Cluster):
+class Running(DeployedCluster):
     """A ``ProgramSystem`` whose nodes have been launched."""
 
     _is_old_plugin = True

@@ -22,7 +22,7 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs, find_file, read_drill
 from splitbrain.campaigns.drill.parallel import ParallelRuns
-from splitbrain.campaigns.drill.plan import Plan, make_plan
+from splitbrain.campaigns.drill.plan import DrillPlan, make_plan
 from splitbrain.campaigns.drill.runner import DrillSettings, Effects, RunReport, run_drill
 from splitbrain.campaigns.drill.seeds import SeedFile
 from splitbrain.campaigns.drill.verdicts import exit_code, run_status
@@ -112,7 +112,7 @@ class DrillResult(msgspec.Struct, frozen=True, kw_only=True):
     pruned: Pruned | None = None
 
 
-def prepare(request: Request, catalogs: Catalogs) -> tuple[Plan, tuple[str, ...]]:
+def prepare(request: Request, catalogs: Catalogs) -> tuple[DrillPlan, tuple[str, ...]]:
     """Plan the drill, and return the plan with any warnings.
 
     Raises:
@@ -140,7 +140,7 @@ def prepare(request: Request, catalogs: Catalogs) -> tuple[Plan, tuple[str, ...]
 
 
 def perform(
-    plan: Plan, request: Request, catalogs: Catalogs, reporter: Reporter
+    plan: DrillPlan, request: Request, catalogs: Catalogs, reporter: Reporter
 ) -> DrillResult:
     """Execute a plan. A signal stops the current run and skips the remaining ones.
 
@@ -192,7 +192,7 @@ class Campaign:
         self.signals = Signals(own_process=True)
         self._has_write_error = False
 
-    def run(self, plan: Plan, setting: DrillSettings, **outputs: Any) -> DrillRecord:
+    def run(self, plan: DrillPlan, setting: DrillSettings, **outputs: Any) -> DrillRecord:
         """Run a plan; ``outputs`` are the fields of ``Effects`` that write files."""
         reporter, signals = self._reporter, self.signals
         parallel_runs = partial(
@@ -230,7 +230,7 @@ _TAR, _ZIP = (".tar.gz", ".tgz"), (".zip",)
 
 
 def _archive(
-    plan: Plan, request: Request, record: DrillRecord, on_error: Callable[[str], None]
+    plan: DrillPlan, request: Request, record: DrillRecord, on_error: Callable[[str], None]
 ) -> int | None:
     """Archive the runs that had an unexpected result, and return the number of files."""
     if request.archive is None:

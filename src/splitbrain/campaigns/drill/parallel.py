@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Self
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.drill.plan import Plan, estimate_s
+from splitbrain.campaigns.drill.plan import DrillPlan, estimate_s
 from splitbrain.campaigns.drill.runner import Gate, attempt
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.signals import Signals
@@ -35,7 +35,7 @@ _TURNS_AHEAD = 8
 """How far ahead each worker may run, in turns. A killed drill loses its unreported runs."""
 
 
-def parallel_ranges(plan: Plan) -> Iterator[range]:
+def parallel_ranges(plan: DrillPlan) -> Iterator[range]:
     """Yield the ranges of consecutive simulated turns that are worth running in parallel."""
     specs = enumerate(map(plan.spec, plan.turns))
     for is_simulated, group in groupby(specs, key=lambda indexed: indexed[1].is_simulated):
@@ -54,7 +54,7 @@ class ParallelRuns:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: DrillPlan,
         store: Path,
         gate: Gate,
         *,

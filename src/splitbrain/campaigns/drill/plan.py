@@ -39,7 +39,7 @@ class Turn(msgspec.Struct, frozen=True):
     repeated: bool = False
 
 
-class Plan(msgspec.Struct, frozen=True, kw_only=True):
+class DrillPlan(msgspec.Struct, frozen=True, kw_only=True):
     """The turns of a drill, or of one of its shards.
 
     Attributes:
@@ -90,7 +90,7 @@ def make_plan(
     *,
     shard: tuple[int, int] = (1, 1),
     failed_seeds: Mapping[str, Sequence[int]] | None = None,
-) -> Plan:
+) -> DrillPlan:
     """Plan a drill; ``failed_seeds`` are the seeds that failed before, by scenario."""
     number, count = shard
     members = shard_members(drill.scenarios, number, count)
@@ -104,7 +104,7 @@ def make_plan(
         new_turns += [
             Turn(index, seed) for seed in scenario.seeds if seed not in repeated_seeds
         ]
-    return Plan(
+    return DrillPlan(
         drill=drill,
         turns=(*repeated_turns, *new_turns),
         members=members,

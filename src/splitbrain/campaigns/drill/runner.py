@@ -22,7 +22,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Scenario
-from splitbrain.campaigns.drill.plan import Pace, Plan, Turn
+from splitbrain.campaigns.drill.plan import DrillPlan, Pace, Turn
 from splitbrain.campaigns.drill.seeds import SeedFile, SeedOutcome
 from splitbrain.campaigns.drill.verdicts import (
     ANOTHER_SHARD,
@@ -55,7 +55,7 @@ class Gate:
 
     def __init__(
         self,
-        plan: Plan,
+        plan: DrillPlan,
         *,
         deadline_s: float | None,
         clock: Callable[[], float],
@@ -164,10 +164,12 @@ class Effects(msgspec.Struct, frozen=True, kw_only=True):
     warn: Callable[[str], None]
     seeds: SeedFile | None = None
     save: Callable[[DrillRecord, Path], None] = save_record
-    early_runs: Callable[[Plan, Path, Gate], AbstractContextManager[EarlyRuns]] | None = None
+    early_runs: Callable[[DrillPlan, Path, Gate], AbstractContextManager[EarlyRuns]] | None = (
+        None
+    )
 
 
-def run_drill(plan: Plan, setting: DrillSettings, effects: Effects) -> DrillRecord:
+def run_drill(plan: DrillPlan, setting: DrillSettings, effects: Effects) -> DrillRecord:
     """Execute a plan and return its record. ``verdicts.exit_code`` computes the exit code."""
     progress = _DrillProgress(plan, setting, effects)
     progress.write_outputs()
@@ -185,7 +187,7 @@ def run_drill(plan: Plan, setting: DrillSettings, effects: Effects) -> DrillReco
 class _DrillProgress:
     """A drill in progress."""
 
-    def __init__(self, plan: Plan, setting: DrillSettings, effects: Effects) -> None:
+    def __init__(self, plan: DrillPlan, setting: DrillSettings, effects: Effects) -> None:
         self.plan, self.setting, self.effects = plan, setting, effects
         self.finished = False
         self.gate = Gate(

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.hunt.findings import Failure
 from splitbrain.campaigns.hunt.tasks import Reply, Task
 from splitbrain.campaigns.shrink.execution import SmallRun
-from splitbrain.campaigns.shrink.plays import Repeat
+from splitbrain.campaigns.shrink.plays import RepeatRun
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.result import RunResult
@@ -32,7 +32,7 @@ class FollowUp(msgspec.Struct, frozen=True):
     seconds: float = 0.0
 
 
-class Case(msgspec.Struct, kw_only=True, eq=False):
+class OpenCase(msgspec.Struct, kw_only=True, eq=False):
     """A finding whose follow-up has not finished.
 
     Attributes:
@@ -45,7 +45,7 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
 
     finding: Finding
     run: RunResult | None = None
-    repeats: Sequence[Repeat] = ()
+    repeats: Sequence[RepeatRun] = ()
     needs_only_report: bool = False
     ends_early: bool = False
     reruns: list[TestSpec] = msgspec.field(default_factory=list)
@@ -84,7 +84,7 @@ class Case(msgspec.Struct, kw_only=True, eq=False):
         )
 
     def _take_partial_rerun(
-        self, repeat: Repeat, reply: Reply, failure: Failure | None
+        self, repeat: RepeatRun, reply: Reply, failure: Failure | None
     ) -> None:
         """A shorter run that fails replaces the first one. One that passes is not counted."""
         if failure is None:

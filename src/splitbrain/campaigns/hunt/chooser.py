@@ -14,7 +14,7 @@ from splitbrain.campaigns.hunt.draws import Hints
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.campaigns.hunt.goals import Goal
 from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.plan import Plan
+from splitbrain.campaigns.hunt.plan import HuntPlan
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.triggers.events import EVENTS, Event
@@ -31,7 +31,7 @@ _BLOCKED_RUNS_MAX = 3
 """A workload that has never had a successful operation is skipped after this many runs."""
 
 
-class Choice(msgspec.Struct, frozen=True):
+class ConfigurationChoice(msgspec.Struct, frozen=True):
     """Identifies the next configuration to run.
 
     Attributes:
@@ -46,7 +46,7 @@ class Choice(msgspec.Struct, frozen=True):
     hints: Hints = Hints()
     goal: Goal | None = None
     step: str = ""
-    later: tuple[Choice, ...] = ()
+    later: tuple[ConfigurationChoice, ...] = ()
 
 
 class Chooser(Protocol):
@@ -60,7 +60,7 @@ class Chooser(Protocol):
     def is_first_pass(self) -> bool:
         """Whether some goals of the plan's first pass have not been handed out yet."""
 
-    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+    def choose(self, number: int, knowledge: HuntTotals) -> ConfigurationChoice:
         """Choose run ``number``, counting from 1. ``knowledge`` includes earlier hunts."""
 
     def learn(
@@ -82,8 +82,8 @@ class RandomRuns:
         self._random = Random(seed).child("hunt")
         self.skipped: Mapping[str, str] = {}
 
-    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
-        return Choice(self._random.stream(number).randrange(SEEDS))
+    def choose(self, number: int, knowledge: HuntTotals) -> ConfigurationChoice:
+        return ConfigurationChoice(self._random.stream(number).randrange(SEEDS))
 
     def learn(self, *_run: object, **_named: object) -> None:
         """Do nothing."""
@@ -96,7 +96,7 @@ class ProgramChooser:
         example: any configuration of the hunt.
     """
 
-    def __init__(self, seed: int, example: TestSpec, plan: Plan) -> None:
+    def __init__(self, seed: int, example: TestSpec, plan: HuntPlan) -> None:
         self._plan = plan
         self._random = Random(seed).child("hunt")
         self._example = example
@@ -111,7 +111,7 @@ class ProgramChooser:
     def is_first_pass(self) -> bool:
         return self._plan.is_first_pass
 
-    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+    def choose(self, number: int, knowledge: HuntTotals) -> ConfigurationChoice:
         """Follow the plan. A simulated program's random run may be a crash loop at one of its calls."""
         stream = self._random.stream(number)
         seed = stream.randrange(SEEDS)
@@ -131,13 +131,14 @@ class ProgramChooser:
             trigger = stream.choice(triggers) if triggers else ""
         startup_s = statistics.median(self._startups_s or [0.0])
         hints = Hints(trigger=trigger, startup_s=startup_s, skipped=frozenset(self.skipped))
-        return Choice(
+        return ConfigurationChoice(
             seed,
             hints=hints,
             goal=goal,
             step="each workload" if later else str(goal or "random runs"),
             later=tuple(
-                Choice(number, hints, later_goal) for number, later_goal in later.items()
+                ConfigurationChoice(number, hints, later_goal)
+                for number, later_goal in later.items()
             ),
         )
 

@@ -15,13 +15,13 @@ from collections.abc import Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
-from splitbrain.campaigns.hunt.chooser import Choice, Chooser, ProgramChooser
+from splitbrain.campaigns.hunt.chooser import Chooser, ConfigurationChoice, ProgramChooser
 from splitbrain.campaigns.hunt.draws import Draws
 from splitbrain.campaigns.hunt.inventory import Survey
 from splitbrain.campaigns.hunt.omissions import left_out_faults
-from splitbrain.campaigns.hunt.plan import Plan
+from splitbrain.campaigns.hunt.plan import HuntPlan
 from splitbrain.campaigns.hunt.plan_draws import PlanDraws
-from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.campaigns.hunt.scope import HuntScope
 from splitbrain.campaigns.hunt.simulated_plan import SimulatedPlan
 from splitbrain.campaigns.hunt.simulated_scope import SimulatedScope
 from splitbrain.contracts.capabilities import capabilities_of
@@ -70,8 +70,8 @@ class Target:
         self._workloads = tuple(workloads)
         self._settings = settings
         self._catalog = catalog
-        self.real: Scope | None = None
-        self._scope: Scope | None = None
+        self.real: HuntScope | None = None
+        self._scope: HuntScope | None = None
         self.simulates_program = False
         for name in workloads:
             if name not in catalog.workloads:
@@ -83,7 +83,7 @@ class Target:
         if capabilities_of(self._simulated_system()[0]).has_program or settings.get(
             "client_program"
         ):
-            self._scope = Scope(workloads, settings, catalog)
+            self._scope = HuntScope(workloads, settings, catalog)
             self.simulates_program = True
             return
         if drawn_settings := sorted(settings.keys() - _SIMULATED):
@@ -102,8 +102,8 @@ class Target:
         """Return the chooser for a hunt with this seed and time limit, which begins now."""
         if self._scope is None:
             return SimulatedPlan(seed, self._simulated_scope)
-        plan = Plan(self._survey.inventory(self.faults), seconds)
-        return ProgramChooser(seed, self.configuration(Choice(0)), plan)
+        plan = HuntPlan(self._survey.inventory(self.faults), seconds)
+        return ProgramChooser(seed, self.configuration(ConfigurationChoice(0)), plan)
 
     @cached_property
     def _survey(self) -> Survey:
@@ -133,7 +133,7 @@ class Target:
 
     @cached_property
     def _samples(self) -> Sequence[TestSpec]:
-        return [self.configuration(Choice(seed)) for seed in range(_SAMPLES)]
+        return [self.configuration(ConfigurationChoice(seed)) for seed in range(_SAMPLES)]
 
     def _faults_for(self, spec: TestSpec) -> Sequence[str]:
         if self._scope is not None:
@@ -195,13 +195,13 @@ class Target:
         )
         return make_system(spec, self._catalog), spec
 
-    def _best_scope(self, substrates: Sequence[str]) -> Scope:
+    def _best_scope(self, substrates: Sequence[str]) -> HuntScope:
         """Use the substrate that can inject the most of the faults that the system withstands."""
         candidates, errors = [], []
         for substrate in substrates:
             settings = {**self._settings, "on": substrate}
             try:
-                candidates.append(Scope(self._workloads, settings, self._catalog))
+                candidates.append(HuntScope(self._workloads, settings, self._catalog))
             except (RequestError, Unsupported) as error:
                 errors.append(error)
         if not candidates:
@@ -214,11 +214,11 @@ class Target:
         if not self.simulated:
             return ()
         places = instruments_of(
-            make_system(self.configuration(Choice(0)), self._catalog)
+            make_system(self.configuration(ConfigurationChoice(0)), self._catalog)
         ).places
         return tuple(name for name, point in places.items() if not point.prevented)
 
-    def configuration(self, choice: Choice) -> TestSpec:
+    def configuration(self, choice: ConfigurationChoice) -> TestSpec:
         """Return the configuration that a choice identifies."""
         if self._scope is not None and choice.goal is not None:
             return PlanDraws(self._scope).draw_for(choice.goal, choice.seed, choice.hints)

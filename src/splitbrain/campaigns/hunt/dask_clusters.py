@@ -20,7 +20,12 @@ from urllib.parse import urlsplit
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.dask_connection import CodeDiffers, DaskConnection
-from splitbrain.campaigns.hunt.dask_supervisor import LEASE_S, Request, Response, relay
+from splitbrain.campaigns.hunt.dask_supervisor import (
+    LEASE_S,
+    SupervisorRequest,
+    SupervisorResponse,
+    relay,
+)
 from splitbrain.campaigns.hunt.dask_transfer import Packed, RealTask, pack_task, unpack_reply
 from splitbrain.campaigns.hunt.tasks import Reply, Run, Task
 from splitbrain.errors import HostError
@@ -53,17 +58,17 @@ class _Link:
         self,
         dask: DaskConnection,
         worker: str,
-        events: SimpleQueue[tuple[_Link, Response | Exception]],
+        events: SimpleQueue[tuple[_Link, SupervisorResponse | Exception]],
     ) -> None:
         self.worker = worker
         self.machine = urlsplit(worker).hostname
         self.tasks: dict[int, RealTask] = {}
-        self.state = Response()
+        self.state = SupervisorResponse()
         self.has_verdict = self.has_retried = False
         self._dask = dask
         self._events = events
         self._name = secrets.token_hex(8)
-        self._requests: SimpleQueue[Request] = SimpleQueue()
+        self._requests: SimpleQueue[SupervisorRequest] = SimpleQueue()
         self._sent = 0
         self.thread = threading.Thread(target=self._poll, daemon=True)
         self.thread.start()
@@ -75,25 +80,25 @@ class _Link:
     def start(self, task: RealTask) -> None:
         self.tasks[task.number] = task
         self._sent += 1
-        self._requests.put(Request([pack_task(task)]))
+        self._requests.put(SupervisorRequest([pack_task(task)]))
 
     def stop(self) -> None:
-        self._requests.put(Request(stop=True))
+        self._requests.put(SupervisorRequest(stop=True))
 
     def _poll(self) -> None:
-        request = Request()
+        request = SupervisorRequest()
         try:
             self._exchange(request, is_first=True)
             while not request.stop:
                 try:
                     request = self._requests.get(timeout=_POLL_S)
                 except Empty:
-                    request = Request()
+                    request = SupervisorRequest()
                 self._exchange(request)
         except Exception as error:  # noqa: BLE001  # Dask raises many kinds when a worker is lost
             self._events.put((self, error))
 
-    def _exchange(self, request: Request, *, is_first: bool = False) -> None:
+    def _exchange(self, request: SupervisorRequest, *, is_first: bool = False) -> None:
         client = self._dask.client
         code = self._dask.code if is_first or request.tasks else b""
         arguments = (self._name, pickle.dumps(request), code, is_first)
@@ -103,7 +108,7 @@ class _Link:
             )
             response = pickle.loads(data[self.worker])  # noqa: S301  # Dask also uses pickle
         except CodeDiffers as error:  # the supervisor must still be stopped
-            response = Response(error=str(error))
+            response = SupervisorResponse(error=str(error))
         self._events.put((self, response))
 
 
@@ -134,7 +139,7 @@ class DaskClusters:
         self._jobs = jobs
         self._complain = complain
         self._links: dict[str, _Link] = {}
-        self._events: SimpleQueue[tuple[_Link, Response | Exception]] = SimpleQueue()
+        self._events: SimpleQueue[tuple[_Link, SupervisorResponse | Exception]] = SimpleQueue()
         self._waiting: deque[RealTask] = deque()
         self._replies: list[Reply] = []
         self._task_losses: Counter[int] = Counter()

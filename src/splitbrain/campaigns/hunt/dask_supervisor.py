@@ -37,14 +37,14 @@ _ORPHANS_EXIT_S = 2.0
 """The time in which the runs of a killed supervisor exit. ``heal`` skips a run until then."""
 
 
-class Request(msgspec.Struct, frozen=True):
+class SupervisorRequest(msgspec.Struct, frozen=True):
     """New tasks for a supervisor. With ``stop``, it stops its runs, responds and exits."""
 
     tasks: Sequence[Packed[RealTask]] = ()
     stop: bool = False
 
 
-class Response(msgspec.Struct, frozen=True, kw_only=True):
+class SupervisorResponse(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a supervisor, and what has happened since its last response.
 
     Attributes:
@@ -85,24 +85,24 @@ class _Supervisor:
                     workers.start(self._waiting.popleft())
                 self._replies += workers.replies(_POLL_S)
                 if connection.poll():
-                    request: Request = connection.recv()
+                    request: SupervisorRequest = connection.recv()
                     try:
                         response = self._respond(request)
                     except (OSError, HostError) as error:  # for example, the disk is full
-                        response = Response(error=str(error))
+                        response = SupervisorResponse(error=str(error))
                     connection.send(response)
                     heard_s = time.monotonic()
                     if request.stop:
                         return
 
-    def _respond(self, request: Request) -> Response:
+    def _respond(self, request: SupervisorRequest) -> SupervisorResponse:
         for packed in request.tasks:
             task = self._tasks[packed.content.number] = unpack_task(packed, self._store)
             self._waiting.append(task)
             self._received += 1
         if request.stop:
             self._replies += self._workers.give_up()
-        response = Response(
+        response = SupervisorResponse(
             received=self._received,
             has_room=bool(self._workers.free) and not self._waiting,
             clusters_max=self._clusters_max,
@@ -140,7 +140,7 @@ _supervisors: dict[str, WorkerProcess] = {}
 async def relay(
     name: str, request: bytes, code: bytes, is_first: bool, dask_worker: Any
 ) -> bytes:
-    """Pass a pickled ``Request`` to a supervisor, and return its pickled ``Response``.
+    """Pass a pickled ``SupervisorRequest`` to a supervisor, and return its pickled response.
 
     Args:
         name: identifies the supervisor, which the first request starts.

@@ -36,9 +36,9 @@ from splitbrain.campaigns.hunt.fault_draws import (
     draw_crash,
     draw_faults,
 )
-from splitbrain.campaigns.hunt.scope import WORKLOADS, Scope
+from splitbrain.campaigns.hunt.scope import WORKLOADS, HuntScope
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.choices import Choices, sparse_choice
+from splitbrain.contracts.choices import SettingChoices, sparse_choice
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import Fault, minority_kinds
 from splitbrain.contracts.instrumented import instruments_of
@@ -111,7 +111,7 @@ class Hints(msgspec.Struct, frozen=True, kw_only=True):
 class Draws:
     """Draws the configurations within a scope."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: HuntScope) -> None:
         self._scope, self._catalog = scope, scope.catalog
         self._values = SIMULATED if scope.is_simulated else REAL
 
@@ -123,29 +123,29 @@ class Draws:
         for attempt in range(_ATTEMPTS):
             random = Random(seed).child("world").child(str(attempt))
             with contextlib.suppress(RequestError, Unsupported):
-                workload = Choices(random).choice("workload", workloads)
+                workload = SettingChoices(random).choice("workload", workloads)
                 plain = replace(scope.plain[workload], seed=seed)
                 spec = self._sometimes_extreme(partial(self._random_spec, plain, hints), random)
                 if scope.allows(spec):
                     return spec
         return replace(scope.plain[workloads[seed % len(workloads)]], seed=seed)
 
-    def _random_spec(self, plain: TestSpec, hints: Hints, choices: Choices) -> TestSpec:
+    def _random_spec(self, plain: TestSpec, hints: Hints, choices: SettingChoices) -> TestSpec:
         system = make_system(plain, self._catalog)
         spec = self._with_cluster(plain, system, choices, hints)
         spec = self._with_faults(spec, system, choices, hints)
         spec = self._with_schedule(spec, system, choices)
         return self._with_pace(spec, system, choices, hints)
 
-    def _sometimes_extreme(self, draw: Callable[[Choices], T], random: Random) -> T:
+    def _sometimes_extreme(self, draw: Callable[[SettingChoices], T], random: Random) -> T:
         """Call ``draw``, sometimes with extremes. A system's options keep to its declared values."""
         if random.fraction("is extreme") >= EXTREME_SHARE:
-            return draw(Choices(random))
+            return draw(SettingChoices(random))
         ends = {**dict.fromkeys(self._catalog.options, ()), **self._values.extremes}
         return with_extremes(draw, random, ends)
 
     def _with_cluster(
-        self, plain: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
+        self, plain: TestSpec, system: SystemUnderTest, choices: SettingChoices, hints: Hints
     ) -> TestSpec:
         """Draw the nodes, the clients, their options, and the role that faults target."""
         scope, values, workload = self._scope, self._values, plain.workload
@@ -168,7 +168,7 @@ class Draws:
         return self._scope.builtin({**self._values.options, **(_RESTING if rests else {})})
 
     def _system_options(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> dict[str, Scalar]:
         return self._own(spec, draw_options(system, spec, within_offered_values(choices)))
 
@@ -178,10 +178,10 @@ class Draws:
         return own if spec.system in self._catalog.plugin_systems else self._scope.builtin(own)
 
     def _workload_options(
-        self, plain: TestSpec, choices: Choices, hints: Hints
+        self, plain: TestSpec, choices: SettingChoices, hints: Hints
     ) -> dict[str, Scalar]:
         _, declared = WORKLOADS.get(plain.workload, (1, Options))
-        choose = sparse_choice if self._values.is_sparse else Choices.choice
+        choose = sparse_choice if self._values.is_sparse else SettingChoices.choice
         options = {
             name: value
             for name, values in self._values.workload_options.items()
@@ -196,7 +196,7 @@ class Draws:
         return options
 
     def _with_faults(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices, hints: Hints
     ) -> TestSpec:
         """Draw the kinds of faults, and add those that the user named."""
         if not self._scope.draws_faults:
@@ -211,7 +211,7 @@ class Draws:
         return replace(spec, nemesis=tuple(dict.fromkeys((*faults, *self._scope.named_faults))))
 
     def _crash_loop(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, trigger: str
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices, trigger: str
     ) -> TestSpec | None:
         """Return a crash loop, or None if the fault model or the user's settings rule it out."""
         options = {
@@ -237,7 +237,7 @@ class Draws:
         return replace(spec, nemesis=faults) if faults else None
 
     def _with_schedule(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> TestSpec:
         """Draw the options that depend on the faults. Without faults, remove the unused ones."""
         options = _knobs(spec, system, choices) if spec.is_simulated else {}
@@ -255,7 +255,7 @@ class Draws:
             options = {name: value for name, value in options.items() if name not in unused}
         return replace(spec, options=options)
 
-    def _stall_option(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def _stall_option(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         """Let most runs with faults skip the stalls of threads, which can double their cost."""
         is_current = PythonOptions.of(self._scope.builtin(spec.options)).sim_version > 1
         if is_current and choices.choice("spare threads", (True, True, False)):
@@ -263,7 +263,7 @@ class Draws:
         return {}
 
     def _fault_options(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> dict[str, Scalar]:
         """Draw how the faults overlap, the shapes of partitions, and the event that faults wait for."""
         values = self._values
@@ -292,7 +292,7 @@ class Draws:
         return {**options, **RotationOptions.named(rotation=rotation)}
 
     def _timeout_option(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
     ) -> Mapping[str, Scalar]:
         """Draw the clients' timeout. It is never shorter than half of the system's default."""
         timeout_t = choices.choice("timeout", self._values.op_timeouts_t)
@@ -306,7 +306,7 @@ class Draws:
         return RunOptions.named(op_timeout=round(timeout_s, 3))
 
     def _with_pace(
-        self, spec: TestSpec, system: SystemUnderTest, choices: Choices, hints: Hints
+        self, spec: TestSpec, system: SystemUnderTest, choices: SettingChoices, hints: Hints
     ) -> TestSpec:
         """Draw the rate, the nemesis interval and the duration."""
         values, settings = self._values, self._scope.settings
@@ -345,7 +345,7 @@ class Draws:
         )
 
     def _interval(
-        self, spec: TestSpec, election_s: float, choices: Choices, hints: Hints
+        self, spec: TestSpec, election_s: float, choices: SettingChoices, hints: Hints
     ) -> tuple[float, int]:
         """Draw the nemesis interval, and return it with the factor by which a chain lengthens it."""
         values, rotation = self._values, RotationOptions.of(spec).rotation
@@ -381,7 +381,9 @@ def _may_overlap(spec: TestSpec, system: SystemUnderTest) -> bool:
     return not minority_kinds(system.faults(spec).kinds)
 
 
-def _knobs(spec: TestSpec, system: SystemUnderTest, choices: Choices) -> dict[str, Scalar]:
+def _knobs(
+    spec: TestSpec, system: SystemUnderTest, choices: SettingChoices
+) -> dict[str, Scalar]:
     """Draw the simulator's timing settings, except those that are outside the fault model."""
     fault_model = system.faults(spec).kinds
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.campaigns.shrink.plays import Repeat, repeats_of
+from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
 from splitbrain.results.anomaly_kinds import kinds_of
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 
 
-class Evidence(msgspec.Struct, frozen=True):
+class AnomalyEvidence(msgspec.Struct, frozen=True):
     """A run's verdict with one kind of anomaly as its subject.
 
     Attributes:
@@ -19,10 +19,10 @@ class Evidence(msgspec.Struct, frozen=True):
 
     sentence: str
     details: tuple[str, ...]
-    repeats: tuple[Repeat, ...] = ()
+    repeats: tuple[RepeatRun, ...] = ()
 
 
-def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, Evidence]:
+def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
     """Return the evidence for each kind of anomaly, by its ID."""
     if not run.invalid:
         return {}
@@ -31,5 +31,5 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, Evidence]:
         # The run's own verdict already describes the first kind.
         text = run if position == 0 else run.text_of(kind)
         repeats = () if run.spec.is_simulated else repeats_of(run, kind.example, catalog)
-        evidence[kind.id] = Evidence(text.sentence, text.details, repeats)
+        evidence[kind.id] = AnomalyEvidence(text.sentence, text.details, repeats)
     return evidence

@@ -16,7 +16,7 @@ from itertools import count
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.chooser import Choice, Chooser, RandomRuns
+from splitbrain.campaigns.hunt.chooser import Chooser, ConfigurationChoice, RandomRuns
 from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.counting import totals_of, warnings_of
@@ -30,13 +30,13 @@ from splitbrain.campaigns.hunt.findings import (
 )
 from splitbrain.campaigns.hunt.follow_ups import FollowUps
 from splitbrain.campaigns.hunt.policies import (
-    Policy,
+    HuntPolicy,
     RealPolicy,
     SimulatedProgramPolicy,
     SimulationPolicy,
 )
 from splitbrain.campaigns.hunt.records import Records, write_page
-from splitbrain.campaigns.hunt.request import Figures, HuntResult, Reporter, Request
+from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
 from splitbrain.campaigns.hunt.state import HuntState
 from splitbrain.campaigns.hunt.tasks import (
     LocalWorkers,
@@ -65,9 +65,9 @@ _GRACE_S = 20.0
 
 def run_hunt(
     target: Target,
-    request: Request,
+    request: HuntRequest,
     catalogs: Catalogs,
-    reporter: Reporter,
+    reporter: HuntReporter,
     *,
     jobs: int | None = None,
     dask: str | None = None,
@@ -149,11 +149,11 @@ class Hunt:
 
     def __init__(
         self,
-        request: Request,
+        request: HuntRequest,
         *,
-        configuration: Callable[[Choice], TestSpec],
+        configuration: Callable[[ConfigurationChoice], TestSpec],
         workers: Workers,
-        reporter: Reporter,
+        reporter: HuntReporter,
         catalogs: Catalogs,
         stopped: Callable[[], bool],
         chooser: Chooser | None = None,
@@ -170,8 +170,8 @@ class Hunt:
         self._step_of = step_of
         self._chooser = chooser or RandomRuns(request.seed)
         self._state = HuntState(request, reporter.complain, clock)
-        self._example = configuration(Choice(0))
-        self._policy: Policy
+        self._example = configuration(ConfigurationChoice(0))
+        self._policy: HuntPolicy
         if not self._example.is_simulated:
             self._policy = RealPolicy(self._state, fixed)
         elif simulates_program:
@@ -181,7 +181,7 @@ class Hunt:
         self._run_numbers = count(1)
         self._running_tasks: dict[int, Task] = {}
         self._plan_steps: dict[int, str] = {}
-        """The ``Choice.step`` of each unfinished run, by the number of its task."""
+        """The ``ConfigurationChoice.step`` of each unfinished run, by the number of its task."""
         self._follow_ups = FollowUps(self._state, self._policy)
         self._triage = Triage(
             self._state,
@@ -345,9 +345,9 @@ class Hunt:
     def _show_progress(self) -> None:
         self._reporter.progress(self._figures())
 
-    def _figures(self) -> Figures:
+    def _figures(self) -> HuntFigures:
         findings = [each for each in self._state.own.findings.values() if not each.gone]
-        return Figures(
+        return HuntFigures(
             seconds=self._state.seconds,
             runs=self._state.own.runs,
             simulated_s=self._state.own.simulated_s,

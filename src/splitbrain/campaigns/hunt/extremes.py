@@ -9,7 +9,7 @@ import copy
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, TypeVar
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.env.random import Random
 
 T = TypeVar("T")
@@ -18,7 +18,7 @@ _COUNTS = (1, 1, 2)
 
 
 def with_extremes(
-    draw: Callable[[Choices], T], random: Random, ends: Mapping[str, Sequence[Any]]
+    draw: Callable[[SettingChoices], T], random: Random, ends: Mapping[str, Sequence[Any]]
 ) -> T:
     """Return the result of ``draw``, in which one or two of the choices have an extreme value.
 
@@ -39,12 +39,12 @@ def with_extremes(
     return draw(_ExtremeChoices(random, ends, names))
 
 
-def within_offered_values(choices: Choices) -> Choices:
+def within_offered_values(choices: SettingChoices) -> SettingChoices:
     """Return the choices for a system's own draws, whose names may also be in ``ends``."""
     return choices.without_new_values() if isinstance(choices, _ExtremeChoices) else choices
 
 
-class _ExtremeChoices(Choices):
+class _ExtremeChoices(SettingChoices):
     """Draws an extreme value for ``names``, and notes the choices that have such values."""
 
     def __init__(

@@ -17,7 +17,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.instrumented import instruments_of
@@ -50,7 +50,7 @@ def draw_faults(
     spec: TestSpec,
     system: SystemUnderTest,
     catalog: Catalog,
-    choices: Choices,
+    choices: SettingChoices,
     *,
     at_least_one: bool,
 ) -> tuple[str, ...]:
@@ -73,7 +73,7 @@ def draw_faults(
 
 
 def draw_crash(
-    spec: TestSpec, system: SystemUnderTest, catalog: Catalog, choices: Choices
+    spec: TestSpec, system: SystemUnderTest, catalog: Catalog, choices: SettingChoices
 ) -> tuple[str, ...]:
     """Return one of the ``RESTARTING`` faults, or none if the system withstands neither."""
     crashes = [

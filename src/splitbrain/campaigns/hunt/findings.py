@@ -17,8 +17,8 @@ from typing import Any
 import msgspec
 
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.campaigns.hunt.evidence import Evidence
-from splitbrain.campaigns.shrink.plays import Repeat
+from splitbrain.campaigns.hunt.evidence import AnomalyEvidence
+from splitbrain.campaigns.shrink.plays import RepeatRun
 from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, NOT_RECOVERED, REPLICAS, rank
 from splitbrain.checkers.plays import PlayRecord
 from splitbrain.checkers.verdict import INVALID, Result
@@ -72,7 +72,7 @@ class Failure(msgspec.Struct, frozen=True):
 
     finding: Finding
     ids: frozenset[str] = frozenset()
-    repeats: tuple[Repeat, ...] = ()
+    repeats: tuple[RepeatRun, ...] = ()
 
     def shows(self, finding: Finding) -> bool:
         """Whether this is the same kind of failure as a finding."""
@@ -83,7 +83,7 @@ class Failure(msgspec.Struct, frozen=True):
 
 
 def failures_of(
-    run: RunResult | BrokenRun, spec: TestSpec, evidence: Mapping[str, Evidence] = {}
+    run: RunResult | BrokenRun, spec: TestSpec, evidence: Mapping[str, AnomalyEvidence] = {}
 ) -> tuple[Failure, ...]:
     """Return the failures of a run, starting with the most harmful one.
 
@@ -97,9 +97,9 @@ def failures_of(
     if isinstance(run, BrokenRun):
         error = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
         return (Failure(Finding(cause=error, spec=spec, sentence=run.sentence)),)
-    verdict = Evidence(run.sentence, run.details)
+    verdict = AnomalyEvidence(run.sentence, run.details)
 
-    def finding(cause: Cause, text: Evidence, kind_id: str = "") -> Finding:
+    def finding(cause: Cause, text: AnomalyEvidence, kind_id: str = "") -> Finding:
         return Finding(
             cause=cause,
             kind_id=kind_id,
@@ -126,7 +126,7 @@ def failures_of(
         sentence = run.exceptions[0]
         name = sentence.split()[0].removesuffix(":")
         cause = Cause(name, HARNESS, spec.workload, without_numbers(sentence))
-        return (Failure(finding(cause, Evidence(sentence, ()))),)
+        return (Failure(finding(cause, AnomalyEvidence(sentence, ()))),)
     return ()
 
 

@@ -20,9 +20,9 @@ from msgspec.structs import replace
 from splitbrain.campaigns.hunt.goals import (
     ClusterNeeds,
     EachService,
-    Faults,
     FullLoad,
     Goal,
+    RandomFaults,
     Sequences,
     Smoke,
 )
@@ -57,7 +57,7 @@ def first_pass(inventory: Inventory) -> list[Batch]:
         faults = (name for name in _STACK_FAULTS if name in inventory.faults)
         goals += (EachService(lead, name) for name in faults)
     first_round, second_round = _sequence_rounds(inventory)
-    fault_goals = map(Faults, _chunks(inventory.faults, _FAULTS_PER_RUN))
+    fault_goals = map(RandomFaults, _chunks(inventory.faults, _FAULTS_PER_RUN))
     goals += (*first_round, *alternate(fault_goals, second_round))
     breadth = _breadth(inventory)
     if breadth and inventory.can_share:

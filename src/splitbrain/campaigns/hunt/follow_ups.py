@@ -11,9 +11,9 @@ from collections.abc import Sequence
 
 import msgspec
 
-from splitbrain.campaigns.hunt.cases import Case, FollowUp
+from splitbrain.campaigns.hunt.cases import FollowUp, OpenCase
 from splitbrain.campaigns.hunt.findings import harm_of
-from splitbrain.campaigns.hunt.policies import Policy
+from splitbrain.campaigns.hunt.policies import HuntPolicy
 from splitbrain.campaigns.hunt.state import HuntState
 from splitbrain.campaigns.hunt.tasks import Run, Task
 
@@ -26,7 +26,7 @@ class _Started(msgspec.Struct, frozen=True):
     """A running task, with the cases that wait for it. Several kinds can share a rerun."""
 
     follow_up: FollowUp
-    cases: Sequence[Case]
+    cases: Sequence[OpenCase]
     began_s: float
     is_counted: bool
 
@@ -34,10 +34,10 @@ class _Started(msgspec.Struct, frozen=True):
 class FollowUps:
     """The findings whose follow-up has not finished."""
 
-    def __init__(self, state: HuntState, policy: Policy) -> None:
+    def __init__(self, state: HuntState, policy: HuntPolicy) -> None:
         self._state = state
         self._policy = policy
-        self.cases: list[Case] = []
+        self.cases: list[OpenCase] = []
         self._started: dict[int, _Started] = {}
         self._spent_s = 0.0
         """The time that finished tasks have taken from the first pass."""
@@ -46,11 +46,11 @@ class FollowUps:
         """Whether the task with this number is a follow-up."""
         return number in self._started
 
-    def _waiting(self) -> list[Case]:
+    def _waiting(self) -> list[OpenCase]:
         running = [case for started in self._started.values() for case in started.cases]
         return [case for case in self.cases if case not in running]
 
-    def take_finished(self) -> list[Case]:
+    def take_finished(self) -> list[OpenCase]:
         """Remove and return the cases that need no further task, or have no time for one."""
         finished = [case for case in self._waiting() if self._policy.follow_up(case) is None]
         self.cases = [case for case in self.cases if case not in finished]
@@ -87,7 +87,7 @@ class FollowUps:
             return follow_up.seconds <= allowed_s
         return follow_up.purpose == "shrinking" and limit_s - self._state.seconds <= allowed_s
 
-    def end(self, number: int) -> Sequence[Case]:
+    def end(self, number: int) -> Sequence[OpenCase]:
         """Record that a task has ended, and return its cases."""
         started = self._started.pop(number)
         if started.is_counted:

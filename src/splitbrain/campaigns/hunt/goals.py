@@ -76,7 +76,7 @@ class Sequences(msgspec.Struct, frozen=True):
         return "sequence variations" if self.is_varied else "fault sequences"
 
 
-class Composed(msgspec.Struct, frozen=True):
+class ComposedFaults(msgspec.Struct, frozen=True):
     """A run of composed faults. See ``Sequences`` for the attributes."""
 
     workload: str = ""
@@ -87,7 +87,7 @@ class Composed(msgspec.Struct, frozen=True):
         return "composed faults"
 
 
-class Faults(msgspec.Struct, frozen=True):
+class RandomFaults(msgspec.Struct, frozen=True):
     """A random run with these kinds of faults."""
 
     names: tuple[str, ...]
@@ -107,4 +107,4 @@ class EachService(msgspec.Struct, frozen=True):
         return "each service"
 
 
-Goal = Smoke | FullLoad | EachService | Sequences | Composed | Faults
+Goal = Smoke | FullLoad | EachService | Sequences | ComposedFaults | RandomFaults

@@ -10,7 +10,7 @@ import msgspec
 from splitbrain.campaigns.hunt.goals import ClusterNeeds
 from splitbrain.campaigns.hunt.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.probing import COMPOSED
-from splitbrain.campaigns.hunt.scope import Scope
+from splitbrain.campaigns.hunt.scope import HuntScope
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.services import services_of
 from splitbrain.nemesis.triggers.points import TriggerOptions
@@ -62,7 +62,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
 class Survey:
     """Finds out which workloads lead a hunt, and which sequences they can play."""
 
-    def __init__(self, scope: Scope) -> None:
+    def __init__(self, scope: HuntScope) -> None:
         self._scope = scope
         self._plugin_workloads = [
             name for name in scope.plain if name in scope.catalog.plugin_workloads

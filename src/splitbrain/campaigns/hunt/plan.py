@@ -16,7 +16,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.first_pass import PLAYS_PER_RUN, Batch, first_pass, groups_of
-from splitbrain.campaigns.hunt.goals import Composed, Faults, Goal, Sequences
+from splitbrain.campaigns.hunt.goals import ComposedFaults, Goal, RandomFaults, Sequences
 from splitbrain.campaigns.hunt.inventory import Inventory
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.probing import COMPOSED_SHARE
@@ -53,7 +53,7 @@ class _Started(msgspec.Struct):
     expected_s: float
 
 
-class Plan:
+class HuntPlan:
     """Hands out the goals of one hunt.
 
     Args:
@@ -106,7 +106,7 @@ class Plan:
         others: list[Goal] = []
         if self._is_composed_due():
             limit_s, _ = self._time_left()
-            goal = Composed(is_varied=self._has_composed, limit_s=limit_s)
+            goal = ComposedFaults(is_varied=self._has_composed, limit_s=limit_s)
             self._has_composed = True
         elif self._batches:
             goal, *others = self._batches.popleft()
@@ -119,7 +119,7 @@ class Plan:
         later = dict(enumerate(others, seed + 1))
         expected_s = statistics.fmean(self._durations_s or [0.0])
         self._started[seed] = _Started(goal, dict(later), self._clock(), expected_s)
-        self._composed.add(expected_s, is_own=isinstance(goal, Composed))
+        self._composed.add(expected_s, is_own=isinstance(goal, ComposedFaults))
         return goal, later
 
     def _is_composed_due(self) -> bool:
@@ -180,10 +180,12 @@ class Plan:
         goal = started.goal
         duration_s = self._clock() - started.began_s
         self._durations_s.append(duration_s)
-        self._composed.add(duration_s - started.expected_s, is_own=isinstance(goal, Composed))
+        self._composed.add(
+            duration_s - started.expected_s, is_own=isinstance(goal, ComposedFaults)
+        )
         if isinstance(goal, Sequences) and not goal.is_varied:
             self._requeue_sequences(goal, observation)
-        elif isinstance(goal, Faults):
+        elif isinstance(goal, RandomFaults):
             has_ended_early = isinstance(run, RunResult) and run.invalid
             injected = observation.faults if observation and has_ended_early else spec.nemesis
             self._requeue(goal, injected, is_last_chance=True)
@@ -198,7 +200,7 @@ class Plan:
         self._requeue(goal, played, is_last_chance=not played)
 
     def _requeue(
-        self, goal: Sequences | Faults, done: Collection[str], *, is_last_chance: bool
+        self, goal: Sequences | RandomFaults, done: Collection[str], *, is_last_chance: bool
     ) -> None:
         """Queue the part of a goal that its run omitted."""
         names = tuple(

@@ -13,11 +13,11 @@ from splitbrain.campaigns.hunt.draws import RETRY_TIMEOUT_T, Draws, Hints
 from splitbrain.campaigns.hunt.fault_draws import SILENT
 from splitbrain.campaigns.hunt.goals import (
     ClusterNeeds,
-    Composed,
+    ComposedFaults,
     EachService,
-    Faults,
     FullLoad,
     Goal,
+    RandomFaults,
     Sequences,
     Smoke,
 )
@@ -30,7 +30,7 @@ from splitbrain.campaigns.hunt.probing import (
 )
 from splitbrain.campaigns.hunt.scope import WORKLOADS
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.clients import DriverOptions
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
@@ -75,8 +75,8 @@ class PlanDraws(Draws):
         if isinstance(goal, Sequences):
             sequences = [self._catalog.sequences[name] for name in goal.names]
             presets = [_ALWAYS, *(name for sequence in sequences for name in sequence.presets)]
-        elif isinstance(goal, Composed):
-            choices = Choices(Random(seed).child("composed"))
+        elif isinstance(goal, ComposedFaults):
+            choices = SettingChoices(Random(seed).child("composed"))
             workloads = [name for name in self._scope.plain if name not in hints.skipped]
             workload = probe_workload(workloads or list(self._scope.plain), choices)
             goal = replace(goal, workload=workload)
@@ -89,11 +89,11 @@ class PlanDraws(Draws):
                     spec = self._calm(goal, spec, system, choices, hints)
                 elif isinstance(goal, EachService):
                     spec = self._on_each_service(goal.fault, spec, system)
-                elif isinstance(goal, Faults):
+                elif isinstance(goal, RandomFaults):
                     possible = self._scope.faults_for(spec)
                     names = _possible_names(goal, possible, attempt)
                     spec = self._faulty(names, spec, system, choices, hints)
-                elif isinstance(goal, Composed):
+                elif isinstance(goal, ComposedFaults):
                     spec = self._composed(goal, spec, system, choices, hints)
                 else:
                     spec = self._with_sequences(goal, spec, choices, attempt)
@@ -138,14 +138,14 @@ class PlanDraws(Draws):
 
     def _clusters(
         self, goal: Goal, seed: int, hints: Hints, presets: Sequence[str]
-    ) -> Iterator[tuple[TestSpec, SystemUnderTest, Choices]]:
+    ) -> Iterator[tuple[TestSpec, SystemUnderTest, SettingChoices]]:
         """Yield candidates. Unless the goal is varied, each size comes first with default settings."""
         scope = self._scope
         workloads = [name for name in scope.workloads if name not in hints.skipped]
-        is_varied = isinstance(goal, Faults) or getattr(goal, "is_varied", False)
+        is_varied = isinstance(goal, RandomFaults) or getattr(goal, "is_varied", False)
         for attempt in range(_ATTEMPTS):
             random = Random(seed).child("plan").child(str(attempt))
-            choices = Choices(random)
+            choices = SettingChoices(random)
             workload = goal.workload or choices.choice("workload", workloads or scope.workloads)
             plain = replace(scope.plain[workload], seed=seed)
             system = make_system(plain, self._catalog)
@@ -177,7 +177,7 @@ class PlanDraws(Draws):
                 yield self._with_presets(spec, system, presets), system, choices
 
     def _drawn_options(
-        self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: Choices
+        self, spec: TestSpec, system: SystemUnderTest, hints: Hints, choices: SettingChoices
     ) -> dict[str, Scalar]:
         options = self._scope.builtin(self._workload_options(spec, choices, hints))
         return options | self._system_options(spec, system, choices)
@@ -241,7 +241,7 @@ class PlanDraws(Draws):
         goal: Smoke | FullLoad,
         spec: TestSpec,
         system: SystemUnderTest,
-        choices: Choices,
+        choices: SettingChoices,
         hints: Hints,
     ) -> TestSpec:
         spec = self._with_schedule(replace(spec, nemesis=()), system, choices)
@@ -263,7 +263,7 @@ class PlanDraws(Draws):
         names: Sequence[str],
         spec: TestSpec,
         system: SystemUnderTest,
-        choices: Choices,
+        choices: SettingChoices,
         hints: Hints,
     ) -> TestSpec:
         """Let the faults overlap with one more, since few of them reveal a bug alone."""
@@ -288,10 +288,10 @@ class PlanDraws(Draws):
 
     def _composed(
         self,
-        goal: Composed,
+        goal: ComposedFaults,
         spec: TestSpec,
         system: SystemUnderTest,
-        choices: Choices,
+        choices: SettingChoices,
         hints: Hints,
     ) -> TestSpec:
         scope = self._scope
@@ -301,7 +301,7 @@ class PlanDraws(Draws):
         return with_probes(spec, system, choices, fixed)
 
     def _with_sequences(
-        self, goal: Sequences, spec: TestSpec, choices: Choices, attempt: int = 0
+        self, goal: Sequences, spec: TestSpec, choices: SettingChoices, attempt: int = 0
     ) -> TestSpec:
         support = self._support(spec)
         possible = [name for name in goal.names if not support.why_not(name)]
@@ -349,7 +349,7 @@ def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) 
 
 
 def _possible_names(
-    goal: Sequences | Faults, possible: Collection[str], attempt: int
+    goal: Sequences | RandomFaults, possible: Collection[str], attempt: int
 ) -> tuple[str, ...]:
     """Return the goal's names that are possible. The first attempts require all of them."""
     names = tuple(name for name in goal.names if name in possible)

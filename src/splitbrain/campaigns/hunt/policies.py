@@ -9,7 +9,7 @@ from collections.abc import Hashable, Iterable, Sequence
 from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.cases import Case, FollowUp, Purpose
+from splitbrain.campaigns.hunt.cases import FollowUp, OpenCase, Purpose
 from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.counting import unknown_reason
 from splitbrain.campaigns.hunt.findings import (
@@ -32,7 +32,7 @@ from splitbrain.campaigns.hunt.tasks import (
     Task,
     command_of,
 )
-from splitbrain.campaigns.shrink.plays import Repeat
+from splitbrain.campaigns.shrink.plays import RepeatRun
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.nemesis.sequence_options import SequenceOptions
@@ -62,7 +62,7 @@ _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
 
 
-class Policy(ABC):
+class HuntPolicy(ABC):
     """The decisions that a hunt's loop leaves to the kind of its target.
 
     Attributes:
@@ -77,10 +77,10 @@ class Policy(ABC):
         self._state = state
 
     @abstractmethod
-    def follow_up(self, case: Case) -> FollowUp | None:
+    def follow_up(self, case: OpenCase) -> FollowUp | None:
         """Return the next task for a finding, if any. The hunt may postpone it, and call again."""
 
-    def begin(self, case: Case) -> None:
+    def begin(self, case: OpenCase) -> None:
         """Adjust the case of a new finding before its first task."""
         case.repeats = ()
 
@@ -134,10 +134,10 @@ class Policy(ABC):
         return self._state.own.runs == self._state.broken_runs >= _BROKEN_RUNS_MAX
 
 
-class SimulationPolicy(Policy):
+class SimulationPolicy(HuntPolicy):
     """A simulated failure is rerun with a report, shrunk, and then reported again."""
 
-    def follow_up(self, case: Case) -> FollowUp | None:
+    def follow_up(self, case: OpenCase) -> FollowUp | None:
         state, finding = self._state, case.finding
         if finding.tried < 2:
             return FollowUp(state.make_run(finding.spec, report=True), "confirming")
@@ -251,7 +251,7 @@ class SimulatedProgramPolicy(SimulationPolicy):
         return f"{run.sentence}\nrepeat  {command}" if command else run.sentence
 
 
-class RealPolicy(Policy):
+class RealPolicy(HuntPolicy):
     """Runs on real nodes are slow, and their failures depend on timing.
 
     An error, or a failure that overload may have caused, becomes a finding only if it recurs with
@@ -302,7 +302,7 @@ class RealPolicy(Policy):
     def unconfirmed(self) -> Iterable[Finding]:
         return self._unconfirmed.values()
 
-    def begin(self, case: Case) -> None:
+    def begin(self, case: OpenCase) -> None:
         """One bug often shows in several workloads, so each kind of anomaly is followed up once."""
         finding = case.finding
         if group_of(finding) in self._followed_groups:
@@ -311,9 +311,9 @@ class RealPolicy(Policy):
         if case.run is None or finding.tried > 1:
             case.repeats = ()
         elif not (case.repeats and self._fixed.isdisjoint(SequenceOptions.declarations())):
-            case.repeats = (Repeat(finding.spec, case.run.seconds),)
+            case.repeats = (RepeatRun(finding.spec, case.run.seconds),)
 
-    def follow_up(self, case: Case) -> FollowUp | None:
+    def follow_up(self, case: OpenCase) -> FollowUp | None:
         """Confirm a violation. Then shrink it, or else repeat it to measure how often it fails."""
         state, finding, run = self._state, case.finding, case.run
         if finding.test or case.needs_only_report or not is_violation(finding.cause):
@@ -328,9 +328,11 @@ class RealPolicy(Policy):
             return FollowUp(shrink, "shrinking")
         if max(finding.tried, 1 + len(case.reruns)) >= self.attempts:
             return None
-        return self._rerun(case, Repeat(finding.spec, run.seconds if run else 0), "repeating")
+        return self._rerun(
+            case, RepeatRun(finding.spec, run.seconds if run else 0), "repeating"
+        )
 
-    def _rerun(self, case: Case, repeat: Repeat, purpose: Purpose) -> FollowUp | None:
+    def _rerun(self, case: OpenCase, repeat: RepeatRun, purpose: Purpose) -> FollowUp | None:
         """Return None unless at least half of the run fits into the hunt's time limit."""
         if self._state.seconds + repeat.seconds / 2 >= self._state.request.seconds:
             return None

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.scope import WORKLOADS
 from splitbrain.contracts.capabilities import client_nodes_of
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -43,7 +43,7 @@ _REAL_TIMEOUT_MIN_S: Final = 0.5
 """On a busy machine, healthy nodes would exceed a shorter timeout."""
 
 
-def probe_workload(candidates: Collection[str], choices: Choices) -> str:
+def probe_workload(candidates: Collection[str], choices: SettingChoices) -> str:
     """Choose a workload whose checker detects a single stale read or lost write."""
     weights = {
         name: _WORKLOAD_WEIGHTS.get(name, _CUSTOM_WEIGHT)
@@ -53,7 +53,7 @@ def probe_workload(candidates: Collection[str], choices: Choices) -> str:
     return choices.stream("probe workload").weighted(weights or dict.fromkeys(candidates, 1.0))
 
 
-def probe_presets(choices: Choices) -> tuple[str, ...]:
+def probe_presets(choices: SettingChoices) -> tuple[str, ...]:
     """Choose the presets of a run."""
     return tuple(
         name
@@ -63,7 +63,10 @@ def probe_presets(choices: Choices) -> tuple[str, ...]:
 
 
 def with_probes(
-    spec: TestSpec, system: SystemUnderTest, choices: Choices, fixed: Collection[str] = ()
+    spec: TestSpec,
+    system: SystemUnderTest,
+    choices: SettingChoices,
+    fixed: Collection[str] = (),
 ) -> TestSpec:
     """Set the number of clients, their keys and their timeout.
 

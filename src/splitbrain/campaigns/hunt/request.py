@@ -14,7 +14,7 @@ from splitbrain.results.hunts import Finding
 from splitbrain.runner.checking.evaluation import worst_exit
 
 
-class Request(msgspec.Struct, frozen=True, kw_only=True):
+class HuntRequest(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a hunt.
 
     Attributes:
@@ -36,7 +36,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     stop_on_anomaly: bool = False
 
 
-class Figures(msgspec.Struct, frozen=True, kw_only=True):
+class HuntFigures(msgspec.Struct, frozen=True, kw_only=True):
     """The progress of a hunt.
 
     Attributes:
@@ -58,10 +58,10 @@ class Figures(msgspec.Struct, frozen=True, kw_only=True):
     step: str = ""
 
 
-class Reporter(Protocol):
+class HuntReporter(Protocol):
     """Displays the progress and the findings of a hunt."""
 
-    def progress(self, figures: Figures) -> None:
+    def progress(self, figures: HuntFigures) -> None:
         """Called several times per second, and before the follow-up of a finding starts."""
 
     def finding(self, finding: Finding) -> None:

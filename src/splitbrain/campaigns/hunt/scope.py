@@ -62,7 +62,7 @@ because leases expire by design when their holder is delayed.
 _PLUGIN_WEIGHT = 10
 
 
-class Scope:
+class HuntScope:
     """The configurations that the user's settings allow on one substrate.
 
     Args:

@@ -19,7 +19,7 @@ from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Hunt
 from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
 from splitbrain.campaigns.hunt.records import Records
-from splitbrain.campaigns.hunt.request import HuntResult, Reporter, Request
+from splitbrain.campaigns.hunt.request import HuntReporter, HuntRequest, HuntResult
 from splitbrain.campaigns.hunt.tasks import LocalWorkers
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import OutsideOptions
@@ -33,17 +33,17 @@ from splitbrain.runner.pool import jobs_here
 @contextmanager
 def hunter(
     catalogs: Catalogs,
-    reporter: Reporter,
+    reporter: HuntReporter,
     jobs: int | None,
     *,
     load: tuple[str, ...] = (),
     outside: bool = False,
-) -> Iterator[Callable[[str, Request], HuntResult]]:
+) -> Iterator[Callable[[str, HuntRequest], HuntResult]]:
     """Yield a function that hunts for one bug. All hunts share workers and a signal handler."""
     options = OutsideOptions.named(outside=True) if outside else {}
     with Signals().campaign() as signals, LocalWorkers(jobs or jobs_here()) as workers:
 
-        def hunt(bug: str, request: Request) -> HuntResult:
+        def hunt(bug: str, request: HuntRequest) -> HuntResult:
             settings = {"bugs": (bug,), "options": options, "load": load}
             target = Target((), settings, catalogs.of(load))
             return Hunt(
@@ -97,7 +97,7 @@ def hunt_each(
     limit_s: float,
     seed: int,
     shrink: bool,
-    hunt: Callable[[str, Request], HuntResult],
+    hunt: Callable[[str, HuntRequest], HuntResult],
     report: Callable[[Trial], None],
 ) -> tuple[Trial, ...]:
     """Hunt for each bug in turn, stopping early if the user interrupts.
@@ -119,7 +119,7 @@ def hunt_each(
         finding = trials[bug].finding
         unfinished = finding is None or (shrink and finding.small is None)
         if unfinished and knowledge[bug].processor_s < limit_s:
-            request = Request(
+            request = HuntRequest(
                 directory=record.directory,
                 processor_s=limit_s,
                 seed=seed + knowledge[bug].runs,

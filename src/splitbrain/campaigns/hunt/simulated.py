@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.settings import DEFAULTS
@@ -176,7 +176,7 @@ def draw_configuration(
     Raises:
         UnknownName: a workload or the system does not exist.
     """
-    choices = Choices(Random(seed).child("world"))
+    choices = SettingChoices(Random(seed).child("world"))
     spec = bare_spec(seed, system, outside=outside)
     for name in workloads:
         if name not in catalog.workloads:
@@ -238,7 +238,7 @@ def with_cluster(spec: TestSpec, catalog: Catalog, *, workload: str, nodes: int)
     return spec
 
 
-def _with_drawn_settings(spec: TestSpec, catalog: Catalog, choices: Choices) -> TestSpec:
+def _with_drawn_settings(spec: TestSpec, catalog: Catalog, choices: SettingChoices) -> TestSpec:
     """Draw the settings of the system, the simulator and the clients, which precede any faults."""
     target, workload = make_system(spec, catalog), make_workload(spec, catalog)
     concurrency = choices.choice("concurrency", _CONCURRENCY)
@@ -279,7 +279,7 @@ def _styles(spec: TestSpec, *, is_short: bool) -> tuple[str, ...]:
 
 
 def _with_contention(
-    spec: TestSpec, choices: Choices, election_s: float, *, is_short: bool
+    spec: TestSpec, choices: SettingChoices, election_s: float, *, is_short: bool
 ) -> TestSpec:
     """Replace the many short delays with at most one long one, and start operations in bursts."""
     dropped = set(_DELAY_OPTIONS)
@@ -299,7 +299,7 @@ def _with_contention(
     )
 
 
-def _with_sites(spec: TestSpec, target: SystemUnderTest, choices: Choices) -> TestSpec:
+def _with_sites(spec: TestSpec, target: SystemUnderTest, choices: SettingChoices) -> TestSpec:
     """Sometimes spread the nodes over sites, which affects where a system places its replicas."""
     topology = choices.choice("topology", _TOPOLOGIES)
     is_possible = topology and len(spec.nodes) >= len(TOPOLOGIES[topology])
@@ -315,7 +315,7 @@ def _takes_locks(spec: TestSpec) -> bool:
 
 
 def _draw_options(
-    spec: TestSpec, workload: Workload, target: SystemUnderTest, choices: Choices
+    spec: TestSpec, workload: Workload, target: SystemUnderTest, choices: SettingChoices
 ) -> dict[str, Scalar]:
     """Draw the options of the system, the simulator and the workload."""
     options = {**draw_hunt_options(spec.nodes, choices), **draw_options(target, spec, choices)}
@@ -329,7 +329,7 @@ def _draw_options(
     return options
 
 
-def _schedule_options(target: SystemUnderTest, choices: Choices) -> dict[str, Scalar]:
+def _schedule_options(target: SystemUnderTest, choices: SettingChoices) -> dict[str, Scalar]:
     """Draw how random faults overlap, and the trigger points that they wait for."""
     options = RotationOptions.named(rotation=choices.choice("rotation", _ROTATIONS))
     places = instruments_of(target).places
@@ -348,7 +348,7 @@ def _with_faults(
     spec: TestSpec,
     catalog: Catalog,
     target: SystemUnderTest,
-    choices: Choices,
+    choices: SettingChoices,
     interval_s: float,
 ) -> TestSpec:
     """Add a few faults of each class to the spec, together with their options."""
@@ -397,7 +397,7 @@ def _with_faults(
 def _with_caused_triggers(
     options: Mapping[str, Scalar],
     faults: Sequence[type[FaultInjector]],
-    choices: Choices,
+    choices: SettingChoices,
     target: SystemUnderTest,
 ) -> Mapping[str, Scalar]:
     """Restrict the awaited trigger points to those that the configuration's faults can cause.

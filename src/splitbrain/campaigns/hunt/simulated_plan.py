@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.chooser import SEEDS, Choice
+from splitbrain.campaigns.hunt.chooser import SEEDS, ConfigurationChoice
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.campaigns.hunt.goals import FullLoad, Goal, Sequences, Smoke
 from splitbrain.campaigns.hunt.observations import Observation
@@ -58,7 +58,7 @@ class SimulatedPlan:
 
     def __init__(self, seed: int, scope: SimulatedScope) -> None:
         self._random = Random(seed).child("hunt")
-        self._system = scope.configuration(Choice(0)).system
+        self._system = scope.configuration(ConfigurationChoice(0)).system
         self._random_runs = _Track("random runs", _workload_goals(scope))
         self._sequences = _Track("fault sequences", _sequence_goals(scope))
         self._composed = _Track("composed faults")
@@ -76,7 +76,7 @@ class SimulatedPlan:
     def is_first_pass(self) -> bool:
         return bool(self._random_runs.first_pass or self._sequences.first_pass)
 
-    def choose(self, number: int, knowledge: HuntTotals) -> Choice:
+    def choose(self, number: int, knowledge: HuntTotals) -> ConfigurationChoice:
         track = self._due_track()
         track.runs += 1
         self._charge(track, _RUN_CPU_S)
@@ -88,7 +88,9 @@ class SimulatedPlan:
             plays = min(tallies.get(name, SequenceTally()).plays for name in goal.names)
             goal = replace(goal, variant=0 if track is self._composed else plays)
         is_first_run = track is self._random_runs and goal is not None
-        return Choice(seed, goal=goal, step="each workload" if is_first_run else track.name)
+        return ConfigurationChoice(
+            seed, goal=goal, step="each workload" if is_first_run else track.name
+        )
 
     def _due_track(self) -> _Track:
         for track, share in self._shares.items():

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.chooser import SEEDS, Choice
+from splitbrain.campaigns.hunt.chooser import SEEDS, ConfigurationChoice
 from splitbrain.campaigns.hunt.goals import FullLoad, Goal, Sequences
 from splitbrain.campaigns.hunt.omissions import UNNAMED_WORKLOAD
 from splitbrain.campaigns.hunt.probing import COMPOSED, with_probes
@@ -25,7 +25,7 @@ from splitbrain.campaigns.hunt.simulated_sequences import (
     preferred_workloads,
     sequence_run,
 )
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.contracts.spec import TestSpec
@@ -44,7 +44,7 @@ _FULL_LOAD_S = 0.5
 """Without a rate limit, two simulated clients complete a few hundred operations in this time."""
 
 
-class Cluster(msgspec.Struct, frozen=True):
+class SequenceCluster(msgspec.Struct, frozen=True):
     """The workload and the number of nodes with which a sequence can be played."""
 
     workload: str
@@ -81,7 +81,7 @@ class SimulatedScope:
         )
         for workload in self._named:
             self._require(workload)
-        resolve(self.configuration(Choice(0)), catalog)
+        resolve(self.configuration(ConfigurationChoice(0)), catalog)
 
     def _require(self, workload: str) -> None:
         """Raise an error if the user's options conflict with every draw for a workload."""
@@ -107,7 +107,7 @@ class SimulatedScope:
         return {name: text for name, text in reasons.items() if name not in self.workloads}
 
     @property
-    def sequences(self) -> Mapping[str, Cluster]:
+    def sequences(self) -> Mapping[str, SequenceCluster]:
         """The fault sequences that apply, each with its cluster."""
         clusters, _ = self._survey
         return clusters
@@ -119,19 +119,19 @@ class SimulatedScope:
         return reasons
 
     @cached_property
-    def _survey(self) -> tuple[dict[str, Cluster], dict[str, str]]:
+    def _survey(self) -> tuple[dict[str, SequenceCluster], dict[str, str]]:
         try:
             reject_conflicts(self._with_settings(self._bare(0)))
         except RequestError:
             reason = "the given settings apply only to random faults"
             return {}, dict.fromkeys(self.catalog.sequences, reason)
-        supports: dict[Cluster, SequenceSupport | str] = {}
-        clusters: dict[str, Cluster] = {}
+        supports: dict[SequenceCluster, SequenceSupport | str] = {}
+        clusters: dict[str, SequenceCluster] = {}
         reasons: dict[str, str] = {}
         for name, sequence in self.catalog.sequences.items():
             for workload in preferred_workloads(sequence, self.workloads):
                 for nodes in _SEQUENCE_NODES:
-                    cluster = Cluster(workload, nodes)
+                    cluster = SequenceCluster(workload, nodes)
                     if cluster not in supports:
                         supports[cluster] = self._support(cluster)
                     support = supports[cluster]
@@ -145,7 +145,7 @@ class SimulatedScope:
                     break
         return clusters, reasons
 
-    def _support(self, cluster: Cluster) -> SequenceSupport | str:
+    def _support(self, cluster: SequenceCluster) -> SequenceSupport | str:
         """Return what sequences can do on a cluster, or why the user's options rule it out."""
         try:
             spec = resolve(self._with_settings(self._plain(0, cluster)), self.catalog).spec
@@ -153,7 +153,7 @@ class SimulatedScope:
             return str(error)
         return SequenceSupport(spec, self.catalog, all_withstood=True)
 
-    def configuration(self, choice: Choice) -> TestSpec:
+    def configuration(self, choice: ConfigurationChoice) -> TestSpec:
         """Return a configuration that meets the choice's goal, or a random one if there is none."""
         stream = Random(choice.seed).stream("redraw")
         seeds = (choice.seed, *(stream.randrange(SEEDS) for _ in range(_REDRAWS)))
@@ -170,7 +170,7 @@ class SimulatedScope:
         if goal is None:
             return self._random_run(seed, self._named)
         if isinstance(goal, FullLoad):
-            spec = self._plain(seed, Cluster(goal.workload, _SEQUENCE_NODES[0]))
+            spec = self._plain(seed, SequenceCluster(goal.workload, _SEQUENCE_NODES[0]))
             spec = replace(spec, concurrency=2, rate_hz=0.0, time_limit_s=_FULL_LOAD_S)
             return self._with_settings(spec)
         if not isinstance(goal, Sequences):
@@ -184,7 +184,7 @@ class SimulatedScope:
         return replace(spec, sequences=goal.names, nemesis=support.faults_for(goal.names))
 
     def _composed_run(self, goal: Sequences, seed: int) -> TestSpec:
-        choices = Choices(Random(seed).child("world"))
+        choices = SettingChoices(Random(seed).child("world"))
         spec = composed_run(self._bare(seed), goal, self.workloads, self.catalog, choices)
         spec = self._with_settings(spec)
         fixed = {*self._given, *self.catalog.overridden_options}
@@ -193,7 +193,7 @@ class SimulatedScope:
     def _bare(self, seed: int) -> TestSpec:
         return bare_spec(seed, self._system, outside=self._outside)
 
-    def _plain(self, seed: int, cluster: Cluster) -> TestSpec:
+    def _plain(self, seed: int, cluster: SequenceCluster) -> TestSpec:
         """Return a run without faults, in which the system has its default settings."""
         spec = with_cluster(
             self._bare(seed), self.catalog, workload=cluster.workload, nodes=cluster.nodes

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.hunt.goals import Sequences
 from splitbrain.campaigns.hunt.probing import PROBE_NODES, probe_workload
 from splitbrain.campaigns.hunt.simulated import with_cluster, with_system_options
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.system import draw_options
@@ -67,7 +67,7 @@ def composed_run(
     goal: Sequences,
     workloads: Collection[str],
     catalog: Catalog,
-    choices: Choices,
+    choices: SettingChoices,
 ) -> TestSpec:
     """Draw a cluster for composed faults. It uses single keys if it can, which are much cheaper."""
     candidates = [name for name in _SINGLE_KEYS if name in workloads] or [goal.workload]

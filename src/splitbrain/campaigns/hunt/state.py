@@ -8,7 +8,7 @@ from itertools import count
 
 from splitbrain.campaigns.hunt.findings import HuntTotals, without_numbers
 from splitbrain.campaigns.hunt.records import Records
-from splitbrain.campaigns.hunt.request import Request
+from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.tasks import Run, Task
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
@@ -27,7 +27,7 @@ class HuntState:
     """
 
     def __init__(
-        self, request: Request, complain: Callable[[str], None], clock: Callable[[], float]
+        self, request: HuntRequest, complain: Callable[[str], None], clock: Callable[[], float]
     ) -> None:
         self.request = request
         self.complain = complain

@@ -29,7 +29,7 @@ import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.determinism import nondeterminism_of
-from splitbrain.campaigns.hunt.evidence import Evidence, evidence_of
+from splitbrain.campaigns.hunt.evidence import AnomalyEvidence, evidence_of
 from splitbrain.campaigns.hunt.node_runs import (
     check_abandoned_run,
     run_on_nodes,
@@ -149,7 +149,7 @@ class Reply(msgspec.Struct, frozen=True):
     value: RunResult | Shrunk | SmallRun | str | BrokenRun | None
     processor_s: float = 0.0
     observation: Observation | None = None
-    evidence: Mapping[str, Evidence] = {}
+    evidence: Mapping[str, AnomalyEvidence] = {}
     client_crash: str = ""
     later: tuple[Reply, ...] = ()
     has_prefixed_keys: bool = False
@@ -177,7 +177,7 @@ def perform(
     began_s = _processor_s()
     value: RunResult | Shrunk | SmallRun | str | BrokenRun
     observer, observation = observer or Observer(), None
-    evidence: Mapping[str, Evidence] = {}
+    evidence: Mapping[str, AnomalyEvidence] = {}
     try:
         catalog = catalogs.of(task.spec.load)
         if isinstance(task, Shrink):

@@ -1,6 +1,6 @@
 """Turns the failures of a hunt's runs into findings, and reports each finding once.
 
-A finding from an earlier hunt is gone only after ``Policy.attempts`` retries have not shown it,
+A finding from an earlier hunt is gone only after ``HuntPolicy.attempts`` retries have not shown it,
 because an intermittent failure may pass by chance. A stuck cluster becomes a finding only with the
 full recovery limit, since it may just have been slow.
 """
@@ -14,12 +14,12 @@ from datetime import UTC, datetime
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.cases import Case
+from splitbrain.campaigns.hunt.cases import OpenCase
 from splitbrain.campaigns.hunt.distributions import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.findings import STUCK, Failure, HuntTotals, harm_of, is_violation
 from splitbrain.campaigns.hunt.follow_ups import FollowUps
-from splitbrain.campaigns.hunt.policies import Policy
-from splitbrain.campaigns.hunt.request import Reporter
+from splitbrain.campaigns.hunt.policies import HuntPolicy
+from splitbrain.campaigns.hunt.request import HuntReporter
 from splitbrain.campaigns.hunt.state import HuntState
 from splitbrain.campaigns.hunt.tasks import Reply, Run, Task, command_of
 from splitbrain.campaigns.shrink.execution import SmallRun
@@ -40,10 +40,10 @@ class Triage:
     def __init__(
         self,
         state: HuntState,
-        policy: Policy,
+        policy: HuntPolicy,
         follow_ups: FollowUps,
         *,
-        reporter: Reporter,
+        reporter: HuntReporter,
         catalogs: Catalogs,
         show_progress: Callable[[], None],
     ) -> None:
@@ -112,7 +112,7 @@ class Triage:
         if finding.gone:
             self._report_finding(finding)
         elif not self._is_handled(finding):
-            self._begin_case(Case(finding=finding))
+            self._begin_case(OpenCase(finding=finding))
         return [failure for failure in failures if failure is not same]
 
     def record_failures(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
@@ -137,7 +137,7 @@ class Triage:
             if self._is_handled(finding):
                 continue
             known = self._state.total.findings[finding.key]
-            case = Case(
+            case = OpenCase(
                 finding=known if known.spec.substrate == spec.substrate else finding,
                 run=reply.value if isinstance(reply.value, RunResult) else None,
                 repeats=failure.repeats,
@@ -152,7 +152,7 @@ class Triage:
         open_keys = {other.key for other in (*followed, *self._state.retries.values())}
         return finding.key in self.reported or finding.key in open_keys
 
-    def _begin_case(self, case: Case) -> None:
+    def _begin_case(self, case: OpenCase) -> None:
         self._policy.begin(case)
         self._follow_ups.cases.append(case)
         self.report_finished_cases()

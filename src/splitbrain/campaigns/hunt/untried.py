@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from splitbrain.campaigns.hunt.chooser import Choice
+from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
 from splitbrain.results.hunts import NOT_REACHED
@@ -20,7 +20,7 @@ def untried(
     Args:
         skipped: the workloads that the hunt stopped using, with the reasons.
     """
-    spec = target.configuration(Choice(0))
+    spec = target.configuration(ConfigurationChoice(0))
     nemeses = faults_of(spec, make_system(spec, catalog), catalog.families).nemeses
     faults = totals.tried.get("faults", {})
     groups = [

@@ -20,7 +20,7 @@ from splitbrain.runner.result import RunResult
 from splitbrain.runner.sequence_selection import SequenceSupport
 
 
-class Repeat(msgspec.Struct, frozen=True):
+class RepeatRun(msgspec.Struct, frozen=True):
     """A run that may reproduce a failure.
 
     Attributes:
@@ -33,7 +33,7 @@ class Repeat(msgspec.Struct, frozen=True):
     part: str = ""
 
 
-def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[Repeat, ...]:
+def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[RepeatRun, ...]:
     """Return the runs that confirm an anomaly, in the order in which to try them.
 
     The suspected play gets two attempts alone. If data was lost, a later play may be responsible, and
@@ -59,14 +59,14 @@ def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[Repe
 
 def _single_play(
     run: RunResult, plays: Sequence[PlayRecord], index: int, catalog: Catalog
-) -> Repeat:
+) -> RepeatRun:
     play = plays[index]
     crash_points = SequenceOptions.of(run.spec).crash_points
     for earlier in plays[:index]:
         crash_points[earlier.sequence] += earlier.crash_points
     spec = with_sequences(run.spec, (play.sequence,), crash_points, catalog)
     options = SequenceOptions.named(sequence_rounds=1, sequence_variant=play.variant)
-    return Repeat(
+    return RepeatRun(
         replace(spec, options={**spec.options, **options}),
         _seconds(run, plays, index, index + 1),
         f"play {index + 1} ({play.sequence})",
@@ -75,12 +75,12 @@ def _single_play(
 
 def _first_plays(
     run: RunResult, plays: Sequence[PlayRecord], count: int, catalog: Catalog
-) -> Repeat:
+) -> RepeatRun:
     """Repeat at least the first ``count`` plays. After the first round, only whole rounds fit."""
     names = run.spec.sequences[:count]
     rounds = math.ceil(count / len(names))
     spec = with_sequences(run.spec, names, SequenceOptions.of(run.spec).crash_points, catalog)
-    return Repeat(
+    return RepeatRun(
         replace(
             spec, options={**spec.options, **SequenceOptions.named(sequence_rounds=rounds)}
         ),

@@ -15,7 +15,7 @@ from splitbrain.campaigns.shrink.flaky_search import Reduction
 from splitbrain.campaigns.shrink.plays import with_sequences
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
 from splitbrain.contracts.capabilities import SelfManaged
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
@@ -139,7 +139,9 @@ class Reductions:
         return isinstance(system, DrawsOptions) and any(
             self._catalog.option_key(drawn) == name
             for seed in range(_SYSTEM_DRAWS)
-            for drawn in draw_options(system, without, Choices(Random(seed), spec.options))
+            for drawn in draw_options(
+                system, without, SettingChoices(Random(seed), spec.options)
+            )
         )
 
     def of(self, spec: TestSpec) -> Sequence[Reduction]:

@@ -18,7 +18,7 @@ _BUSY_SAMPLES: Final = 3
 _SAMPLE_S: Final = 0.004
 
 
-class Process(Protocol):
+class SweptProcess(Protocol):
     """The part of ``contracts.testbed.Node`` that a sweep uses."""
 
     def state(self) -> NodeState: ...
@@ -52,7 +52,7 @@ class LocalProgram(NamedTuple):
     data_dir: str
 
 
-class Application(Protocol):
+class SweptApplication(Protocol):
     """An application whose calls go through a proxy. The methods run on the sweep's event loop.
 
     Attributes:
@@ -115,7 +115,7 @@ class Application(Protocol):
     async def close(self) -> None:
         """Remove everything. This is also called if ``open`` has failed."""
 
-    def node(self, name: str) -> Process:
+    def node(self, name: str) -> SweptProcess:
         """Return a node, to kill, pause, restart or observe it."""
 
     def ready_s(self, node: str) -> float:

@@ -10,23 +10,29 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
-from splitbrain.campaigns.sweep.application import Application, Bypass
-from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed, Schedule, Step
-from splitbrain.campaigns.sweep.faults import Faults
+from splitbrain.campaigns.sweep.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    AttemptSchedule,
+    FaultStep,
+    Observed,
+    RaceChoice,
+)
+from splitbrain.campaigns.sweep.faults import AttemptFaults
 from splitbrain.campaigns.sweep.passivity import Passivity
 from splitbrain.campaigns.sweep.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.quiet import Quiet
 from splitbrain.campaigns.sweep.race import Race
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.campaigns.sweep.snapshot import Start, objection_to_start, saves_work
-from splitbrain.campaigns.sweep.startup import Startup
-from splitbrain.campaigns.sweep.traffic import Habits, Traffic, UsualStart
+from splitbrain.campaigns.sweep.startup import AttemptStartup
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic, Habits, UsualStart
 from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.checkers.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
-from splitbrain.nemesis.triggers.call_points import Point
+from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import Purpose
 from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
@@ -55,7 +61,7 @@ class NextAttempt(NamedTuple):
             its start is costly, it saves the snapshot at once, and runs the test from that.
     """
 
-    schedule: Schedule
+    schedule: AttemptSchedule
     purpose: Purpose
     study: Study | None = None
     origin: Literal["usual", "first-start", "cheapest"] = "usual"
@@ -72,7 +78,7 @@ class NextAttempt(NamedTuple):
         return self.purpose in ("retry", "confirmation")
 
 
-class Attempt:
+class SweepAttempt:
     """The state of one attempt.
 
     A check that runs too early can pass before a retry duplicates a write, or fail before a recovery
@@ -114,12 +120,12 @@ class Attempt:
 
     def __init__(
         self,
-        application: Application,
+        application: SweptApplication,
         settings: SweepSettings,
         habits: Habits,
         request: NextAttempt,
         *,
-        recorded: Mapping[Point, Observed],
+        recorded: Mapping[CallPoint, Observed],
     ) -> None:
         self._request = request
         self._recorded = recorded
@@ -139,15 +145,15 @@ class Attempt:
         application, settings, habits = self.application, self.settings, self._habits
         schedule, request = self.schedule, self._request
         self.ops: list[Op] = []
-        self.choices: list[Choice] = []
-        self.traffic = Traffic(
+        self.choices: list[RaceChoice] = []
+        self.traffic = AttemptTraffic(
             application, habits, time.monotonic_ns(), is_learning=bool(self._study)
         )
         self.programs = Programs(application, usual, self.traffic, self._on_exit)
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
         )
-        self.faults = Faults(
+        self.faults = AttemptFaults(
             schedule.steps,
             application,
             self.programs,
@@ -156,7 +162,7 @@ class Attempt:
             record=partial(self.record, NEMESIS, "info"),
         )
         recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
-        self._startup = Startup(
+        self._startup = AttemptStartup(
             application, self.programs, self.faults, self.traffic, usual, recovery_s=recovery_s
         )
         self.passivity = Passivity(application, self.traffic)
@@ -181,7 +187,7 @@ class Attempt:
         self.ended_ns = 0
         self._supervisor: list[asyncio.Task[None]] = []
         self._race: Race | None = None
-        self._misplaced: list[Step] = []
+        self._misplaced: list[FaultStep] = []
         self._action_ended_s = 0.0
         self._is_over = False
         self._was_blocked = False
@@ -284,10 +290,10 @@ class Attempt:
         early_steps = [step for step in self.schedule.steps if step.point.is_startup]
         self._triggers.update(early_steps, may_act=False)
         unparsed_links = [
-            link for ends in self._habits.old_shapes for link in self._triggers.links(*ends)
+            link for ends in self._habits.old_signatures for link in self._triggers.links(*ends)
         ]
         await application.proxies.watch(
-            links, self._on_call, connections=has_programs, old_shapes=unparsed_links
+            links, self._on_call, connections=has_programs, old_signatures=unparsed_links
         )
         await self._startup.run(
             may_preload=self._may_preload,
@@ -318,7 +324,7 @@ class Attempt:
     def _on_call(self, held: HeldCall) -> None:
         proxies = self.application.proxies
         caller, _ = self.application.links[held.link]
-        if self._is_over or (held.shape == CONNECT and caller not in self.traffic.starting):
+        if self._is_over or (held.signature == CONNECT and caller not in self.traffic.starting):
             proxies.release(held)
             return
         call, points = self.traffic.observe(held)
@@ -338,7 +344,7 @@ class Attempt:
         else:
             proceed()
 
-    def _proceed(self, held: HeldCall, call: Observed, points: Sequence[Point]) -> None:
+    def _proceed(self, held: HeldCall, call: Observed, points: Sequence[CallPoint]) -> None:
         if held.side == "request" and call.actor:
             call.sent_ns = self.time_ns()
         step = self.faults.step_at(points)
@@ -412,7 +418,7 @@ class Attempt:
     async def _end_hung_calls(self) -> None:
         """Reset the connections of a test that would otherwise wait forever for a reply."""
         limit_s = max(_HUNG_S, PATIENCE * self.settings.recovery_s)
-        if self.schedule == Schedule() or self.faults.is_active:
+        if self.schedule == AttemptSchedule() or self.faults.is_active:
             return
         for call in list(self.traffic.pending.values()):
             if call.node == CLIENT and self.time_ns() > call.sent_ns + limit_s * 1e9:

@@ -10,16 +10,16 @@ from collections import Counter, deque
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.attempt import NextAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, Schedule
-from splitbrain.campaigns.sweep.ledger import Entry
-from splitbrain.campaigns.sweep.trace import Trace
-from splitbrain.campaigns.sweep.trials import Trials
+from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule
+from splitbrain.campaigns.sweep.ledger import CallEntry
+from splitbrain.campaigns.sweep.trace import AttemptTrace
+from splitbrain.campaigns.sweep.trials import SweepTrials
 
 _ERRORS_MAX: Final = 3
 """This many errors end a batch, because the copies may be disturbing each other."""
 
 
-class Suspect(NamedTuple):
+class SuspectSchedule(NamedTuple):
     """A schedule that must be repeated alone.
 
     Attributes:
@@ -27,8 +27,8 @@ class Suspect(NamedTuple):
         tries: how often it has been tried.
     """
 
-    schedule: Schedule
-    trace: Trace | None
+    schedule: AttemptSchedule
+    trace: AttemptTrace | None
     tries: int
 
     @property
@@ -38,23 +38,23 @@ class Suspect(NamedTuple):
         return self.trace.result
 
 
-class Batch:
+class AttemptBatch:
     """Hands out the planned attempts, until one fails or a depth with suspects is complete.
 
     Attributes:
         suspects: those that have failed come first.
     """
 
-    def __init__(self, trials: Trials) -> None:
+    def __init__(self, trials: SweepTrials) -> None:
         self._trials = trials
         self._plan = trials.plan
         self._depth = trials.plan.depth
-        self._again = deque[Schedule]()
-        self._tries = Counter[Schedule]()
-        self._misses = Counter[Entry]()
+        self._again = deque[AttemptSchedule]()
+        self._tries = Counter[AttemptSchedule]()
+        self._misses = Counter[CallEntry]()
         self._errors = 0
         self._has_failure = False
-        self.suspects: list[Suspect] = []
+        self.suspects: list[SuspectSchedule] = []
 
     @property
     def waiting(self) -> int:
@@ -69,7 +69,7 @@ class Batch:
         self._tries[schedule] += 1
         return NextAttempt(schedule, "sweep")
 
-    def give(self, request: NextAttempt, trace: Trace | None) -> None:
+    def give(self, request: NextAttempt, trace: AttemptTrace | None) -> None:
         """Accept the result of an attempt, or None if its copy has broken."""
         trials, schedule = self._trials, request.schedule
         if trace is None or trace.result in ("failed", "error") or self._has_new_gap(trace):
@@ -102,7 +102,7 @@ class Batch:
         while self._again:
             self._trials.put_back(self._again.pop())
 
-    def _has_new_gap(self, trace: Trace) -> bool:
+    def _has_new_gap(self, trace: AttemptTrace) -> bool:
         """Whether the attempt would make the verdict unknown, for a reason that load can cause.
 
         A bypass by the test is inferred from counts of connections.
@@ -115,8 +115,8 @@ class Batch:
             for bypass in bypasses
         )
 
-    def _suspect(self, schedule: Schedule, trace: Trace | None) -> None:
-        suspect = Suspect(schedule, trace, self._tries[schedule])
+    def _suspect(self, schedule: AttemptSchedule, trace: AttemptTrace | None) -> None:
+        suspect = SuspectSchedule(schedule, trace, self._tries[schedule])
         self.suspects.append(suspect)
         self.suspects.sort(
             key=lambda other: (other.result != "failed", self._plan.position(other.schedule))

@@ -16,11 +16,16 @@ from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.application import Bypass
 from splitbrain.campaigns.sweep.calls import CLIENT
-from splitbrain.campaigns.sweep.destinations import OTHER_PORT, OWN_PORT, Destinations, Member
+from splitbrain.campaigns.sweep.destinations import (
+    OTHER_PORT,
+    OWN_PORT,
+    Destinations,
+    NodePorts,
+)
 from splitbrain.substrates.proxy import Counts
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners
-from splitbrain.substrates.sockets.diagnostics import Connection, Connections, Ends
+from splitbrain.substrates.sockets.diagnostics import Connections, Ends, TcpConnection
 
 _ANNOUNCEMENT_S: Final = 0.02
 _NO_DIAGNOSTICS: Final = "the kernel has no socket diagnostics ({})"
@@ -57,7 +62,7 @@ class BypassFinder:
 
     def __init__(
         self,
-        members: Sequence[Member],
+        members: Sequence[NodePorts],
         links: Mapping[str, tuple[int, int]],
         counts: Callable[[], Awaitable[Mapping[str, Counts]]],
     ) -> None:
@@ -96,7 +101,7 @@ class BypassFinder:
         self._followed = {}
 
     async def find(self) -> set[Bypass]:
-        """Implement ``Application.bypasses``."""
+        """Implement ``SweptApplication.bypasses``."""
         bypasses = self._destinations.read()
         if self._connections is not None and not self._problem:
             try:
@@ -180,8 +185,8 @@ class BypassFinder:
         return bypasses
 
     def _take_new(
-        self, connections: Sequence[Connection], bypasses: set[Bypass]
-    ) -> list[Connection]:
+        self, connections: Sequence[TcpConnection], bypasses: set[Bypass]
+    ) -> list[TcpConnection]:
         """Return the new connections. Add each bypass that has sent more data to ``bypasses``."""
         new = [
             connection for connection in connections if connection.ends not in self._known_ends
@@ -205,7 +210,7 @@ class BypassFinder:
             relayed[callee_port] += counts.open
         return explained, relayed
 
-    def _callee_of(self, connection: Connection) -> _Callee | None:
+    def _callee_of(self, connection: TcpConnection) -> _Callee | None:
         service = self._destinations.own_ports.get(connection.port)
         if service and connection.host == HOST:
             return _Callee(service, OWN_PORT)
@@ -215,7 +220,7 @@ class BypassFinder:
                 return _Callee(service, OTHER_PORT)
         return None
 
-    def _follow(self, new: Collection[Connection]) -> None:
+    def _follow(self, new: Collection[TcpConnection]) -> None:
         """Remember the open connections that bypass the proxy."""
         recorded = self._destinations.connections
         holders = self._holders() if any(connection.inode for connection in new) else {}
@@ -238,7 +243,7 @@ class BypassFinder:
         return holders
 
     def _anonymous(
-        self, new: Iterable[Connection], other_ports: Collection[int]
+        self, new: Iterable[TcpConnection], other_ports: Collection[int]
     ) -> dict[Ends, _Callee]:
         """Return the connections to services that the proxy or a recorder should have counted."""
         anonymous = {}

@@ -1,6 +1,6 @@
 """The calls of an attempt, and the faults that it injects at them.
 
->>> step = Step.parse("kill at after-request(worker->bank POST /charges => data)#2")
+>>> step = FaultStep.parse("kill at after-request(worker->bank POST /charges => data)#2")
 >>> step.fault, step.point.occurrence
 ('kill', 2)
 """
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy.digests import WORDS
 
 CLIENT: Final = "client"
@@ -38,17 +38,17 @@ UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
 
 
-class Step(NamedTuple):
+class FaultStep(NamedTuple):
     """A fault at a point."""
 
     fault: str
-    point: Point
+    point: CallPoint
 
     @classmethod
-    def parse(cls, text: str) -> Step:
+    def parse(cls, text: str) -> FaultStep:
         fault, _, at = text.partition(" at ")
         try:
-            point = Point.parse(at)
+            point = CallPoint.parse(at)
         except RequestError:
             point = None
         if point is None or not (fault == "kill" or FAULT_SIDES.get(fault) == point.side):
@@ -63,18 +63,18 @@ class Step(NamedTuple):
         return f"{self.fault} at {self.point}"
 
 
-class Schedule(NamedTuple):
+class AttemptSchedule(NamedTuple):
     """What one attempt does.
 
     Attributes:
         order: for a race, the request that continues at each of the first choices.
     """
 
-    steps: tuple[Step, ...] = ()
+    steps: tuple[FaultStep, ...] = ()
     order: str = ""
 
     @classmethod
-    def parse(cls, texts: Sequence[str]) -> Schedule:
+    def parse(cls, texts: Sequence[str]) -> AttemptSchedule:
         """The inverse of ``texts``."""
         steps = []
         order = ""
@@ -82,7 +82,7 @@ class Schedule(NamedTuple):
             if match := _ORDER.fullmatch(text):
                 order += match[1]
             elif text != "none":
-                steps.append(Step.parse(text))
+                steps.append(FaultStep.parse(text))
         return cls(tuple(steps), order)
 
     @property
@@ -97,7 +97,7 @@ class Schedule(NamedTuple):
         return tuple(texts) if texts else ("none",)
 
 
-NO_FAULTS: Final = Schedule()
+NO_FAULTS: Final = AttemptSchedule()
 
 
 @dataclass(eq=False, slots=True, kw_only=True)
@@ -132,8 +132,8 @@ class Observed:
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
     replied_ns: int | None = None
-    before: Point | None = None
-    after: Point | None = None
+    before: CallPoint | None = None
+    after: CallPoint | None = None
     outcome: str = ""
     status: str = ""
     stage: int = 0
@@ -149,7 +149,7 @@ class Observed:
     actor: str = ""
 
     @property
-    def point(self) -> Point:
+    def point(self) -> CallPoint:
         """The point that identifies the call."""
         point = self.after or self.before
         assert point is not None
@@ -160,7 +160,7 @@ class Observed:
         return self.name, self.outcome
 
     @property
-    def signature(self) -> tuple[Name, str]:
+    def fingerprint(self) -> tuple[Name, str]:
         """The name, and the words of the request. It distinguishes the methods of one endpoint."""
         words = self.request_digests[WORDS] if self.request_digests else ""
         return self.name, words
@@ -186,7 +186,7 @@ class Observed:
         return self.is_possible_write and not is_own_read and self.outcome != "error"
 
 
-class Choice(NamedTuple):
+class RaceChoice(NamedTuple):
     """A step of a race at which several requests could continue.
 
     Attributes:

@@ -17,10 +17,10 @@ from urllib.parse import quote
 
 from splitbrain.campaigns.sweep.application import Bypass, LocalProgram, are_busy
 from splitbrain.campaigns.sweep.calls import CLIENT
-from splitbrain.campaigns.sweep.compose_bypasses import Bypasses
+from splitbrain.campaigns.sweep.compose_bypasses import ComposeBypasses
 from splitbrain.campaigns.sweep.probing import probe, with_descendants
 from splitbrain.campaigns.sweep.roles import SERVER, Roles, declared_roles
-from splitbrain.campaigns.sweep.servers import Kind, at_port, login, suspect
+from splitbrain.campaigns.sweep.servers import ServerKind, at_port, login, suspect
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, RunInfo
@@ -37,7 +37,7 @@ from splitbrain.systems.stack.running import Starter
 
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.container import Container
-    from splitbrain.substrates.docker.compose.replica import Replica
+    from splitbrain.substrates.docker.compose.replica import ProjectReplica
 
 _POLL_S: Final = 0.05
 _SETUP_S: Final = 10 * READY_S
@@ -53,7 +53,7 @@ class _NotAServerError(Exception):
 
 
 class ComposeApplication:
-    """Implements ``Application``. ``programs`` includes the servers until ``open`` has returned.
+    """Implements ``SweptApplication``. ``programs`` includes the servers until ``open`` has returned.
 
     Args:
         protect: the services whose calls get no faults.
@@ -67,9 +67,9 @@ class ComposeApplication:
     """
 
     proxies: Proxies
-    _replica: Replica
+    _replica: ProjectReplica
     _roles: Roles
-    _bypasses: Bypasses
+    _bypasses: ComposeBypasses
 
     def __init__(
         self,
@@ -129,7 +129,7 @@ class ComposeApplication:
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
         client = await asyncio.to_thread(connect)
         # This module imports the docker package. ``connect`` has checked that it is installed.
-        from splitbrain.substrates.docker.compose.replica import Replica
+        from splitbrain.substrates.docker.compose.replica import ProjectReplica
 
         (directory / "logs").mkdir(exist_ok=True)
         run = RunInfo(
@@ -140,10 +140,10 @@ class ComposeApplication:
             journal=journal,
             events=lambda _: None,
         )
-        replica = Replica(client, self._project, self._nodes, run)
+        replica = ProjectReplica(client, self._project, self._nodes, run)
         self._replica = replica
         await replica.build()
-        suspected: dict[str, Kind | None] = {}
+        suspected: dict[str, ServerKind | None] = {}
         for name, service in self._project.services.items():
             config = replica.templates[name]["Config"]
             exposed = filter(None, map(tcp_port, config.get("ExposedPorts") or ()))
@@ -163,7 +163,7 @@ class ComposeApplication:
         }
         await replica.open(set(pairs.values()))
         services = {node: _public(name) for node, name in self._nodes.items()}
-        self._bypasses = Bypasses(replica, services, set(map(_public, roles.unswept)))
+        self._bypasses = ComposeBypasses(replica, services, set(map(_public, roles.unswept)))
         self.proxies = await Proxies.start(run, str(directory / "logs" / "_proxy.log"))
         await self.proxies.open(
             [replica.router.link(name, *pair) for name, pair in pairs.items()], 0

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.application import Bypass
 from splitbrain.substrates.docker.compose import sockets
-from splitbrain.substrates.docker.compose.packet_log import LOST, Packet
+from splitbrain.substrates.docker.compose.packet_log import LOST, LoggedPacket
 
 if TYPE_CHECKING:
-    from splitbrain.substrates.docker.compose.replica import Replica
-    from splitbrain.substrates.docker.compose.volumes import SocketFile, View
+    from splitbrain.substrates.docker.compose.replica import ProjectReplica
+    from splitbrain.substrates.docker.compose.volumes import MountView, SocketFile
 
 _DNS_PORT: Final = 53
 _NAMED_MAX: Final = 10
@@ -32,7 +32,7 @@ class _Finding(NamedTuple):
     nodes: frozenset[str] = frozenset()
 
 
-def _shared_paths(views: Collection[View]) -> Iterator[tuple[str, PurePosixPath]]:
+def _shared_paths(views: Collection[MountView]) -> Iterator[tuple[str, PurePosixPath]]:
     """Yield each node, with a path at which it could offer a socket to another."""
     for view in views:
         for other in views:
@@ -44,7 +44,7 @@ def _shared_paths(views: Collection[View]) -> Iterator[tuple[str, PurePosixPath]
                 yield view.node, other.path
 
 
-class Bypasses:
+class ComposeBypasses:
     """The evidence of one copy.
 
     Args:
@@ -53,7 +53,7 @@ class Bypasses:
     """
 
     def __init__(
-        self, replica: Replica, services: Mapping[str, str], unswept: Collection[str]
+        self, replica: ProjectReplica, services: Mapping[str, str], unswept: Collection[str]
     ) -> None:
         self._replica = replica
         self._services = services
@@ -148,7 +148,7 @@ class Bypasses:
         ):
             self._lookups.add((self._services[node], name))
 
-    def _describe(self, node: str, packet: Packet) -> Bypass:
+    def _describe(self, node: str, packet: LoggedPacket) -> Bypass:
         caller = self._services[node]
         router = self._replica.router
         if packet == LOST:

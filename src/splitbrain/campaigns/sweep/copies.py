@@ -1,8 +1,8 @@
 """A parallel copy: another process that runs the same test on another instance of the application.
 
-The sweep starts the process with one end of a socket pair, and sends it a ``Setup`` and then one
-``Assignment`` at a time. The copy answers each with a ``Reply``, or with a text if it cannot continue.
-It cleans up and exits when the socket is closed, which also happens if the sweep is killed.
+The sweep starts the process with one end of a socket pair, and sends it a ``CopySetup`` and then one
+``Assignment`` at a time. The copy answers each with a ``CopyReply``, or with a text if it cannot
+continue. It cleans up and exits when the socket is closed, which also happens if the sweep is killed.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.executor import Assignment, Executor
 from splitbrain.campaigns.sweep.handle import Sweep
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.sharing import Footprint, Surroundings, footprint_of
-from splitbrain.campaigns.sweep.trace import Trace
+from splitbrain.campaigns.sweep.trace import AttemptTrace
 from splitbrain.env.signals import Signals
 
 _SOCKET: Final = "SPLITBRAIN_COPY_SOCKET"
@@ -35,14 +35,14 @@ _EXIT_S: Final = 120.0
 
 
 class CopyCommand(NamedTuple):
-    """Starts a process that makes a ``Copy`` for the same test."""
+    """Starts a process that makes a ``CopySweeper`` for the same test."""
 
     argv: Sequence[str]
     directory: Path
     environment: Mapping[str, str]
 
 
-class Setup(NamedTuple):
+class CopySetup(NamedTuple):
     """The first message to a copy.
 
     Attributes:
@@ -54,7 +54,7 @@ class Setup(NamedTuple):
     surroundings: Surroundings | None
 
 
-class Reply(NamedTuple):
+class CopyReply(NamedTuple):
     """The result of an attempt.
 
     Attributes:
@@ -62,7 +62,7 @@ class Reply(NamedTuple):
         remarks: those of the copy's application.
     """
 
-    trace: Trace
+    trace: AttemptTrace
     stored: Path
     remarks: Sequence[tuple[str, str]]
     footprint: Footprint
@@ -79,9 +79,9 @@ class CopyProcess:
         OSError: the process could not be started.
     """
 
-    def __init__(self, command: CopyCommand, number: int, setup: Setup) -> None:
+    def __init__(self, command: CopyCommand, number: int, setup: CopySetup) -> None:
         (setup.directory / "runs").mkdir(parents=True)
-        self._setup: Setup | None = setup
+        self._setup: CopySetup | None = setup
         self._log = setup.directory / "output.log"
         self._socket, other_end = socket.socketpair()
         variables = {_SOCKET: str(other_end.fileno()), NUMBER: str(number)}
@@ -98,7 +98,7 @@ class CopyProcess:
             )
         self._connection = Connection(os.dup(self._socket.fileno()))
 
-    def make(self, assignment: Assignment, limit_s: float) -> Reply:
+    def make(self, assignment: Assignment, limit_s: float) -> CopyReply:
         """Wait until the copy has made an attempt, or raise CopyBroke."""
         try:
             if self._setup is not None:
@@ -107,7 +107,7 @@ class CopyProcess:
             self._connection.send(assignment)
             if not self._connection.poll(limit_s):
                 raise CopyBroke(f"its attempt did not end within {limit_s:.0f} s")
-            reply: Reply | str = self._connection.recv()
+            reply: CopyReply | str = self._connection.recv()
         except (OSError, EOFError, pickle.UnpicklingError):
             raise CopyBroke(f"its process exited (see {self._log})") from None
         if isinstance(reply, str):
@@ -140,13 +140,13 @@ def take_connection() -> Connection | None:
     return Connection(handle)
 
 
-class Copy:
+class CopySweeper:
     """Takes the place of ``Sweeper`` in a copy's process. Dismissal raises KeyboardInterrupt."""
 
-    def __init__(self, connection: Connection, application: Application) -> None:
+    def __init__(self, connection: Connection, application: SweptApplication) -> None:
         self._connection = connection
         self._application = application
-        self._setup: Setup = connection.recv()
+        self._setup: CopySetup = connection.recv()
         self._executor = Executor(application, self._setup.settings)
         self._assignments = queue.SimpleQueue[Assignment]()
         self._assignment: Assignment | None = None
@@ -188,7 +188,7 @@ class Copy:
             trace = self._executor.store(stored).trace
             self._executor.stop()
             remarks = self._application.remarks()
-            self._connection.send(Reply(trace, stored, remarks, self._footprint))
+            self._connection.send(CopyReply(trace, stored, remarks, self._footprint))
         self._assignment = self._assignments.get()
         self._count += 1
         return True

@@ -8,11 +8,11 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import CLIENT, Schedule, Step
+from splitbrain.campaigns.sweep.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule, FaultStep
 from splitbrain.campaigns.sweep.machine import BUSY_MAX, Neighbors, automatic_jobs
 from splitbrain.campaigns.sweep.settings import AUTO, SweepSettings
-from splitbrain.campaigns.sweep.trials import Trials
+from splitbrain.campaigns.sweep.trials import SweepTrials
 from splitbrain.checkers.attempts import CHECK
 from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, count, plural, visible
@@ -61,7 +61,7 @@ class Meter:
         """Call this while the programs are running."""
         self.used_bytes = max(self.used_bytes, self._free_bytes - free_memory())
 
-    def add(self, attempt: Attempt) -> None:
+    def add(self, attempt: SweepAttempt) -> None:
         """Measure the time since the previous call. The attempt's programs must have stopped."""
         now_s = time.monotonic()
         busy_s, total_s = cpu_usage()
@@ -87,12 +87,12 @@ class Meter:
         self._began_s = now_s
         self._usage = (busy_s, total_s)
 
-    def serial_s(self, schedules: Iterable[Schedule]) -> float:
+    def serial_s(self, schedules: Iterable[AttemptSchedule]) -> float:
         """Estimate the time of these attempts with one job."""
         usual_s = sum(self.phases)
         return sum(usual_s + sum(map(self._fault_s, schedule.steps)) for schedule in schedules)
 
-    def _fault_s(self, step: Step) -> float:
+    def _fault_s(self, step: FaultStep) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
         if step.fault == "kill" and step.point.name.caller != CLIENT:
             seconds += self.phases.start
@@ -100,7 +100,7 @@ class Meter:
             seconds += self._settings.recovery_s + self.first_start_s
         return seconds
 
-    def projected_s(self, schedules: Sequence[Schedule], jobs: int) -> float:
+    def projected_s(self, schedules: Sequence[AttemptSchedule], jobs: int) -> float:
         """Estimate the time with copies, which need both time and CPU to start."""
         serial_s = self.serial_s(schedules)
         cpu_s = self.cpu_share * sum(self.phases) / BUSY_MAX
@@ -120,7 +120,7 @@ class _Saving(NamedTuple):
 class Estimate:
     """The cost of a plan that has not begun."""
 
-    def __init__(self, trials: Trials, meter: Meter, neighbors: Neighbors) -> None:
+    def __init__(self, trials: SweepTrials, meter: Meter, neighbors: Neighbors) -> None:
         self._trials = trials
         self._plan = trials.plan
         self._meter = meter
@@ -155,10 +155,10 @@ class Estimate:
             if (position == 0 or keeps_coverage) and saving.seconds > _SAVING_MIN * time_s:
                 yield "faster", f"{saving.setting} would save about {duration(saving.seconds)}"
 
-    def _within(self, depth: int) -> list[Schedule]:
+    def _within(self, depth: int) -> list[AttemptSchedule]:
         return self._plan.remaining[: self._plan.count(depth)]
 
-    def _time_s(self, schedules: Sequence[Schedule]) -> float:
+    def _time_s(self, schedules: Sequence[AttemptSchedule]) -> float:
         return self._meter.projected_s(schedules, self._jobs)
 
     def _savings(self, time_s: float) -> Iterator[_Saving]:
@@ -185,7 +185,9 @@ class Estimate:
             share = waiting_s / self._meter.serial_s(schedules)
             yield _Saving(share * time_s, f"declaring {and_list(active)} passive")
 
-    def _at_idle_calls(self, schedules: Sequence[Schedule]) -> dict[str, set[Schedule]]:
+    def _at_idle_calls(
+        self, schedules: Sequence[AttemptSchedule]
+    ) -> dict[str, set[AttemptSchedule]]:
         """Return the attempts on each link that has only idle calls."""
         ledger = self._plan.ledger
         needed = {

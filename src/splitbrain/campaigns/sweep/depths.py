@@ -11,8 +11,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Step
-from splitbrain.nemesis.triggers.call_points import BEFORE, Point
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, FaultStep, Observed
+from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 
 WRITES, CALLS, FULL = range(3)
 """Positions in ``results.sweeps.DEPTHS``."""
@@ -23,7 +23,7 @@ _SUBSTITUTES: Final = 2
 
 
 def depths_of(
-    steps: Sequence[Step], call: Observed, *, early_kills: Collection[Point]
+    steps: Sequence[FaultStep], call: Observed, *, early_kills: Collection[CallPoint]
 ) -> list[int]:
     """Return the depth of each first fault at a call.
 
@@ -40,7 +40,7 @@ def depths_of(
     return [WRITES if step in shallow else CALLS for step in steps]
 
 
-def _is_damaging(step: Step) -> bool:
+def _is_damaging(step: FaultStep) -> bool:
     return step.fault in _DAMAGING and FAULT_SIDES[step.fault] == step.point.side
 
 
@@ -50,7 +50,7 @@ def is_one_way(call: Observed) -> bool:
     return has_no_reply and not call.is_idle
 
 
-def points_around_one_way_writes(calls: Sequence[Observed]) -> set[Point]:
+def points_around_one_way_writes(calls: Sequence[Observed]) -> set[CallPoint]:
     """Return the points at which a kill directly precedes or follows a write without a reply."""
     points, writers = set(), set()
     for call in calls:
@@ -60,7 +60,7 @@ def points_around_one_way_writes(calls: Sequence[Observed]) -> set[Point]:
         if is_write or call.node in writers:
             points.add(call.before)
         if call.node in writers and call.is_poll:  # faults strike the first poll
-            points.add(Point(BEFORE, call.name, "", 1))
+            points.add(CallPoint(BEFORE, call.name, "", 1))
         if is_write:
             writers.add(call.node)
         else:

@@ -30,7 +30,7 @@ _SYSTEM_SOCKETS: Final = (
 """The C library uses these to log, and to look up hosts and users."""
 
 
-class Member(NamedTuple):
+class NodePorts(NamedTuple):
     """A node, with the ports that are reserved for it."""
 
     service: str
@@ -54,7 +54,7 @@ class _Record(msgspec.Struct, frozen=True):
 class _Log:
     """Makes a node start under a recorder, and reads the records."""
 
-    def __init__(self, member: Member, proxy_ports: Collection[int]) -> None:
+    def __init__(self, member: NodePorts, proxy_ports: Collection[int]) -> None:
         self.member = member
         self._path = Path(f"{member.host.paths.control_file}.sockets")
         self._path.write_bytes(b"")
@@ -92,7 +92,7 @@ class Destinations:
         opened: by port, how many TCP connections the nodes have opened, other than to the proxy.
     """
 
-    def __init__(self, members: Sequence[Member], proxy_ports: Collection[int]) -> None:
+    def __init__(self, members: Sequence[NodePorts], proxy_ports: Collection[int]) -> None:
         self._logs = [_Log(member, proxy_ports) for member in members]
         self._zygotes = {
             os.path.realpath(f"{member.host.paths.control_file}.z") for member in members
@@ -143,7 +143,7 @@ class Destinations:
                     ports[port] = host, self._owners[inode]
         return ports
 
-    def _learn(self, member: Member, record: _Record) -> None:
+    def _learn(self, member: NodePorts, record: _Record) -> None:
         if record.socket:
             self._owners[record.socket] = member.service
         if record.kind == "bind" and record.address:

@@ -11,7 +11,7 @@ from splitbrain.nemesis.triggers.call_points import Name
 
 
 class Exclusions:
-    """The links and calls that the user has excluded.
+    """The links and signatures that the user has excluded.
 
     >>> exclusions = Exclusions(["*->metrics", "web->db INSERT audit*"])
     >>> exclusions.includes(Name("web", "metrics", "POST /v1/traces"))
@@ -32,12 +32,12 @@ class Exclusions:
             [
                 text
                 for text, pattern in self._patterns.items()
-                if pattern.matches([name.caller], [name.callee], name.shape, "")
+                if pattern.matches([name.caller], [name.callee], name.signature, "")
             ]
         )
 
     def includes_bypass(self, bypass: Bypass) -> bool:
-        """The names of such calls are unknown, so only a pattern for their whole link matches."""
+        """Such calls have no known signature, so only a pattern for their whole link matches."""
         link = f"{bypass.caller}->{bypass.callee}"
         return self._use(
             [
@@ -55,5 +55,5 @@ class Exclusions:
 
 def _with_wildcard(text: str) -> str:
     """Make a pattern that names only a link match all its calls."""
-    _, callee, request, _ = split_call(text)
-    return f"{text} *" if callee and not request else text
+    _, callee, signature, _ = split_call(text)
+    return f"{text} *" if callee and not signature else text

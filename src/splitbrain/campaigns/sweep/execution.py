@@ -22,18 +22,18 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Protocol, Self
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.attempt import NextAttempt
-from splitbrain.campaigns.sweep.batch import Batch
-from splitbrain.campaigns.sweep.calls import NO_FAULTS, Schedule
+from splitbrain.campaigns.sweep.batch import AttemptBatch
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.copies import CopyCommand
 from splitbrain.campaigns.sweep.cost import Estimate, Meter
 from splitbrain.campaigns.sweep.executor import Executor
 from splitbrain.campaigns.sweep.handle import Sweep
 from splitbrain.campaigns.sweep.jobs import Job, Jobs, assign
 from splitbrain.campaigns.sweep.machine import Neighbors
-from splitbrain.campaigns.sweep.records import Records
-from splitbrain.campaigns.sweep.search import Search, Steps
+from splitbrain.campaigns.sweep.records import SweepRecords
+from splitbrain.campaigns.sweep.search import Steps, SweepSearch
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.sharing import (
     Footprint,
@@ -42,7 +42,7 @@ from splitbrain.campaigns.sweep.sharing import (
     footprint_of,
     output_files,
 )
-from splitbrain.campaigns.sweep.trials import Trials, Tried
+from splitbrain.campaigns.sweep.trials import SweepTrials, Tried
 from splitbrain.campaigns.sweep.verdict import conclude, labeled
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
@@ -60,7 +60,7 @@ _TICK_NS: Final = 10_000_000
 
 
 class Driven(Protocol):
-    """What the loop above requires: a ``Sweeper``, or a ``Copy`` in a parallel process."""
+    """What the loop above requires: a ``Sweeper``, or a ``CopySweeper`` in a parallel process."""
 
     @property
     def label(self) -> str: ...
@@ -99,11 +99,11 @@ class Sweeper:
     def __init__(
         self,
         name: str,
-        application: Application,
+        application: SweptApplication,
         settings: SweepSettings,
         *,
         store: Path,
-        only: Schedule | None,
+        only: AttemptSchedule | None,
         repeat: Callable[[Sequence[str]], str],
         copy_command: CopyCommand,
         display: Display,
@@ -117,7 +117,7 @@ class Sweeper:
         self._display = display
         self._is_dry_run = is_dry_run
         self._neighbors = neighbors
-        trials = Trials(application, settings, only=only, kills_client=kills_client)
+        trials = SweepTrials(application, settings, only=only, kills_client=kills_client)
         self._trials = trials
         record = SweepRecord(
             name=name,
@@ -127,10 +127,10 @@ class Sweeper:
             working_directory=str(copy_command.directory),
             recorded_by=current_build(),
         )
-        self._records = Records(record, trials.plan)
+        self._records = SweepRecords(record, trials.plan)
         self._meter = Meter(settings)
         self._jobs = Jobs(trials, self._records, self._meter, copy_command, neighbors)
-        self._search = Search(trials)
+        self._search = SweepSearch(trials)
         self._executor = Executor(application, settings)
         self._steps = self._all_steps()
         self._next: NextAttempt | None = None
@@ -203,7 +203,7 @@ class Sweeper:
                 step = self._steps.send(tried)
             except StopIteration:
                 return False
-            if not isinstance(step, Batch):
+            if not isinstance(step, AttemptBatch):
                 self._jobs.await_calm()
                 self._next = step
                 break

@@ -10,21 +10,21 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.attempt import Attempt, NextAttempt
-from splitbrain.campaigns.sweep.calls import Observed, Step
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.attempt import NextAttempt, SweepAttempt
+from splitbrain.campaigns.sweep.calls import FaultStep, Observed
 from splitbrain.campaigns.sweep.handle import Sweep, failure_of
 from splitbrain.campaigns.sweep.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.storage import log_sizes, store_attempt
-from splitbrain.campaigns.sweep.trace import Trace
+from splitbrain.campaigns.sweep.trace import AttemptTrace
 from splitbrain.campaigns.sweep.traffic import Habits
 from splitbrain.campaigns.sweep.trials import Tried
 from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.checkers.attempts import CHECK, NO_EFFECT
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.errors import NodeFailed
-from splitbrain.nemesis.triggers.call_points import Point
+from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
 from splitbrain.runner.run import open_journal
 
@@ -38,12 +38,12 @@ class Assignment(NamedTuple):
 
     request: NextAttempt
     habits: Habits
-    recorded: Mapping[Point, Observed]
+    recorded: Mapping[CallPoint, Observed]
     may_preload: bool
 
 
 class _Current(NamedTuple):
-    attempt: Attempt
+    attempt: SweepAttempt
     request: NextAttempt
     sweep: Sweep
     log_offsets: Mapping[Path, int]
@@ -57,7 +57,7 @@ class Executor:
         can_preload: false once a program with preloaded libraries has failed to start.
     """
 
-    def __init__(self, application: Application, settings: SweepSettings) -> None:
+    def __init__(self, application: SweptApplication, settings: SweepSettings) -> None:
         self._application = application
         self._settings = settings
         self._resources = ExitStack()
@@ -67,7 +67,7 @@ class Executor:
         self.label = ""
 
     @property
-    def struck(self) -> list[Step]:
+    def struck(self) -> list[FaultStep]:
         """The faults of the current attempt so far."""
         return self._current.attempt.faults.struck if self._current else []
 
@@ -98,7 +98,7 @@ class Executor:
             CannotError: a service failed to start.
         """
         request = assignment.request
-        attempt = Attempt(
+        attempt = SweepAttempt(
             self._application,
             self._settings,
             assignment.habits,
@@ -159,7 +159,7 @@ class Executor:
         checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
         waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
         finished = Finished(record, request.schedule, result.sentence, result.details, waited_s)
-        return Tried(attempt, Trace.of(attempt, finished))
+        return Tried(attempt, AttemptTrace.of(attempt, finished))
 
     def stop(self) -> None:
         """Kill the programs of the previous attempt, if there was one."""

@@ -9,14 +9,14 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import CLIENT, PROCESS_FAULTS, Observed, Step
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import CLIENT, PROCESS_FAULTS, FaultStep, Observed
 from splitbrain.campaigns.sweep.programs import Programs
 from splitbrain.campaigns.sweep.triggers import Triggers
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
 from splitbrain.nemesis.triggers.call_actions import describe
-from splitbrain.nemesis.triggers.call_points import Point
+from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.substrates.proxy import HeldCall
 
 _LATE_REPLY_S: Final = 0.3
@@ -26,7 +26,7 @@ Record = Callable[[str, dict[str, Any]], None]
 """Writes a nemesis operation, given its function and its value."""
 
 
-class ClientProcess(Protocol):
+class ActionProcess(Protocol):
     """The process of an action that is a command. Each method returns whether it took effect."""
 
     async def kill(self) -> bool: ...
@@ -34,7 +34,7 @@ class ClientProcess(Protocol):
     async def resume(self) -> None: ...
 
 
-class Faults:
+class AttemptFaults:
     """The faults of one attempt.
 
     Attributes:
@@ -46,8 +46,8 @@ class Faults:
 
     def __init__(
         self,
-        steps: Sequence[Step],
-        application: Application,
+        steps: Sequence[FaultStep],
+        application: SweptApplication,
         programs: Programs,
         triggers: Triggers,
         *,
@@ -55,9 +55,9 @@ class Faults:
         record: Record,
     ) -> None:
         self.waiting = list(steps)
-        self.struck = list[Step]()
+        self.struck = list[FaultStep]()
         self.healed_s = 0.0
-        self.client: ClientProcess | None = None
+        self.client: ActionProcess | None = None
         self._application = application
         self._programs = programs
         self._triggers = triggers
@@ -69,11 +69,11 @@ class Faults:
     def is_active(self) -> bool:
         return not all(task.done() for task in self._tasks)
 
-    def step_at(self, points: Collection[Point]) -> Step | None:
+    def step_at(self, points: Collection[CallPoint]) -> FaultStep | None:
         """Return the step that waits for one of these points."""
         return next((step for step in self.waiting if step.point in points), None)
 
-    def strike(self, step: Step, held: HeldCall, call: Observed) -> None:
+    def strike(self, step: FaultStep, held: HeldCall, call: Observed) -> None:
         """Take over a call that is held, or on which the proxy has begun the step's action."""
         self.waiting.remove(step)
         self.struck.append(step)
@@ -88,7 +88,9 @@ class Faults:
             if not task.cancelled():
                 task.result()
 
-    async def _inject(self, fault_id: str, step: Step, held: HeldCall, call: Observed) -> None:
+    async def _inject(
+        self, fault_id: str, step: FaultStep, held: HeldCall, call: Observed
+    ) -> None:
         fault, proxies = step.fault, self._application.proxies
         link = f"{call.name.caller}/{call.name.callee}"
         target = call.node if fault in PROCESS_FAULTS else link
@@ -151,7 +153,7 @@ class Faults:
         await asyncio.sleep(_LATE_REPLY_S)
 
     async def _act(
-        self, held: HeldCall, step: Step, prove: Callable[[bool, str], None]
+        self, held: HeldCall, step: FaultStep, prove: Callable[[bool, str], None]
     ) -> None:
         action = self._triggers.action(step)
         proxies = self._application.proxies

@@ -24,7 +24,7 @@ from splitbrain.campaigns.sweep.ledger import (
     OTHER_ORDER,
     UNDER_LOAD,
     UNSTABLE,
-    Ledger,
+    CallLedger,
 )
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
@@ -36,7 +36,7 @@ Gap = tuple[str, str]
 """The reason for an unknown verdict, and its text."""
 
 
-class Bypasses:
+class BypassTally:
     """The traffic of all attempts that has not gone through the proxy."""
 
     def __init__(
@@ -121,25 +121,25 @@ def endless_text(names: Sequence[Name], waited_s: float) -> str:
     )
 
 
-def unswept_writes(ledger: Ledger, idle: IdleCalls, depth: int) -> list[Observed]:
+def unswept_writes(ledger: CallLedger, idle: IdleCalls, depth: int) -> list[Observed]:
     """Return the calls that every fault has missed, although the test may write with them.
 
     The number of heartbeats varies, so it is enough if faults have struck others with the same words.
     """
-    struck = {entry.call.signature for entry in ledger.entries if entry.has_fault}
+    struck = {entry.call.fingerprint for entry in ledger.entries if entry.has_fault}
     calls = []
     for entry in ledger.open_entries:
         if entry.depth > depth or entry.is_parallel:
             continue
         call = entry.call
-        is_heartbeat = call.signature in struck and idle.likeness(*call.kind) is not None
-        is_covered = is_heartbeat or (entry.is_recovery and call.signature in struck)
+        is_heartbeat = call.fingerprint in struck and idle.likeness(*call.kind) is not None
+        is_covered = is_heartbeat or (entry.is_recovery and call.fingerprint in struck)
         if entry.is_required and not (is_covered or idle.includes(call)):
             calls.append(call)
     return calls
 
 
-def close_entries(ledger: Ledger, idle: IdleCalls, depth: int) -> None:
+def close_entries(ledger: CallLedger, idle: IdleCalls, depth: int) -> None:
     """Give a reason to each call that every fault has missed."""
     for entry in ledger.open_entries:
         if entry.depth > depth:
@@ -165,11 +165,11 @@ def background_writes(
 
     One that recurs, or that also preceded the first action, is taken for a heartbeat.
     """
-    counts = Counter(call.signature for call in (*earlier, *paused))
+    counts = Counter(call.fingerprint for call in (*earlier, *paused))
     writes = []
     for call in paused:
         is_own_write = call.node == CLIENT and call.needs_fault and not call.is_excluded
-        is_heartbeat = counts[call.signature] > 1
+        is_heartbeat = counts[call.fingerprint] > 1
         if is_own_write and not is_heartbeat and not call.is_in_action:
             writes.append(call)
     return writes

@@ -18,9 +18,9 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, TypeVar
 
-from splitbrain.campaigns.sweep.attempt import Attempt
+from splitbrain.campaigns.sweep.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.loop import BackgroundLoop
-from splitbrain.campaigns.sweep.quiet import Wait
+from splitbrain.campaigns.sweep.quiet import PendingCheck
 from splitbrain.checkers.attempts import ACT, CHECK
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.history.op import OpType
@@ -89,7 +89,7 @@ class Sweep:
     docs/guides/sweeps.md.
     """
 
-    def __init__(self, attempt: Attempt, loop: BackgroundLoop) -> None:
+    def __init__(self, attempt: SweepAttempt, loop: BackgroundLoop) -> None:
         self._attempt = attempt
         self._loop = loop
         self._reported: BaseException | None = None
@@ -163,7 +163,7 @@ class Sweep:
         __tracebackhide__ = True
         _require_functions("eventually", check)
         attempt = self._attempt
-        wait = Wait(time.monotonic())
+        wait = PendingCheck(time.monotonic())
         name = _name_of(check, "the check")
         self._record(0, "invoke", CHECK, {"name": name})
         while True:

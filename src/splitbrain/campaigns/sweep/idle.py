@@ -1,6 +1,6 @@
 """Learns an application's idle calls, such as polls and heartbeats. It does no I/O.
 
-A heartbeat may have the same name as a write, so idle calls are recognized by their values. As
+A heartbeat may have the same signature as a write, so idle calls are recognized by their values. As
 much of the values is compared as has stayed the same while the application was watched.
 """
 

@@ -16,17 +16,23 @@ from pathlib import Path
 from typing import Final
 
 from splitbrain.campaigns.sweep.attempt import NextAttempt
-from splitbrain.campaigns.sweep.batch import Batch
+from splitbrain.campaigns.sweep.batch import AttemptBatch
 from splitbrain.campaigns.sweep.calls import NO_FAULTS
-from splitbrain.campaigns.sweep.copies import CopyBroke, CopyCommand, CopyProcess, Reply, Setup
+from splitbrain.campaigns.sweep.copies import (
+    CopyBroke,
+    CopyCommand,
+    CopyProcess,
+    CopyReply,
+    CopySetup,
+)
 from splitbrain.campaigns.sweep.cost import Meter
 from splitbrain.campaigns.sweep.executor import Assignment
 from splitbrain.campaigns.sweep.machine import FreeCores, Neighbors, automatic_jobs
-from splitbrain.campaigns.sweep.records import Records
+from splitbrain.campaigns.sweep.records import SweepRecords
 from splitbrain.campaigns.sweep.settings import AUTO, PATIENCE
 from splitbrain.campaigns.sweep.sharing import Surroundings
-from splitbrain.campaigns.sweep.trace import Trace
-from splitbrain.campaigns.sweep.trials import Trials
+from splitbrain.campaigns.sweep.trace import AttemptTrace
+from splitbrain.campaigns.sweep.trials import SweepTrials
 from splitbrain.results.text import and_list, plural
 from splitbrain.substrates.heal import heal
 
@@ -61,8 +67,8 @@ class Jobs:
 
     def __init__(
         self,
-        trials: Trials,
-        records: Records,
+        trials: SweepTrials,
+        records: SweepRecords,
         meter: Meter,
         command: CopyCommand,
         neighbors: Neighbors,
@@ -75,7 +81,7 @@ class Jobs:
         self._is_automatic = trials.settings.jobs == AUTO
         self._limit = 1
         self._cores: FreeCores | None = None
-        self._batch: Batch | None = None
+        self._batch: AttemptBatch | None = None
         self._habits = trials.habits
         self._running: list[Job] = []
         self._copies: list[CopyProcess] = []
@@ -122,7 +128,7 @@ class Jobs:
     def running(self) -> int:
         return sum(job.request is not None for job in self._running)
 
-    def begin(self, batch: Batch) -> None:
+    def begin(self, batch: AttemptBatch) -> None:
         with self.lock:
             self._habits = copy.deepcopy(self._trials.habits)  # local attempts change them
             self._batch = batch
@@ -138,7 +144,7 @@ class Jobs:
                 self._raise_error()
             return job
 
-    def give(self, job: Job, trace: Trace, stored: Path) -> None:
+    def give(self, job: Job, trace: AttemptTrace, stored: Path) -> None:
         """Accept the result of an attempt."""
         with self.lock:
             self._records.add(trace.finished, stored, is_parallel=job.is_parallel)
@@ -206,7 +212,7 @@ class Jobs:
                 running.is_parallel = True
         return job
 
-    def _finish(self, job: Job, trace: Trace | None) -> None:
+    def _finish(self, job: Job, trace: AttemptTrace | None) -> None:
         self._running.remove(job)
         if job.request is not None and self._batch is not None:
             self._batch.give(job.request, trace)
@@ -262,7 +268,7 @@ class Jobs:
         self._started += 1
         number = self._started
         directory = self._records.directory.absolute() / "copies" / str(number)
-        setup = Setup(directory, self._trials.settings, surroundings)
+        setup = CopySetup(directory, self._trials.settings, surroundings)
         try:
             process = CopyProcess(self._command, number, setup)
         except OSError as error:
@@ -293,7 +299,7 @@ class Jobs:
                 self._copies.remove(process)
                 self.lock.notify_all()
 
-    def _make(self, process: CopyProcess, job: Job) -> Reply:
+    def _make(self, process: CopyProcess, job: Job) -> CopyReply:
         """A copy begins with an attempt without faults, which warms up its caches."""
         request = job.request or NextAttempt(NO_FAULTS, "recording")
         with self.lock:
@@ -304,7 +310,7 @@ class Jobs:
         with self._neighbors.running(is_alone=False):
             return process.make(assignment, limit_s)
 
-    def _accept(self, job: Job, reply: Reply, suspected: frozenset[str]) -> None:
+    def _accept(self, job: Job, reply: CopyReply, suspected: frozenset[str]) -> None:
         self.remarks += [remark for remark in reply.remarks if remark not in self.remarks]
         if job.request is not None:
             self.give(job, reply.trace, reply.stored)
@@ -343,7 +349,7 @@ class Jobs:
         self.lock.notify_all()
 
 
-def assign(trials: Trials, request: NextAttempt) -> Assignment:
+def assign(trials: SweepTrials, request: NextAttempt) -> Assignment:
     known = trials.plan.ledger.recorded
     points = (step.point for step in request.schedule.steps)
     recorded = {point: known[point] for point in points if point in known}

@@ -22,14 +22,14 @@ class FirstCalls:
         self._idle = idle
         self._names: set[Name] = set()
         self._requests: set[tuple[Name, str, tuple[str, ...]]] = set()
-        self._signatures: set[tuple[Name, str]] = set()
+        self._fingerprints: set[tuple[Name, str]] = set()
         self._most = Counter[tuple[Name, str]]()
 
     def compare(self, calls: Sequence[Observed]) -> None:
         """Add all calls of a later attempt."""
         self._names.update(call.name for call in calls)
         self._requests.update(map(_request, calls))
-        self._signatures.update(call.signature for call in calls)
+        self._fingerprints.update(call.fingerprint for call in calls)
         self._most |= Counter(
             call.kind for call in calls if self._is_work(call) and not call.follows_fault
         )
@@ -60,7 +60,7 @@ class FirstCalls:
         if not call.request_digests:
             return False
         if self._idle.likeness(*call.kind) is not None:
-            return call.signature in self._signatures
+            return call.fingerprint in self._fingerprints
         return _request(call) in self._requests
 
     def _is_work(self, call: Observed) -> bool:

@@ -15,9 +15,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import Observed, Schedule
+from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.depths import FULL
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.results.sweeps import SweptCall
 
 # Each reason follows the words "a call" or "3 calls".
@@ -40,7 +40,7 @@ AFTER_TEST: Final = "made after the test had ended"
 
 
 @dataclass(eq=False)
-class Entry:
+class CallEntry:
     """A call that may get faults, or a count of calls that get none.
 
     Attributes:
@@ -70,11 +70,11 @@ class Entry:
     has_fault: bool = False
 
     @property
-    def points(self) -> dict[str, Point]:
+    def points(self) -> dict[str, CallPoint]:
         """The points at which its faults strike, by their side."""
         call, before = self.call, self.call.before
         if call.is_poll and not call.is_idle:  # how many polls precede it is a matter of timing
-            before = Point(BEFORE, call.name, "", 1, call.is_startup)
+            before = CallPoint(BEFORE, call.name, "", 1, call.is_startup)
         sides = {BEFORE: before, AFTER: call.after}
         return {side: point for side, point in sides.items() if point is not None}
 
@@ -99,7 +99,9 @@ class Entry:
         call = self.call
         point = call.after or call.before
         return SweptCall(
-            **call.name._asdict(),
+            caller=call.name.caller,
+            callee=call.name.callee,
+            shape=call.name.signature,
             outcome=call.outcome,
             occurrence=point.occurrence if point and self.count == 1 else 1,
             protocol=call.protocol,
@@ -112,7 +114,7 @@ class Entry:
         )
 
 
-class Ledger:
+class CallLedger:
     """The calls of a sweep.
 
     Attributes:
@@ -122,13 +124,13 @@ class Ledger:
     """
 
     def __init__(self) -> None:
-        self.entries: list[Entry] = []
-        self.recorded: dict[Point, Observed] = {}
+        self.entries: list[CallEntry] = []
+        self.recorded: dict[CallPoint, Observed] = {}
         self.plumbing = 0
-        self._rows = defaultdict[Point, list[int]](list)
-        self._tallies: dict[tuple[Name, str, str], Entry] = {}
+        self._rows = defaultdict[CallPoint, list[int]](list)
+        self._tallies: dict[tuple[Name, str, str], CallEntry] = {}
 
-    def enter(self, entry: Entry) -> None:
+    def enter(self, entry: CallEntry) -> None:
         """Add a call that gets faults."""
         for point in entry.points.values():
             self._rows[point].append(len(self.entries))
@@ -145,17 +147,17 @@ class Ledger:
             key = (*call.kind, reason)
             counts[key] += 1
             if key not in self._tallies:
-                self._tallies[key] = Entry(call, skipped=reason)
+                self._tallies[key] = CallEntry(call, skipped=reason)
                 self.entries.append(self._tallies[key])
             self._tallies[key].count = max(self._tallies[key].count, counts[key])
 
-    def rows_at(self, point: Point) -> tuple[int, ...]:
+    def rows_at(self, point: CallPoint) -> tuple[int, ...]:
         return tuple(self._rows.get(point, ()))
 
-    def entries_at(self, point: Point) -> list[Entry]:
+    def entries_at(self, point: CallPoint) -> list[CallEntry]:
         return [self.entries[row] for row in self.rows_at(point)]
 
-    def targets_of(self, schedule: Schedule) -> list[Entry]:
+    def targets_of(self, schedule: AttemptSchedule) -> list[CallEntry]:
         """Return the calls for which an attempt is made, which its last fault strikes."""
         if not schedule.steps:
             return []
@@ -163,11 +165,11 @@ class Ledger:
         entries = self.entries_at(schedule.steps[-1].point)
         return [entry for entry in entries if entry.is_recovery == is_recovery]
 
-    def record_pass(self, schedule: Schedule) -> None:
+    def record_pass(self, schedule: AttemptSchedule) -> None:
         """Record that the test has passed with the faults of a schedule."""
         for entry in self.targets_of(schedule):
             entry.has_fault = True
 
     @property
-    def open_entries(self) -> list[Entry]:
+    def open_entries(self) -> list[CallEntry]:
         return [entry for entry in self.entries if entry.is_open]

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import Observed
-from splitbrain.campaigns.sweep.traffic import Traffic
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
 
@@ -28,7 +28,7 @@ class Passivity:
         violations: the calls that they have made by themselves.
     """
 
-    def __init__(self, application: Application, traffic: Traffic) -> None:
+    def __init__(self, application: SweptApplication, traffic: AttemptTraffic) -> None:
         self._traffic = traffic
         self.nodes = {
             node

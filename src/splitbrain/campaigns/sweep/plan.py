@@ -26,16 +26,16 @@ from splitbrain.campaigns.sweep.calls import (
     FAULT_SIDES,
     PROCESS_FAULTS,
     UNPARSED,
-    Choice,
+    AttemptSchedule,
+    FaultStep,
     Observed,
-    Schedule,
-    Step,
+    RaceChoice,
 )
-from splitbrain.campaigns.sweep.ledger import Entry, Ledger
+from splitbrain.campaigns.sweep.ledger import CallEntry, CallLedger
 from splitbrain.campaigns.sweep.selection import Recording, select_calls, select_startup_calls
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.results.sweeps import DEPTHS, PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
@@ -103,7 +103,7 @@ class Position(NamedTuple):
     tie: int
 
 
-class Plan:
+class SweepPlan:
     """The attempts that a sweep has not made yet.
 
     Args:
@@ -122,38 +122,38 @@ class Plan:
         self._settings = settings
         self._protected = protected
         self._unkillable = unkillable
-        self.ledger = Ledger()
+        self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
         self.has_more_orders = False
-        self._skipped: dict[Point, str] = {}
-        self._recorded: set[Point | None] = set()
+        self._skipped: dict[CallPoint, str] = {}
+        self._recorded: set[CallPoint | None] = set()
         self._recorded_names: set[Name] = set()
         self._recorded_kinds: set[tuple[Name, str]] = set()
         self._startup_kinds: set[tuple[Name, str]] = set()
-        self._signatures: dict[Name, set[tuple[Name, str]]] = {}
-        """The signatures of each name that has the same ones in all recordings."""
-        self._recoveries: dict[Point, set[frozenset[str]]] = {}
+        self._fingerprints: dict[Name, set[tuple[Name, str]]] = {}
+        """The fingerprints of each name that has the same ones in all recordings."""
+        self._recoveries: dict[CallPoint, set[frozenset[str]]] = {}
         """For each call that only a fault causes, the sets of services written to before it."""
         self._one_way_callers: set[str] = set()
-        self._early_kills: set[Point] = set()
+        self._early_kills: set[CallPoint] = set()
         self._partitioned: set[tuple[str, str]] = set()
-        self._positions: dict[Schedule, Position] = {}
+        self._positions: dict[AttemptSchedule, Position] = {}
         """Every schedule that has been planned."""
-        self._queues: list[dict[Schedule, None]] = [{} for _ in DEPTHS]
+        self._queues: list[dict[AttemptSchedule, None]] = [{} for _ in DEPTHS]
         """The remaining schedules of each depth."""
 
-    def pop(self) -> Schedule:
+    def pop(self) -> AttemptSchedule:
         """Remove and return the first schedule of the shallowest depth that has one."""
         queue = next(queue for queue in self._queues if queue)
         schedule = min(queue, key=self.position)
         del queue[schedule]
         return schedule
 
-    def put_back(self, schedule: Schedule) -> None:
+    def put_back(self, schedule: AttemptSchedule) -> None:
         self._queues[self.depth_of(schedule)][schedule] = None
 
     @property
-    def remaining(self) -> list[Schedule]:
+    def remaining(self) -> list[AttemptSchedule]:
         """The schedules of all depths, in order."""
         return [
             schedule for queue in self._queues for schedule in sorted(queue, key=self.position)
@@ -166,14 +166,14 @@ class Plan:
     def __len__(self) -> int:
         return self.count(self.depth)
 
-    def __contains__(self, schedule: Schedule) -> bool:
+    def __contains__(self, schedule: AttemptSchedule) -> bool:
         """Whether it has ever been planned."""
         return schedule in self._positions
 
-    def position(self, schedule: Schedule) -> Position:
+    def position(self, schedule: AttemptSchedule) -> Position:
         return self._positions[schedule]
 
-    def depth_of(self, schedule: Schedule) -> int:
+    def depth_of(self, schedule: AttemptSchedule) -> int:
         return self._positions[schedule].depth
 
     def deepen_if_empty(self) -> None:
@@ -181,7 +181,7 @@ class Plan:
         if self.depth == depths.WRITES and not len(self):
             self.depth = depths.CALLS
 
-    def describe(self, step: Step) -> PlannedFault:
+    def describe(self, step: FaultStep) -> PlannedFault:
         rows = self.ledger.rows_at(step.point)
         return PlannedFault(fault=step.fault, at=str(step.point), calls=rows)
 
@@ -196,18 +196,18 @@ class Plan:
         self._recorded_names |= {call.name for call in calls}
         self._recorded_kinds |= {call.kind for call in calls}
         self._recorded |= {point for call in calls for point in (call.before, call.after)}
-        first, *others = map(_signatures_by_name, recordings)
-        self._signatures = {
-            name: signatures
-            for name, signatures in first.items()
-            if all(other.get(name) == signatures for other in others)
+        first, *others = map(_fingerprints_by_name, recordings)
+        self._fingerprints = {
+            name: fingerprints
+            for name, fingerprints in first.items()
+            if all(other.get(name) == fingerprints for other in others)
         }
 
     def add_first_calls(self, calls: Sequence[Observed]) -> None:
         """Plan faults at the writes that the recordings have missed, perhaps by ending too early."""
         for call in calls:
             if call.needs_fault and not self.ledger.rows_at(call.point):
-                self._add_entry(Entry(call, is_optional=True, is_first_only=True))
+                self._add_entry(CallEntry(call, is_optional=True, is_first_only=True))
 
     def add_startups(self, startups: Sequence[Recording]) -> None:
         """Plan the faults at the calls and connections with which the programs start."""
@@ -216,7 +216,7 @@ class Plan:
             self._add_entry(entry)
 
     def account(
-        self, schedule: Schedule, calls: Sequence[Observed], *, is_parallel: bool = False
+        self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
     ) -> None:
         """Enter all calls of an attempt in the ledger. A new one that may write gets faults."""
         with_reasons = [
@@ -236,9 +236,9 @@ class Plan:
             return reasons.IDLE if call.is_idle else reasons.PRELUDE
         if call.is_startup and not self._settings.startup:
             return reasons.NO_STARTUP
-        return "" if self._steps(Entry(call)) else reasons.NO_FAULT
+        return "" if self._steps(CallEntry(call)) else reasons.NO_FAULT
 
-    def _reason(self, call: Observed, schedule: Schedule, *, is_parallel: bool) -> str:
+    def _reason(self, call: Observed, schedule: AttemptSchedule, *, is_parallel: bool) -> str:
         """Return why a call gets no faults, or "" if it gets some.
 
         If the call is new and no reason applies, this also plans its faults.
@@ -263,20 +263,20 @@ class Plan:
             return self._skipped.get(call.point, reasons.VARYING_STARTUP)
         if not call.needs_fault and not schedule.order:
             return self._skipped.get(call.point, reasons.UNSTABLE)
-        entry = Entry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
+        entry = CallEntry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
         # Load makes timers fire. All faults at their calls would add more load, and more such calls.
         entry.is_reduced = is_parallel and not schedule.order
         self._add_entry(entry)
         return ""
 
-    def _rule_out_load(self, entry: Entry) -> None:
+    def _rule_out_load(self, entry: CallEntry) -> None:
         """Give a call all its faults, now that an attempt has made it while running alone."""
         entry.is_parallel = False
         if entry.is_reduced:
             entry.is_reduced = False
             self._add_faults(entry)
 
-    def record_miss(self, schedule: Schedule) -> bool:
+    def record_miss(self, schedule: AttemptSchedule) -> bool:
         """Record that a fault has not found its call. Return whether that was to be expected.
 
         An optional call that has never been struck gets no more faults. The exception is a call of
@@ -289,13 +289,13 @@ class Plan:
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
 
-    def _withdraw(self, entry: Entry) -> None:
+    def _withdraw(self, entry: CallEntry) -> None:
         for schedule in self.remaining:
             if self.ledger.targets_of(schedule) == [entry]:
                 del self._queues[self.depth_of(schedule)][schedule]
 
     def add_recovery(
-        self, schedule: Schedule, calls: Sequence[Observed], *, is_parallel: bool = False
+        self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
     ) -> None:
         """Plan the attempts that the application's reaction to a schedule suggests."""
         if not schedule.steps:
@@ -305,7 +305,7 @@ class Plan:
         # A late request may outlast the startup, and is then not among these calls.
         last_struck = max(struck, default=len(calls))
         written = frozenset[str]()
-        signatures = set[tuple[Name, str]]()
+        fingerprints = set[tuple[Name, str]]()
         for position, call in enumerate(calls):
             if position > last_struck and not call.is_idle:
                 struck_call = calls[last_struck]
@@ -313,20 +313,20 @@ class Plan:
                 if is_retry and not (call.is_poll or call.is_startup):
                     self._prefer_stalls(struck_call)
                 if len(schedule.steps) < self._settings.max_faults:
-                    is_new = call.signature not in signatures and self._is_new_request(call)
+                    is_new = call.fingerprint not in fingerprints and self._is_new_request(call)
                     self._add_further_faults(schedule, call, written, is_new_request=is_new)
-            signatures.add(call.signature)
+            fingerprints.add(call.fingerprint)
             if call.has_effect and call.name.caller != CLIENT:
                 written |= {call.name.callee}
         for entry in self.ledger.entries[known_entries:]:
             entry.is_parallel = is_parallel
 
     def _is_new_request(self, call: Observed) -> bool:
-        """Whether a call may write something new, although it has the name of a recorded one."""
-        usual = self._signatures.get(call.name)
+        """Whether a call may write something new, although a recorded one has its signature."""
+        usual = self._fingerprints.get(call.name)
         if usual is None or call.is_startup or call.protocol in UNPARSED:
             return False
-        return call.needs_fault and call.signature not in usual
+        return call.needs_fault and call.fingerprint not in usual
 
     def _prefer_stalls(self, call: Observed) -> None:
         """A retry can overtake a late request, and a partition can exhaust the retries."""
@@ -338,13 +338,13 @@ class Plan:
         if call.before is None:
             return
         for fault in faults:
-            schedule = Schedule((Step(fault, call.before),))
+            schedule = AttemptSchedule((FaultStep(fault, call.before),))
             if schedule in self:
                 self._positions[schedule] = self.position(schedule)._replace(rank=_RETRIED)
 
     def _add_further_faults(
         self,
-        schedule: Schedule,
+        schedule: AttemptSchedule,
         call: Observed,
         written: frozenset[str],
         *,
@@ -365,7 +365,7 @@ class Plan:
         if call.is_startup and (is_routine or call.after is None):
             return
         is_new = is_recovery_code and (is_new_request or call.name not in self._recorded_names)
-        entry = Entry(call, is_optional=True, is_recovery=True, is_new=is_new)
+        entry = CallEntry(call, is_optional=True, is_recovery=True, is_new=is_new)
         stages = self._recoveries.setdefault(call.point, set())
         if not stages:
             self.ledger.enter(entry)
@@ -391,7 +391,7 @@ class Plan:
         is_new = call.name not in self._recorded_names or (call.needs_fault and not is_usual)
         return is_new and call.point.occurrence == 1
 
-    def add_orders(self, order: str, choices: Sequence[Choice]) -> None:
+    def add_orders(self, order: str, choices: Sequence[RaceChoice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``.
 
         The alternatives to its earlier choices were planned together with ``order`` itself.
@@ -418,9 +418,9 @@ class Plan:
         else:  # each preemption beyond the second costs one rank
             rank = min(_RETRIED + preemptions - 2, _IDLE)
             position = Position(depths.CALLS, rank, tie)
-        self._push(Schedule(order=order), position)
+        self._push(AttemptSchedule(order=order), position)
 
-    def _push(self, schedule: Schedule, position: Position) -> None:
+    def _push(self, schedule: AttemptSchedule, position: Position) -> None:
         """Calls with different replies share the point before them, and the shallower one decides."""
         if schedule not in self:
             self._positions[schedule] = position
@@ -432,7 +432,7 @@ class Plan:
             self._positions[schedule] = position
             self.put_back(schedule)
 
-    def _add_entry(self, entry: Entry) -> None:
+    def _add_entry(self, entry: CallEntry) -> None:
         """Plan the faults at a call. ``account`` counts one that gets none."""
         call = entry.call
         if entry.skipped:
@@ -443,7 +443,7 @@ class Plan:
         self.ledger.enter(entry)
         self._add_faults(entry)
 
-    def _add_faults(self, entry: Entry) -> None:
+    def _add_faults(self, entry: CallEntry) -> None:
         call = entry.call
         steps = self._steps(entry)
         step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
@@ -451,17 +451,17 @@ class Plan:
         for step, depth in zip(steps, step_depths, strict=True):
             tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
             position = Position(depth, _rank(step.fault, call), tie)
-            self._push(Schedule((step,), entry.order), position)
+            self._push(AttemptSchedule((step,), entry.order), position)
 
-    def _steps(self, entry: Entry) -> list[Step]:
+    def _steps(self, entry: CallEntry) -> list[FaultStep]:
         points = entry.points
         steps = [
-            Step(fault, points[FAULT_SIDES[fault]])
+            FaultStep(fault, points[FAULT_SIDES[fault]])
             for fault in self._faults_for(entry.call)
             if FAULT_SIDES[fault] in points
         ]
         if self._needs_early_kill(entry.call) and BEFORE in points:
-            steps.append(Step("kill", points[BEFORE]))
+            steps.append(FaultStep("kill", points[BEFORE]))
         if not entry.is_reduced:
             return steps
         preferred = [step for step in steps if step.fault in _REDUCED_FAULTS]
@@ -490,7 +490,7 @@ class Plan:
                 yield fault
 
 
-def _preempts(choice: Choice, letter: str) -> bool:
+def _preempts(choice: RaceChoice, letter: str) -> bool:
     """Whether choosing a request interrupts another one that could have continued."""
     return choice.previous not in ("", letter)
 
@@ -504,9 +504,9 @@ def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:
     return faults
 
 
-def _signatures_by_name(calls: Recording) -> dict[Name, set[tuple[Name, str]]]:
-    signatures = defaultdict(set)
+def _fingerprints_by_name(calls: Recording) -> dict[Name, set[tuple[Name, str]]]:
+    fingerprints = defaultdict(set)
     for call in calls:
         if not call.is_idle:
-            signatures[call.name].add(call.signature)
-    return dict(signatures)
+            fingerprints[call.name].add(call.fingerprint)
+    return dict(fingerprints)

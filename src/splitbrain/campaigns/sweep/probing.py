@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.application import are_busy
-from splitbrain.campaigns.sweep.servers import Kind, Running, identify
+from splitbrain.campaigns.sweep.servers import Running, ServerKind, identify
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.substrates.docker.compose import sockets
 from splitbrain.substrates.tools import procfs
@@ -25,14 +25,16 @@ _SILENT_S: Final = 10.0
 """How long a container without a port may be idle before it counts as a program."""
 
 
-class Probe(NamedTuple):
+class ContainerProbe(NamedTuple):
     """The server that a container runs, if any, and the ports at which it listens."""
 
-    kind: Kind | None
+    kind: ServerKind | None
     ports: set[int]
 
 
-async def probe(container: Container, image: str, expected: Kind, limit_s: float) -> Probe:
+async def probe(
+    container: Container, image: str, expected: ServerKind, limit_s: float
+) -> ContainerProbe:
     """Wait until a running container has shown what it is. One that exits is not a server."""
     active_s = time.monotonic()
     ports = set[int]()
@@ -41,7 +43,7 @@ async def probe(container: Container, image: str, expected: Kind, limit_s: float
         process = _running(container.pid, _children())
         kind = identify(image, process)
         if kind and kind.port in ports:
-            return Probe(kind, ports)
+            return ContainerProbe(kind, ports)
         now_s = time.monotonic()
         if ports != previous or await are_busy(with_descendants([container.pid])):
             active_s = now_s
@@ -50,9 +52,9 @@ async def probe(container: Container, image: str, expected: Kind, limit_s: float
         is_settled = now_s > active_s + (_SETTLED_S if ports else silent_s)
         is_late = now_s > container.started_s + (limit_s if may_be_initializing else READY_S)
         if is_settled or is_late:
-            return Probe(kind if ports else None, ports)
+            return ContainerProbe(kind if ports else None, ports)
         await asyncio.sleep(_POLL_S)
-    return Probe(None, set())
+    return ContainerProbe(None, set())
 
 
 def with_descendants(pids: Iterable[int]) -> set[int]:

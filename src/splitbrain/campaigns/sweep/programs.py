@@ -13,8 +13,8 @@ import time
 from collections.abc import Callable, Collection
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.traffic import Traffic, UsualStart
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic, UsualStart
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
 from splitbrain.systems.stack.running import Launch
@@ -51,9 +51,9 @@ class Programs:
 
     def __init__(
         self,
-        application: Application,
+        application: SweptApplication,
         usual: UsualStart,
-        traffic: Traffic,
+        traffic: AttemptTraffic,
         on_exit: Callable[[str], None],
     ) -> None:
         self._application = application

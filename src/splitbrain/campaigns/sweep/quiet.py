@@ -6,7 +6,7 @@ A check passes only if the application was quiet both before and after its try, 
 has only repeated itself for so long that it will probably never be quiet.
 
 An earlier check could pass just before a retry breaks the state. Whether a program is computing is
-sampled only before the try. ``Attempt`` lists the invariants that this decision relies on.
+sampled only before the try. ``SweepAttempt`` lists the invariants that this decision relies on.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import Observed
-from splitbrain.campaigns.sweep.faults import Faults
+from splitbrain.campaigns.sweep.faults import AttemptFaults
 from splitbrain.campaigns.sweep.passivity import Passivity
 from splitbrain.campaigns.sweep.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.settings import ENDLESS, PATIENCE, SweepSettings
-from splitbrain.campaigns.sweep.traffic import Traffic
-from splitbrain.nemesis.triggers.call_points import Point
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic
+from splitbrain.nemesis.triggers.call_points import CallPoint
 
 _RECHECK_S: Final = 0.25
 
 
 @dataclass
-class Wait:
+class PendingCheck:
     """One ``eventually`` check in progress.
 
     Attributes:
@@ -56,14 +56,14 @@ class Quiet:
 
     def __init__(
         self,
-        application: Application,
+        application: SweptApplication,
         settings: SweepSettings,
-        traffic: Traffic,
+        traffic: AttemptTraffic,
         programs: Programs,
-        faults: Faults,
+        faults: AttemptFaults,
         passivity: Passivity,
         *,
-        recorded: Mapping[Point, Observed],
+        recorded: Mapping[CallPoint, Observed],
         is_patient: bool,
     ) -> None:
         self._application = application
@@ -99,7 +99,7 @@ class Quiet:
         self._programs.supervise()
         return self._faults.is_active or self._programs.is_recovering
 
-    def _calm_since(self, wait: Wait) -> float:
+    def _calm_since(self, wait: PendingCheck) -> float:
         """Return the time from which the deadlines of a check count."""
         due_s = self._due_s() or 0.0
         return max(wait.began_s, self._faults.healed_s, self._programs.recovered_s, due_s)
@@ -119,7 +119,7 @@ class Quiet:
         has_call = self._traffic.is_waiting(self._ago_ns(self._settings.recovery_s))
         return has_call or bool(self._programs.starting)
 
-    def _quiet_in(self, wait: Wait) -> float:
+    def _quiet_in(self, wait: PendingCheck) -> float:
         """Return how long it takes at least until the application counts as quiet."""
         traffic = self._traffic
         now_s = time.monotonic()
@@ -131,7 +131,7 @@ class Quiet:
         last_s = max(traffic.active_s, self._faults.healed_s, self._programs.recovered_s)
         return last_s + self._quiet_s - now_s
 
-    def _is_late(self, wait: Wait) -> bool:
+    def _is_late(self, wait: PendingCheck) -> bool:
         """Whether the application has only repeated itself for too long to wait for quiet.
 
         A missing reply or a start gets a fixed time. Otherwise, each new kind of call shows progress
@@ -155,7 +155,7 @@ class Quiet:
     def _ago_ns(self, seconds: float) -> int:
         return self._traffic.time_ns() - round(seconds * 1e9)
 
-    async def await_quiet(self, wait: Wait) -> None:
+    async def await_quiet(self, wait: PendingCheck) -> None:
         """Wait until a check should be tried."""
         await asyncio.sleep(wait.tried_s + _RECHECK_S - time.monotonic())
         while self.is_disturbed() or not self._is_late(wait):
@@ -168,7 +168,7 @@ class Quiet:
                 break
         wait.tried_s = time.monotonic()
 
-    async def is_decided(self, wait: Wait, *, has_passed: bool) -> bool:
+    async def is_decided(self, wait: PendingCheck, *, has_passed: bool) -> bool:
         """Return whether the latest try of a check is final."""
         await self._application.proxies.catch_up()
         if self.is_disturbed():
@@ -193,12 +193,12 @@ class Quiet:
         self.is_checked = True
         return True
 
-    def waited_s(self, wait: Wait) -> float:
+    def waited_s(self, wait: PendingCheck) -> float:
         return round(max(0.0, wait.tried_s - self._calm_since(wait)), 1)
 
     async def await_end_of_work(self) -> None:
         """Wait as a check would, for a test that has none. Learn the polls that prevent quiet."""
-        wait = Wait(time.monotonic())
+        wait = PendingCheck(time.monotonic())
         await self.await_quiet(wait)
         if self._quiet_in(wait) > 0:
             self._traffic.learn_polls(self._ago_ns(self._repetition_s))

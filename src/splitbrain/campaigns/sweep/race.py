@@ -18,9 +18,9 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import CLIENT, Choice, Observed
-from splitbrain.campaigns.sweep.traffic import Traffic
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed, RaceChoice
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic
 from splitbrain.nemesis.triggers.call_points import Name
 
 _LOCK_WAIT_S: Final = 0.1
@@ -69,11 +69,11 @@ class Race:
 
     def __init__(
         self,
-        application: Application,
-        traffic: Traffic,
+        application: SweptApplication,
+        traffic: AttemptTraffic,
         starters: dict[str, Callable[[], None]],
         order: str,
-        choices: list[Choice],
+        choices: list[RaceChoice],
     ) -> None:
         self._application = application
         self._traffic = traffic
@@ -197,7 +197,9 @@ class Race:
         position = len(self._choices)
         if position < len(self._order) and self._order[position] in letters:
             chosen = self._actors[self._order[position]]
-        self._choices.append(Choice(chosen.letter, letters, current.letter if current else ""))
+        self._choices.append(
+            RaceChoice(chosen.letter, letters, current.letter if current else "")
+        )
         return chosen
 
     def _is_repeating(self, actor: _Actor) -> bool:

@@ -18,12 +18,12 @@ from collections.abc import Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep import gaps, passivity
-from splitbrain.campaigns.sweep.attempt import Attempt, NextAttempt, Study
+from splitbrain.campaigns.sweep.attempt import NextAttempt, Study, SweepAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.leaks import FirstCalls
 from splitbrain.campaigns.sweep.ledger import AFTER_TEST, IDLE
 from splitbrain.campaigns.sweep.snapshot import FAILED, difference, objection_remark
-from splitbrain.campaigns.sweep.trials import Attempts, Trials, Tried
+from splitbrain.campaigns.sweep.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.attempts import ACT
 
 _IDLE_S: Final = 2.2
@@ -39,7 +39,7 @@ class _BadSnapshotError(Exception):
 class _Checkpoint:
     """What the sweep had learned before it tried the snapshot, including its first attempt."""
 
-    def __init__(self, trials: Trials, first: Attempt | None) -> None:
+    def __init__(self, trials: SweepTrials, first: SweepAttempt | None) -> None:
         self._trials = trials
         self.first = first
         self._habits = copy.deepcopy(trials.habits)
@@ -60,10 +60,10 @@ class _Checkpoint:
         trials.first_calls = None
 
 
-class Recorder:
+class HabitRecorder:
     """Learns the application's habits, and fills the plan."""
 
-    def __init__(self, trials: Trials) -> None:
+    def __init__(self, trials: SweepTrials) -> None:
         self._trials = trials
         self._application = trials.application
         self._settings = trials.settings
@@ -117,7 +117,7 @@ class Recorder:
         if attempt.is_from_snapshot and tried.result != "passed" and not gets_second_chance:
             raise _BadSnapshotError(FAILED)
 
-    def _record_all(self, first: Attempt | None) -> Attempts[bool]:
+    def _record_all(self, first: SweepAttempt | None) -> Attempts[bool]:
         if first is None:
             first = yield from self._record_first()
         if first is None:
@@ -130,7 +130,7 @@ class Recorder:
         if self._trailing_writes(first):
             self._reject_trailing_writes(first)
             return False
-        recordings = list[Attempt]()
+        recordings = list[SweepAttempt]()
         is_single = self._trials.only is not None
         while not is_single and _needs_another(recordings):
             recording = yield from self._record()
@@ -138,7 +138,7 @@ class Recorder:
                 return False
             recordings.append(recording)
         self._mark_idle(first.traffic.all_calls)
-        first_starts: list[Attempt] | None = recordings
+        first_starts: list[SweepAttempt] | None = recordings
         if self._has_used_snapshot:
             first_starts = yield from self._compare_starts(first, recordings)
         if first_starts is None:
@@ -146,13 +146,13 @@ class Recorder:
         self._make_plan(first, recordings, first_starts)
         return True
 
-    def _reject_trailing_writes(self, first: Attempt) -> None:
+    def _reject_trailing_writes(self, first: SweepAttempt) -> None:
         if first.is_from_snapshot:
             raise _BadSnapshotError(FAILED)
         text = "the application was still writing after the test had ended"
         self._findings.obstacle = "unchecked", f"{text}; check its result with sweep.eventually"
 
-    def _record_first(self) -> Attempts[Attempt | None]:
+    def _record_first(self) -> Attempts[SweepAttempt | None]:
         """Make the first attempt, and return it if the test can be swept."""
         request = NextAttempt(NO_FAULTS, "recording", Study(_IDLE_S))
         if self._may_try_snapshot and self._settings.depth != "full":
@@ -171,7 +171,7 @@ class Recorder:
         for call in calls:
             call.is_idle = self._habits.idle.includes(call)
 
-    def _consider_snapshot(self, first: Attempt) -> None:
+    def _consider_snapshot(self, first: SweepAttempt) -> None:
         """Let the next attempt try a snapshot, if the first start has done enough work."""
         snapshot, start = self._habits.snapshot, first.own_start
         self._mark_idle(start.calls)
@@ -181,14 +181,14 @@ class Recorder:
             snapshot.omitted_setups = self._application.setups & start.storing()
 
     def _compare_starts(
-        self, first: Attempt, recordings: Sequence[Attempt]
-    ) -> Attempts[list[Attempt] | None]:
+        self, first: SweepAttempt, recordings: Sequence[SweepAttempt]
+    ) -> Attempts[list[SweepAttempt] | None]:
         """Return further recordings after a first start, as far as they are needed.
 
         They provide the calls of the startup, and show whether a difference is a coincidence.
         """
         text = "the test behaves the same after a second start (attempts begin from a snapshot)"
-        first_starts = list[Attempt]()
+        first_starts = list[SweepAttempt]()
         if first.is_from_snapshot:
             text += "; it has never run after a first start"
         else:
@@ -215,11 +215,11 @@ class Recorder:
         if control is not None:
             self._trials.plan.account(NO_FAULTS, _tested_calls(control))
 
-    def _record(self, study: Study | None = None) -> Attempts[Attempt | None]:
+    def _record(self, study: Study | None = None) -> Attempts[SweepAttempt | None]:
         tried = yield from self._trials.decide(NextAttempt(NO_FAULTS, "recording", study))
         return None if tried is None else tried.attempt
 
-    def _has_calls(self, first: Attempt) -> bool:
+    def _has_calls(self, first: SweepAttempt) -> bool:
         """Return whether a test that passes without faults can be swept, or else record why not."""
         if not first.traffic.is_armed:
             text = "the test has no action; perform one with sweep.act or sweep.race"
@@ -236,14 +236,14 @@ class Recorder:
         self._findings.gaps += map(gaps.bypass_gap, self._trials.bypasses.unexplained())
         return False
 
-    def _needs_control(self, first: Attempt) -> bool:
+    def _needs_control(self, first: SweepAttempt) -> bool:
         return bool(
             self._habits.idle.writing
             or self._trailing_writes(first)
             or self._observed_writes(first)
         )
 
-    def _trailing_writes(self, first: Attempt) -> list[Observed]:
+    def _trailing_writes(self, first: SweepAttempt) -> list[Observed]:
         """Return the writes after the end of the test, whose result it cannot have checked."""
         writes = []
         for call in first.trailing_calls:
@@ -254,7 +254,7 @@ class Recorder:
                 writes.append(call)
         return writes
 
-    def _observed_writes(self, attempt: Attempt) -> list[Observed]:
+    def _observed_writes(self, attempt: SweepAttempt) -> list[Observed]:
         """Return the possible writes after an action that have been attributed to a check."""
         acted_ns = _acted_ns(attempt)
         writes = []
@@ -273,7 +273,7 @@ class Recorder:
         idle_s = min(self._trials.longest_s, _IDLE_S + limit_s) + _MARGIN_S
         return Study(idle_s, [min(pause_s, limit_s) + _MARGIN_S for pause_s in pauses_s])
 
-    def _make_control(self, first: Attempt) -> Attempts[bool]:
+    def _make_control(self, first: SweepAttempt) -> Attempts[bool]:
         """Show which calls do not depend on the test's actions, or on its checks."""
         observed = self._observed_writes(first)
         if observed:
@@ -290,13 +290,13 @@ class Recorder:
         return control is not None
 
     def _learn_unprompted(
-        self, first: Attempt, control: Attempt, observed: Sequence[Observed]
+        self, first: SweepAttempt, control: SweepAttempt, observed: Sequence[Observed]
     ) -> None:
         """Find the calls that have accompanied a check, but also occur if the check is delayed."""
-        usual = Counter(call.signature for call in first.traffic.calls)
-        delayed = Counter(call.signature for call in control.traffic.calls)
+        usual = Counter(call.fingerprint for call in first.traffic.calls)
+        delayed = Counter(call.fingerprint for call in control.traffic.calls)
         additional = delayed - usual
-        self._habits.unprompted = {call.signature for call in observed} & additional.keys()
+        self._habits.unprompted = {call.fingerprint for call in observed} & additional.keys()
         before_action = [
             call for call in control.traffic.all_calls if call.sent_ns < _acted_ns(control)
         ]
@@ -304,7 +304,10 @@ class Recorder:
             self._findings.gaps.append(gaps.background_gap(writes))
 
     def _make_plan(
-        self, first: Attempt, recordings: Sequence[Attempt], first_starts: Sequence[Attempt]
+        self,
+        first: SweepAttempt,
+        recordings: Sequence[SweepAttempt],
+        first_starts: Sequence[SweepAttempt],
     ) -> None:
         """``first_starts`` are the recordings that have not begun from the snapshot."""
         application, plan, findings = self._application, self._trials.plan, self._findings
@@ -338,12 +341,12 @@ class Recorder:
             plan.account(NO_FAULTS, start.calls)
 
 
-def _acted_ns(attempt: Attempt) -> int:
+def _acted_ns(attempt: SweepAttempt) -> int:
     """Return when the first action began."""
     return min((op.time_ns for op in attempt.ops if op.f == ACT), default=attempt.ended_ns)
 
 
-def _tested_calls(attempt: Attempt) -> list[Observed]:
+def _tested_calls(attempt: SweepAttempt) -> list[Observed]:
     return [call for call in attempt.traffic.all_calls if call.sent_ns <= attempt.ended_ns]
 
 
@@ -353,12 +356,12 @@ def _is_expected_write(call: Observed) -> bool:
     return call.has_effect or (is_done and call.protocol in ("http", "grpc"))
 
 
-def _needs_another(recordings: Sequence[Attempt]) -> bool:
+def _needs_another(recordings: Sequence[SweepAttempt]) -> bool:
     """Two recordings suffice if they agree. Otherwise, a third shows which calls are usual."""
     return len(recordings) < 2 or (len(recordings) == 2 and _differ(recordings))
 
 
-def _differ(recordings: Sequence[Attempt]) -> bool:
+def _differ(recordings: Sequence[SweepAttempt]) -> bool:
     points = {
         frozenset(call.point for call in attempt.traffic.calls if not call.is_idle)
         for attempt in recordings

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.calls import Schedule
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
+from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.results.sweeps import (
     DEPTHS,
@@ -22,7 +22,7 @@ from splitbrain.results.sweeps import (
 _SAVE_INTERVAL_S: Final = 2.0
 
 
-class Records:
+class SweepRecords:
     """It is not thread-safe.
 
     Attributes:
@@ -30,7 +30,7 @@ class Records:
         sweep: the record as of the latest ``save``.
     """
 
-    def __init__(self, record: SweepRecord, plan: Plan) -> None:
+    def __init__(self, record: SweepRecord, plan: SweepPlan) -> None:
         self._plan = plan
         self._began_s = self._saved_s = time.monotonic()
         self.directory: Path | None = None
@@ -70,7 +70,7 @@ class Records:
         if self.directory is not None:
             write_sweep(self.directory, self.sweep)
 
-    def _with_schedule(self, record: AttemptRecord, schedule: Schedule) -> AttemptRecord:
+    def _with_schedule(self, record: AttemptRecord, schedule: AttemptSchedule) -> AttemptRecord:
         plan = self._plan
         return replace(
             record,

@@ -5,16 +5,16 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
-from splitbrain.campaigns.sweep.servers import OTHER, Kind, at_port
+from splitbrain.campaigns.sweep.servers import OTHER, ServerKind, at_port
 from splitbrain.errors import RequestError, UnknownName
-from splitbrain.substrates.docker.compose.config import Service
+from splitbrain.substrates.docker.compose.config import ComposeService
 
 PROGRAM, SERVER, SETUP = ROLES = ("program", "server", "setup")
 _COMPLETED: Final = "service_completed_successfully"
 
 
 def declared_roles(
-    services: Mapping[str, Service], roles: Mapping[str, str], setup: Collection[str]
+    services: Mapping[str, ComposeService], roles: Mapping[str, str], setup: Collection[str]
 ) -> dict[str, str]:
     """Combine the user's roles with those that the project implies, or raise RequestError."""
     for name in (*roles, *setup):
@@ -54,9 +54,9 @@ class Roles:
 
     def __init__(
         self,
-        services: Mapping[str, Service],
+        services: Mapping[str, ComposeService],
         declared: Mapping[str, str],
-        suspected: Mapping[str, Kind | None],
+        suspected: Mapping[str, ServerKind | None],
     ) -> None:
         self._services = services
         self.jobs = [name for name in services if declared.get(name) == SETUP]
@@ -71,7 +71,7 @@ class Roles:
         """The programs that listen at a server's port, such as a pooler, and start like servers."""
         self._order()
 
-    def confirm(self, name: str, kind: Kind) -> None:
+    def confirm(self, name: str, kind: ServerKind) -> None:
         self.servers[name] = kind
         self.unconfirmed.discard(name)
 

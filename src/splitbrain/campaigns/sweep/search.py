@@ -13,27 +13,27 @@ from typing import Any, TypeVar
 
 from splitbrain.campaigns.sweep import gaps
 from splitbrain.campaigns.sweep.attempt import NextAttempt
-from splitbrain.campaigns.sweep.batch import Batch, Suspect
+from splitbrain.campaigns.sweep.batch import AttemptBatch, SuspectSchedule
 from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.ledger import FIRST_ATTEMPT
-from splitbrain.campaigns.sweep.recording import Recorder
+from splitbrain.campaigns.sweep.recording import HabitRecorder
 from splitbrain.campaigns.sweep.settings import ENDLESS
-from splitbrain.campaigns.sweep.trials import Attempts, OutOfTime, Trials
+from splitbrain.campaigns.sweep.trials import Attempts, SweepOutOfTime, SweepTrials
 from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.checkers.attempts import NO_EFFECT
 from splitbrain.results.text import plural
 
 _T = TypeVar("_T")
-Steps = Generator[NextAttempt | Batch, Any, _T]
+Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
 """Receives a ``Tried`` for an attempt, which must run alone, and None once a batch has ended."""
 
 
-class Search:
+class SweepSearch:
     """Chooses each attempt, given the results of the earlier ones."""
 
-    def __init__(self, trials: Trials) -> None:
+    def __init__(self, trials: SweepTrials) -> None:
         self._trials = trials
-        self._recorder = Recorder(trials)
+        self._recorder = HabitRecorder(trials)
         self._plan = trials.plan
         self._habits = trials.habits
         self._findings = trials.findings
@@ -44,7 +44,7 @@ class Search:
         """Make the plan, and return whether the sweep can begin."""
         try:
             self._is_planned = yield from self._recorder.record()
-        except OutOfTime:
+        except SweepOutOfTime:
             text = "the time ran out during the recordings; raise minutes"
             self._findings.obstacle = "budget", text
         self._findings.uses_snapshot = self._habits.snapshot.state == "used"
@@ -70,7 +70,7 @@ class Search:
             if findings.failure is None and self._may_blame_timer():
                 yield from self._recorder.look_for_timers()
                 yield from self._follow_plan(is_parallel)
-        except OutOfTime:
+        except SweepOutOfTime:
             self.end_early()
             left = plural(max(1, len(self._plan)), "attempt")
             findings.obstacle = "budget", f"the time ran out with {left} left; raise minutes"
@@ -93,20 +93,20 @@ class Search:
         trials = self._trials
         while self._findings.failure is None and len(self._plan):
             if not trials.has_time:
-                raise OutOfTime
+                raise SweepOutOfTime
             if not is_parallel():
                 schedule = trials.take()
                 tried = yield from trials.decide(NextAttempt(schedule, "sweep"))
                 trials.finish(schedule, tried.trace if tried else None)
                 continue
-            batch = Batch(trials)
+            batch = AttemptBatch(trials)
             yield batch
             batch.close()
             for suspect in batch.suspects:
                 if self._findings.failure is None:
                     yield from self._repeat_alone(suspect)
 
-    def _repeat_alone(self, suspect: Suspect) -> Attempts[None]:
+    def _repeat_alone(self, suspect: SuspectSchedule) -> Attempts[None]:
         trials, trace = self._trials, suspect.trace
         request = NextAttempt(suspect.schedule, "retry")
         if trace is not None and suspect.result == "failed":

@@ -16,25 +16,31 @@ from dataclasses import replace
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
-from splitbrain.campaigns.sweep.ledger import IDLE, REPEATED, UNSTABLE, VARYING_STARTUP, Entry
-from splitbrain.nemesis.triggers.call_points import BEFORE, Point
+from splitbrain.campaigns.sweep.ledger import (
+    IDLE,
+    REPEATED,
+    UNSTABLE,
+    VARYING_STARTUP,
+    CallEntry,
+)
+from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 
 Recording = Sequence[Observed]
 _FLUSHES_MAX: Final = 2
 """Which idle call follows a write varies between attempts, so more than one gets faults."""
 
 
-def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entry]:
+def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[CallEntry]:
     """Return an entry for each point of the test. The recording that asks for more faults wins."""
     counts = Counter(point for calls in recordings for point in {call.point for call in calls})
-    entries: dict[Point, Entry] = {}
+    entries: dict[CallPoint, CallEntry] = {}
     for calls in recordings:
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
             is_last = counts[point] == len(recordings) and following not in counts
             is_early = point.occurrence <= occurrences
-            entry = Entry(call, is_optional=call.is_idle or counts[point] < len(recordings))
+            entry = CallEntry(call, is_optional=call.is_idle or counts[point] < len(recordings))
             is_unparsed_push = call.protocol in UNPARSED and not call.before
             if is_unparsed_push:  # it may be only the end of a slow reply
                 entry.is_optional = True
@@ -52,19 +58,19 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Entr
     return list(entries.values())
 
 
-def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> list[Entry]:
+def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> list[CallEntry]:
     """Return an entry for each point of the startups. The first startup lasts longer than others."""
     counts = Counter(
         point for calls in startups for call in calls for point in (call.before, call.after)
     )
-    entries: dict[Point, Entry] = {}
+    entries: dict[CallPoint, CallEntry] = {}
     later_startups = startups[1:]
     for calls in later_startups or startups:
         for call, is_copy in _with_copies(calls):
             point = call.point
             is_stable = counts[point] == len(startups)
             is_early = point.occurrence <= occurrences
-            entry = Entry(call, is_optional=not is_stable)
+            entry = CallEntry(call, is_optional=not is_stable)
             entries[point] = entry
             if call.before and counts[call.before] < len(startups):
                 # A varying number of failed tries has preceded it.
@@ -80,7 +86,7 @@ def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> lis
     return list(entries.values())
 
 
-def _limit_idle(entry: Entry, *, is_copy: bool, is_early: bool, is_stable: bool) -> None:
+def _limit_idle(entry: CallEntry, *, is_copy: bool, is_early: bool, is_stable: bool) -> None:
     """Reduce or skip the faults at a call that looks idle. Its first occurrence gets all of them.
 
     The test may have caused such a call, especially during an action.
@@ -124,6 +130,6 @@ def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
         yield call, is_known and is_copy
 
 
-def _thrift(entry: Entry) -> tuple[bool, bool, bool]:
+def _thrift(entry: CallEntry) -> tuple[bool, bool, bool]:
     """Return a key that is smaller for the entry with more faults, and then for one not idle."""
     return bool(entry.skipped), entry.is_reduced, entry.call.is_idle

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 
-class Kind(NamedTuple):
+class ServerKind(NamedTuple):
     """A kind of server.
 
     Attributes:
@@ -46,12 +46,12 @@ class Running(NamedTuple):
     command: str
     children: Sequence[Running] = ()
 
-    def includes(self, kind: Kind) -> bool:
+    def includes(self, kind: ServerKind) -> bool:
         return kind.has_command(self.command) or any(
             child.includes(kind) for child in self.children
         )
 
-    def is_only(self, kind: Kind) -> bool:
+    def is_only(self, kind: ServerKind) -> bool:
         """Whether this is the server, or merely launches it."""
         if kind.has_command(self.command):
             return True
@@ -60,7 +60,7 @@ class Running(NamedTuple):
 
 
 _KINDS: Final = (
-    Kind(
+    ServerKind(
         "PostgreSQL",
         "postgresql",
         "postgres(ql)?|postgis|pgvector|timescaledb(-ha)?",
@@ -68,8 +68,8 @@ _KINDS: Final = (
         5432,
         login=("POSTGRES_USER=postgres", "POSTGRES_PASSWORD=", "POSTGRES_DB="),
     ),
-    Kind("CockroachDB", "postgresql", "cockroach", "cockroach", 26257),
-    Kind(
+    ServerKind("CockroachDB", "postgresql", "cockroach", "cockroach", 26257),
+    ServerKind(
         "MySQL",
         "mysql",
         "mysql(-server)?|mariadb|percona(-server)?",
@@ -81,7 +81,7 @@ _KINDS: Final = (
             "MYSQL_DATABASE MARIADB_DATABASE=",
         ),
     ),
-    Kind(
+    ServerKind(
         "Redis",
         "redis",
         "redis(-stack(-server)?)?|valkey|keydb|dragonfly",
@@ -89,42 +89,46 @@ _KINDS: Final = (
         6379,
         is_volatile=True,
     ),
-    Kind("MongoDB", "mongodb", "mongo(db)?(-community-server)?", "mongod|mongos", 27017),
-    Kind("RabbitMQ", "amqp", "rabbitmq", r"beam\.smp .*-s rabbit boot", 5672, is_volatile=True),
-    Kind("NATS", "nats", "nats", "nats-server", 4222, is_volatile=True),
-    Kind("Memcached", "tcp", "memcached", "memcached", 11211, is_volatile=True),
-    Kind("Kafka", "tcp", "(cp-)?kafka|redpanda", r"java .*kafka\.Kafka|redpanda", 9092),
-    Kind("ZooKeeper", "tcp", "(cp-)?zookeeper", r"java .*zookeeper\.server\.\S+", 2181),
-    Kind("Cassandra", "tcp", "cassandra|scylla", "java .*CassandraDaemon|scylla", 9042),
-    Kind("SQL Server", "tcp", "mssql-server|azure-sql-edge", "sqlservr", 1433),
-    Kind("etcd", "http", "etcd", "etcd", 2379),
-    Kind(
+    ServerKind("MongoDB", "mongodb", "mongo(db)?(-community-server)?", "mongod|mongos", 27017),
+    ServerKind(
+        "RabbitMQ", "amqp", "rabbitmq", r"beam\.smp .*-s rabbit boot", 5672, is_volatile=True
+    ),
+    ServerKind("NATS", "nats", "nats", "nats-server", 4222, is_volatile=True),
+    ServerKind("Memcached", "tcp", "memcached", "memcached", 11211, is_volatile=True),
+    ServerKind("Kafka", "tcp", "(cp-)?kafka|redpanda", r"java .*kafka\.Kafka|redpanda", 9092),
+    ServerKind("ZooKeeper", "tcp", "(cp-)?zookeeper", r"java .*zookeeper\.server\.\S+", 2181),
+    ServerKind("Cassandra", "tcp", "cassandra|scylla", "java .*CassandraDaemon|scylla", 9042),
+    ServerKind("SQL Server", "tcp", "mssql-server|azure-sql-edge", "sqlservr", 1433),
+    ServerKind("etcd", "http", "etcd", "etcd", 2379),
+    ServerKind(
         "Elasticsearch",
         "http",
         "elasticsearch|opensearch",
         r"java .*org\.(elastic|open)search\.(bootstrap|launcher)\.\S+",
         9200,
     ),
-    Kind("ClickHouse", "http", "clickhouse(-server)?", "clickhouse-(server|watchdog)", 8123),
-    Kind(
+    ServerKind(
+        "ClickHouse", "http", "clickhouse(-server)?", "clickhouse-(server|watchdog)", 8123
+    ),
+    ServerKind(
         "LocalStack", "http", "localstack", r"python\S* .*localstack\S*", 4566, is_volatile=True
     ),
-    Kind("MinIO", "http", "minio", "minio", 9000),
+    ServerKind("MinIO", "http", "minio", "minio", 9000),
 )
-OTHER: Final = Kind("", "http", "", "", 0, is_volatile=True)
+OTHER: Final = ServerKind("", "http", "", "", 0, is_volatile=True)
 """A server that the user has declared, and that is not recognized."""
 _SHARED_PORTS: Final = (8123, 9000, 9092, 9200)
 """Programs also use these ports, so they do not suggest a server."""
 _LAUNCHERS: Final = r"(\S*/)?((ba|da|a)?sh|(docker|dumb)-init|tini|su|runuser|epmd)(\s|$)"
 
 
-def at_port(ports: Collection[int]) -> Kind | None:
+def at_port(ports: Collection[int]) -> ServerKind | None:
     """Return the kind of server whose protocol one of these ports suggests."""
     usual = (kind for kind in _KINDS if kind.port not in _SHARED_PORTS)
     return next((kind for kind in usual if kind.port in ports), None)
 
 
-def suspect(image: str, ports: Collection[int], arguments: Iterable[str]) -> Kind | None:
+def suspect(image: str, ports: Collection[int], arguments: Iterable[str]) -> ServerKind | None:
     """Return the kind of server that a service's configuration suggests.
 
     >>> suspect("docker.io/bitnami/redis:7", (), ()).name, suspect("", [5432], ()).name
@@ -137,7 +141,7 @@ def suspect(image: str, ports: Collection[int], arguments: Iterable[str]) -> Kin
     return next(by_image, None) or next(by_command, None) or at_port(ports)
 
 
-def identify(image: str, process: Running) -> Kind | None:
+def identify(image: str, process: Running) -> ServerKind | None:
     """Return the kind of server that a container runs, given its first process.
 
     A container that also runs something else is a server only if it has the server's own image.
@@ -154,7 +158,7 @@ def identify(image: str, process: Running) -> Kind | None:
     return None
 
 
-def login(kind: Kind | None, environment: Mapping[str, str]) -> tuple[str, str, str]:
+def login(kind: ServerKind | None, environment: Mapping[str, str]) -> tuple[str, str, str]:
     """Return the user, password and database that a container's variables define, if any."""
     if kind is None or not kind.login:
         return "", "", ""

@@ -23,7 +23,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.probing import with_descendants
 from splitbrain.substrates.sockets.listeners import listeners
 from splitbrain.substrates.tools import procfs
@@ -78,7 +78,7 @@ def output_files() -> frozenset[tuple[int, int]]:
     return frozenset(files)
 
 
-def footprint_of(application: Application, surroundings: Surroundings) -> Footprint:
+def footprint_of(application: SweptApplication, surroundings: Surroundings) -> Footprint:
     """The attempt's programs must still be running."""
     local = application.local_programs()
     programs = {pid for program in local for pid in program.pids}

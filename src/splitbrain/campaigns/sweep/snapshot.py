@@ -29,7 +29,7 @@ _Kind = tuple[Name, str]
 
 
 @dataclass
-class Snapshot:
+class SnapshotPolicy:
     """Whether attempts begin from the snapshot. Each copy of the application saves its own.
 
     Attributes:

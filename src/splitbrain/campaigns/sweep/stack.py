@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.sweep.application import Bypass, LocalProgram, are_busy
 from splitbrain.campaigns.sweep.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.calls import CLIENT
-from splitbrain.campaigns.sweep.destinations import Member
+from splitbrain.campaigns.sweep.destinations import NodePorts
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
@@ -68,7 +68,7 @@ def _ports_of(node: Node) -> list[int]:
 
 
 class StackApplication:
-    """Implements ``Application``. The stack's commands are its programs.
+    """Implements ``SweptApplication``. The stack's commands are its programs.
 
     Raises:
         RequestError: the stack is invalid.
@@ -182,12 +182,12 @@ class StackApplication:
         self._view = OutsideView(self._stack, self._system.systems, addresses)
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
 
-    def _members(self) -> list[Member]:
+    def _members(self) -> list[NodePorts]:
         members = []
         for service, names in self.services.items():
             for node in map(self._bed.node, names):
                 ports = _ports_of(node)
-                members.append(Member(service, node.host, ports, service in self._commands))
+                members.append(NodePorts(service, node.host, ports, service in self._commands))
         return members
 
     @contextlib.asynccontextmanager

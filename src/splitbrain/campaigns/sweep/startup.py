@@ -11,19 +11,19 @@ import time
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.faults import Faults
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.faults import AttemptFaults
 from splitbrain.campaigns.sweep.programs import GAP_S, LONG_START, POLL_S, Programs
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S
 from splitbrain.campaigns.sweep.snapshot import Start, is_write
-from splitbrain.campaigns.sweep.traffic import Traffic, UsualStart
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic, UsualStart
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.systems.stack.running import Launch
 
 _LONGEST_S: Final = LONG_START * READY_S
 
 
-class Startup:
+class AttemptStartup:
     """Starts the application for one attempt.
 
     Args:
@@ -32,10 +32,10 @@ class Startup:
 
     def __init__(
         self,
-        application: Application,
+        application: SweptApplication,
         programs: Programs,
-        faults: Faults,
-        traffic: Traffic,
+        faults: AttemptFaults,
+        traffic: AttemptTraffic,
         usual: UsualStart,
         *,
         recovery_s: float,

@@ -9,8 +9,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import Observed, Schedule, Step
+from splitbrain.campaigns.sweep.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.calls import AttemptSchedule, FaultStep, Observed
 from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.verdict import VALID
@@ -29,13 +29,13 @@ def log_sizes(sweep: Path) -> dict[Path, int]:
 
 
 def store_attempt(
-    attempt: Attempt, directory: Path, log_offsets: Mapping[Path, int]
+    attempt: SweepAttempt, directory: Path, log_offsets: Mapping[Path, int]
 ) -> StoredResult:
     """Write the directory. Unless the attempt has passed, it gets its part of the sweep's logs."""
     history = History(attempt.ops)
     calls = attempt.traffic.calls
     # A report compares a startup that has had a fault with that of a recording.
-    if attempt.schedule.is_startup or attempt.schedule == Schedule():
+    if attempt.schedule.is_startup or attempt.schedule == AttemptSchedule():
         calls = attempt.traffic.startup_calls + calls
     events = [_event(call) for call in calls]
     result = AttemptChecker().check(history, {}, Budget())
@@ -68,7 +68,7 @@ def _copy_logs(directory: Path, log_offsets: Mapping[Path, int]) -> None:
                 write_bytes(directory / "logs" / path.name, text)
 
 
-def _scheduled(steps: Sequence[Step]) -> Iterator[ScheduledFault]:
+def _scheduled(steps: Sequence[FaultStep]) -> Iterator[ScheduledFault]:
     """Express faults as a schedule. Ordinary runs accept it, unless a point is specific to sweeps."""
     names = [step.fault.removeprefix("silent-") for step in steps]
     for number, (name, step) in enumerate(zip(names, steps, strict=True), 1):
@@ -83,7 +83,9 @@ def _event(call: Observed) -> dict[str, Any]:
         "time_ns": call.sent_ns,
         "node": call.node,
         "kind": CALL,
-        **call.name._asdict(),
+        "caller": call.name.caller,
+        "callee": call.name.callee,
+        "shape": call.name.signature,
         "target": call.target,
         "protocol": call.protocol,
         "replied_ns": call.replied_ns,

@@ -6,8 +6,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
 
 from splitbrain.campaigns.sweep.application import Bypass
-from splitbrain.campaigns.sweep.attempt import Attempt
-from splitbrain.campaigns.sweep.calls import Choice, Observed, Schedule
+from splitbrain.campaigns.sweep.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed, RaceChoice
 from splitbrain.campaigns.sweep.verdict import Finished
 from splitbrain.checkers.attempts import ACT
 from splitbrain.nemesis.triggers.call_points import Name
@@ -15,8 +15,8 @@ from splitbrain.results.sweeps import AttemptResult
 
 
 @dataclass(kw_only=True)
-class Trace:
-    """``Attempt`` and ``Traffic`` describe most attributes.
+class AttemptTrace:
+    """``SweepAttempt`` and ``AttemptTraffic`` describe most attributes.
 
     Attributes:
         swept_calls: the calls of the startup if a fault was to strike it, or else those of the test.
@@ -28,7 +28,7 @@ class Trace:
     finished: Finished
     all_calls: Sequence[Observed]
     swept_calls: Sequence[Observed]
-    choices: Sequence[Choice]
+    choices: Sequence[RaceChoice]
     bypasses: Mapping[str, set[Bypass]]
     plumbing: int
     passive_calls: Collection[Name]
@@ -37,7 +37,7 @@ class Trace:
     is_settled: bool
 
     @classmethod
-    def of(cls, attempt: Attempt, finished: Finished) -> Trace:
+    def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
         traffic = attempt.traffic
         errors = (op.error or "" for op in attempt.ops if op.f == ACT)
         return cls(
@@ -54,7 +54,7 @@ class Trace:
         )
 
     @property
-    def schedule(self) -> Schedule:
+    def schedule(self) -> AttemptSchedule:
         return self.finished.schedule
 
     @property

@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
+from splitbrain.campaigns.sweep.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, UNPARSED, Observed
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.campaigns.sweep.snapshot import Snapshot
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, Name, Point
+from splitbrain.campaigns.sweep.snapshot import SnapshotPolicy
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 
 _CLEANUP_S: Final = 0.1
@@ -47,10 +47,10 @@ class Habits:
     """What the application does by itself, as the attempts without faults have shown.
 
     Attributes:
-        old_shapes: the callers and callees whose calls a repeat command names ``bytes``.
+        old_signatures: the callers and callees whose calls a repeat command names ``bytes``.
         work_s: the longest time for which the application has worked before a check.
         late_polls: the idle calls that begin only with the test.
-        unprompted: the signatures of calls that can coincide with a check, which does not cause them.
+        unprompted: the fingerprints of calls that can coincide with a check, which does not cause them.
         first_start: a start from the data after the servers' setup.
         later_start: a start from the snapshot.
         failed_preparations: the test's calls that fail before its first action.
@@ -58,19 +58,19 @@ class Habits:
     """
 
     exclusions: Exclusions
-    old_shapes: frozenset[tuple[str, str]] = frozenset()
+    old_signatures: frozenset[tuple[str, str]] = frozenset()
     idle: IdleCalls = field(default_factory=IdleCalls)
     work_s: float = 0.0
     late_polls: set[Name] = field(default_factory=set)
     unprompted: set[tuple[Name, str]] = field(default_factory=set)
     first_start: UsualStart = field(default_factory=UsualStart)
     later_start: UsualStart = field(default_factory=UsualStart)
-    snapshot: Snapshot = field(default_factory=Snapshot)
+    snapshot: SnapshotPolicy = field(default_factory=SnapshotPolicy)
     failed_preparations: set[Name] = field(default_factory=set)
     writes: list[Observed] = field(default_factory=list)
 
 
-class Traffic:
+class AttemptTraffic:
     """The calls of one attempt.
 
     Args:
@@ -99,7 +99,7 @@ class Traffic:
     """
 
     def __init__(
-        self, application: Application, habits: Habits, began_ns: int, *, is_learning: bool
+        self, application: SweptApplication, habits: Habits, began_ns: int, *, is_learning: bool
     ) -> None:
         self._links = application.links
         self.habits = habits
@@ -125,7 +125,7 @@ class Traffic:
         self.armed_s = 0.0
         self.active_s = 0.0
         self.novel_s = 0.0
-        self._counts = Counter[Point]()
+        self._counts = Counter[CallPoint]()
         """The number of calls so far, by the point of the first of them."""
         self._observed_until: dict[str, float] = {}
 
@@ -137,7 +137,7 @@ class Traffic:
     def is_armed(self) -> bool:
         return bool(self.armed_s)
 
-    def observe(self, held: HeldCall) -> tuple[Observed, list[Point]]:
+    def observe(self, held: HeldCall) -> tuple[Observed, list[CallPoint]]:
         """Record a side of a call. Return the call, and the points at which it is now."""
         call = self.pending.pop(held.number, None) or self._new_call(held)
         if self.actions:
@@ -155,7 +155,7 @@ class Traffic:
 
     def _new_call(self, held: HeldCall) -> Observed:
         node, target = self._links[held.link]
-        name = Name(self.service_of[node], self.service_of[target], held.shape)
+        name = Name(self.service_of[node], self.service_of[target], held.signature)
         call = Observed(
             name=name,
             node=node,
@@ -177,8 +177,8 @@ class Traffic:
         self.all_calls.append(call)
         return call
 
-    def _observe_request(self, held: HeldCall, call: Observed) -> list[Point]:
-        if held.shape == CONNECT:
+    def _observe_request(self, held: HeldCall, call: Observed) -> list[CallPoint]:
+        if held.signature == CONNECT:
             call.status = "connected"
         elif call.name not in self.first_requests[call.node]:
             self.first_requests[call.node][call.name] = held.time_ns / 1e9
@@ -192,7 +192,7 @@ class Traffic:
         call.before = points[0]
         return points
 
-    def _observe_ending(self, held: HeldCall, call: Observed) -> list[Point]:
+    def _observe_ending(self, held: HeldCall, call: Observed) -> list[CallPoint]:
         if call.is_observer:
             self._observed_until[call.target] = held.time_ns / 1e9 + _CLEANUP_S
         if call.node == CLIENT and not self.is_armed and held.outcome in ("", "error"):
@@ -229,7 +229,7 @@ class Traffic:
             return not self.actions
         if call.is_idle or self.actions or call.node in self.starting:
             return False
-        if call.signature in self.habits.unprompted:
+        if call.fingerprint in self.habits.unprompted:
             return False
         sent_s = (self._began_ns + call.sent_ns) / 1e9
         if sent_s < self._observed_until.get(call.node, 0):
@@ -250,7 +250,7 @@ class Traffic:
             for pending in self.pending.values()
         )
 
-    def _count(self, side: str, call: Observed, held: HeldCall) -> list[Point]:
+    def _count(self, side: str, call: Observed, held: HeldCall) -> list[CallPoint]:
         """Number a call among all with its name, and among those that are not idle.
 
         The first point identifies it. If idle calls share its name, that is the one that skips
@@ -262,7 +262,7 @@ class Traffic:
             calls.append(call)
         call.stage = self.stage
         call.delay_s = time_s - self.armed_s if self.is_armed else 0.0
-        first = Point(side, call.name, call.outcome, 1, call.is_startup)
+        first = CallPoint(side, call.name, call.outcome, 1, call.is_startup)
         points = [self._next(first)]
         if call.is_idle:
             return points
@@ -277,7 +277,7 @@ class Traffic:
             self.novel_s = time_s
         return points
 
-    def _next(self, first: Point) -> Point:
+    def _next(self, first: CallPoint) -> CallPoint:
         self._counts[first] += 1
         return first._replace(occurrence=self._counts[first])
 

@@ -15,17 +15,17 @@ from collections.abc import Generator
 from typing import Final, NamedTuple, TypeVar
 
 from splitbrain.campaigns.sweep import gaps, passivity
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.attempt import Attempt, NextAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Schedule
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.attempt import NextAttempt, SweepAttempt
+from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule
 from splitbrain.campaigns.sweep.exclusions import Exclusions
 from splitbrain.campaigns.sweep.leaks import FirstCalls
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.campaigns.sweep.snapshot import objection_remark
-from splitbrain.campaigns.sweep.trace import Trace
+from splitbrain.campaigns.sweep.trace import AttemptTrace
 from splitbrain.campaigns.sweep.traffic import Habits
-from splitbrain.campaigns.sweep.verdict import Findings, Finished
+from splitbrain.campaigns.sweep.verdict import Finished, SweepFindings
 from splitbrain.checkers.attempts import TEST_ERROR
 from splitbrain.results.sweeps import AttemptResult
 
@@ -36,15 +36,15 @@ _TRIES_AT_RARE_WRITE: Final = 15
 """Telemetry may sample only some requests. The verdict is unknown if all tries miss."""
 
 
-class OutOfTime(Exception):
+class SweepOutOfTime(Exception):
     """The setting ``minutes`` allows no further attempt."""
 
 
 class Tried(NamedTuple):
     """An attempt that this process has made."""
 
-    attempt: Attempt
-    trace: Trace
+    attempt: SweepAttempt
+    trace: AttemptTrace
 
     @property
     def result(self) -> AttemptResult | None:
@@ -55,7 +55,7 @@ _T = TypeVar("_T")
 Attempts = Generator[NextAttempt, Tried, _T]
 
 
-class Trials:
+class SweepTrials:
     """What the attempts of a sweep share. ``Sweeper`` describes the arguments.
 
     Attributes:
@@ -70,30 +70,30 @@ class Trials:
 
     def __init__(
         self,
-        application: Application,
+        application: SweptApplication,
         settings: SweepSettings,
         *,
-        only: Schedule | None,
+        only: AttemptSchedule | None,
         kills_client: bool,
     ) -> None:
         self.application = application
         self.settings = settings
         self.only = only
         self.unkillable = set[str]() if kills_client else {CLIENT}
-        self.plan = Plan(settings, application.protected, self.unkillable)
+        self.plan = SweepPlan(settings, application.protected, self.unkillable)
         names = [step.point.name for step in (only or NO_FAULTS).steps]
         unparsed = frozenset(
-            (name.caller, name.callee) for name in names if name.shape == "bytes"
+            (name.caller, name.callee) for name in names if name.signature == "bytes"
         )
         self.habits = Habits(Exclusions(settings.exclude), unparsed)
-        self.findings = Findings(is_single=only is not None)
+        self.findings = SweepFindings(is_single=only is not None)
         self.may_preload = settings.preload and only is None
-        self.bypasses = gaps.Bypasses(
+        self.bypasses = gaps.BypassTally(
             application.services, application.protected, self.habits.exclusions
         )
         self.first_calls: FirstCalls | None = None
         self.misses: list[Finished] = []
-        self.undecided: set[Schedule] = set()
+        self.undecided: set[AttemptSchedule] = set()
         self.longest_s = 0.0
         self.is_passivity_refuted = False
         self._deadline_s = time.monotonic() + 60 * settings.minutes
@@ -102,17 +102,17 @@ class Trials:
     def has_time(self) -> bool:
         return self.only is not None or time.monotonic() < self._deadline_s
 
-    def take(self) -> Schedule:
+    def take(self) -> AttemptSchedule:
         """Return the next schedule of the plan. Either ``finish`` or ``put_back`` follows."""
         schedule = self.plan.pop()
         self.undecided.add(schedule)
         return schedule
 
-    def put_back(self, schedule: Schedule) -> None:
+    def put_back(self, schedule: AttemptSchedule) -> None:
         self.undecided.remove(schedule)
         self.plan.put_back(schedule)
 
-    def finish(self, schedule: Schedule, passed: Trace | None) -> None:
+    def finish(self, schedule: AttemptSchedule, passed: AttemptTrace | None) -> None:
         """Extend the plan by what an attempt has shown, if it has passed."""
         self.undecided.remove(schedule)
         if passed is None:
@@ -125,16 +125,16 @@ class Trials:
             plan.add_orders(schedule.order, passed.choices)
 
     def make(self, request: NextAttempt) -> Attempts[Tried]:
-        """Make one attempt, or raise OutOfTime. The first attempt of a sweep is always made."""
+        """Make one attempt, or raise SweepOutOfTime. The first attempt of a sweep is always made."""
         if self.first_calls is not None and not self.has_time:
-            raise OutOfTime
+            raise SweepOutOfTime
         tried = yield request
         self.collect(tried.trace)
         if request.study is None or self.first_calls is None:
             self.longest_s = max(self.longest_s, tried.trace.test_s)
         return tried
 
-    def collect(self, trace: Trace) -> None:
+    def collect(self, trace: AttemptTrace) -> None:
         """Collect what every attempt shows."""
         ledger = self.plan.ledger
         self.bypasses.add(trace.bypasses)
@@ -242,7 +242,7 @@ class Trials:
             return 1 if is_idle or len(schedule.steps) > 1 else _TRIES - 1
         return 1 if result == "error" and request.purpose != "recording" else 0
 
-    def record_pass(self, trace: Trace, *, had_error: bool) -> None:
+    def record_pass(self, trace: AttemptTrace, *, had_error: bool) -> None:
         findings = self.findings
         if trace.schedule != NO_FAULTS:
             findings.passed.append(trace.schedule)
@@ -253,7 +253,7 @@ class Trials:
         if not trace.is_settled:
             findings.unsettled += 1
 
-    def _confirmations(self, schedule: Schedule) -> int:
+    def _confirmations(self, schedule: AttemptSchedule) -> int:
         targets = self.plan.ledger.targets_of(schedule)
         is_among_idle_calls = any(entry.call.is_idle for entry in targets)
         return _TRIES_AMONG_IDLE_CALLS if is_among_idle_calls else _TRIES

@@ -2,7 +2,7 @@
 
 During an action, every call counts, so the proxy can count them and strike by itself. That works
 even if the test's client keeps Python's global interpreter lock. At other times, a call counts only
-if no check has caused it. The proxy then holds each candidate, and ``Traffic`` numbers it.
+if no check has caused it. The proxy then holds each candidate, and ``AttemptTraffic`` numbers it.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.application import Application
-from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, Step
+from splitbrain.campaigns.sweep.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, FaultStep
 from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.campaigns.sweep.traffic import Traffic
+from splitbrain.campaigns.sweep.traffic import AttemptTraffic
 from splitbrain.nemesis.triggers.call_actions import action_of
-from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, Point
+from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 _RACE_ID: Final = 0
@@ -27,9 +27,9 @@ class Triggers:
 
     def __init__(
         self,
-        steps: Sequence[Step],
-        application: Application,
-        traffic: Traffic,
+        steps: Sequence[FaultStep],
+        application: SweptApplication,
+        traffic: AttemptTraffic,
         idle: IdleCalls,
         *,
         stall_s: float,
@@ -42,7 +42,7 @@ class Triggers:
         self._uncounted = Counter[int]()
 
     def update(
-        self, steps: Collection[Step], *, may_act: bool, is_racing: bool = False
+        self, steps: Collection[FaultStep], *, may_act: bool, is_racing: bool = False
     ) -> None:
         """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself."""
         triggers = [
@@ -54,32 +54,32 @@ class Triggers:
             triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
         self._application.proxies.set_triggers(triggers)
 
-    def compare(self, held: HeldCall, points: Collection[Point]) -> None:
-        """Note the triggers that have counted a call which ``Traffic`` has not counted."""
+    def compare(self, held: HeldCall, points: Collection[CallPoint]) -> None:
+        """Note the triggers that have counted a call which ``AttemptTraffic`` has not counted."""
         counted = {point._replace(occurrence=0) for point in points}
         for trigger_id in self._steps.keys() & held.triggers:
             if self._steps[trigger_id].point._replace(occurrence=0) not in counted:
                 self._uncounted[trigger_id] += 1
 
-    def struck_step(self, held: HeldCall, waiting: Collection[Step]) -> Step | None:
+    def struck_step(self, held: HeldCall, waiting: Collection[FaultStep]) -> FaultStep | None:
         """Return the step whose fault the proxy has injected at a call by itself."""
         if held.state != "struck":
             return None
         steps = (self._steps.get(trigger_id) for trigger_id in held.triggers)
         return next((step for step in steps if step in waiting), None)
 
-    def action(self, step: Step) -> Action:
+    def action(self, step: FaultStep) -> Action:
         """Return the action of a fault that affects no process."""
         name = step.point.name
         return action_of(step.fault, self._stall_s, self.links(name.caller, name.callee))
 
-    def _trigger(self, trigger_id: int, step: Step, *, may_act: bool) -> Trigger:
+    def _trigger(self, trigger_id: int, step: FaultStep, *, may_act: bool) -> Trigger:
         point = step.point
         return Trigger(
             id=trigger_id,
             links=frozenset(self.links(point.name.caller, point.name.callee)),
             side=PROXY_SIDES[point.side],
-            shape=point.name.shape,
+            signature=point.name.signature,
             outcome=point.outcome,
             unlike=self._idle.likeness(point.name, point.outcome) if point.skips_idle else None,
             earlier_calls=frozenset(

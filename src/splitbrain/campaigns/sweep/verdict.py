@@ -13,10 +13,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed, Schedule
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.depths import FULL
-from splitbrain.campaigns.sweep.ledger import REPEATED, Entry
-from splitbrain.campaigns.sweep.plan import Plan
+from splitbrain.campaigns.sweep.ledger import REPEATED, CallEntry
+from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -30,7 +30,7 @@ _SAMPLED: Final = {
     False: "resembling earlier or idle ones",
     True: "seen only in parallel attempts",
 }
-"""Why a call has got fewer faults, by ``Entry.is_parallel``."""
+"""Why a call has got fewer faults, by ``CallEntry.is_parallel``."""
 
 
 @dataclass
@@ -38,14 +38,14 @@ class Finished:
     """An attempt with the text of its own verdict."""
 
     record: AttemptRecord
-    schedule: Schedule
+    schedule: AttemptSchedule
     sentence: str
     details: tuple[str, ...]
     waited_s: float = 0.0
 
 
 @dataclass
-class Findings:
+class SweepFindings:
     """What the attempts of a sweep have shown.
 
     Attributes:
@@ -71,7 +71,7 @@ class Findings:
 
     failure: Finished | None = None
     repetitions: int = 0
-    passed: list[Schedule] = field(default_factory=list)
+    passed: list[AttemptSchedule] = field(default_factory=list)
     doubts: list[tuple[str, Finished]] = field(default_factory=list)
     obstacle: tuple[str, str] | None = None
     gaps: list[tuple[str, str]] = field(default_factory=list)
@@ -102,7 +102,7 @@ class Findings:
 
 
 def conclude(
-    findings: Findings, plan: Plan, settings: SweepSettings
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> tuple[Verdict, str | None, str, list[str]]:
     """Return the verdict, the reason for an unknown one, the headline and the evidence."""
     if failure := findings.failure:
@@ -132,7 +132,7 @@ def conclude(
     return UNKNOWN, reason, headline, [*_evidence(findings), *others, *lines]
 
 
-def _evidence(findings: Findings) -> Iterator[str]:
+def _evidence(findings: SweepFindings) -> Iterator[str]:
     if findings.shown:
         yield from findings.shown.details
     if findings.missing:
@@ -144,7 +144,7 @@ def labeled(label: str, text: str) -> str:
     return f"  {label:{_LABEL_WIDTH}}{visible(text)}"
 
 
-def _confirmation(findings: Findings) -> Iterator[str]:
+def _confirmation(findings: SweepFindings) -> Iterator[str]:
     assert findings.failure is not None
     waited_s = findings.failure.waited_s
     if waited_s >= 1:
@@ -172,11 +172,11 @@ def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
     return reason, text
 
 
-def _covered(plan: Plan) -> list[Entry]:
+def _covered(plan: SweepPlan) -> list[CallEntry]:
     return [entry for entry in plan.ledger.entries if entry.has_fault]
 
 
-def _achievement(findings: Findings, plan: Plan) -> str:
+def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
     if findings.is_single:
         return "the test passed in this one attempt"
     parts = []
@@ -191,7 +191,7 @@ def _achievement(findings: Findings, plan: Plan) -> str:
     return f"the test passed {' and '.join(parts)}{depth}"
 
 
-def _depth_text(findings: Findings, plan: Plan, settings: SweepSettings) -> str:
+def _depth_text(findings: SweepFindings, plan: SweepPlan, settings: SweepSettings) -> str:
     """Name the depth that the sweep has reached, and count what lies beyond it."""
     depth = findings.complete_depth if findings.obstacle else plan.depth
     if depth is None:
@@ -212,7 +212,7 @@ def _depth_text(findings: Findings, plan: Plan, settings: SweepSettings) -> str:
     return f"{text}; {', and '.join(beyond)}" if beyond else text
 
 
-def _parallelism(findings: Findings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
+def _parallelism(findings: SweepFindings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
     if findings.jobs > 1 and findings.parallel:
         attempts = plural(findings.parallel, "attempt")
         yield "parallel", f"{attempts} ran beside others, up to {findings.jobs} at once"
@@ -231,7 +231,7 @@ def _parallelism(findings: Findings, settings: SweepSettings) -> Iterator[tuple[
 
 
 def _coverage(
-    findings: Findings, plan: Plan, settings: SweepSettings
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
     if plan.ledger.entries and not findings.is_single:
         yield "depth", _depth_text(findings, plan, settings)
@@ -255,7 +255,7 @@ def _coverage(
     yield from findings.remarks
 
 
-def _count_faults(schedules: Sequence[Schedule]) -> str:
+def _count_faults(schedules: Sequence[AttemptSchedule]) -> str:
     """Describe these attempts by their last faults."""
     faults = Counter(schedule.steps[-1].fault for schedule in schedules)
     nouns = [plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]]
@@ -270,7 +270,7 @@ def _count_faults(schedules: Sequence[Schedule]) -> str:
 
 
 def _limits(
-    findings: Findings, plan: Plan, settings: SweepSettings
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
     covered = _covered(plan)
     for protocol, name in UNPARSED.items():
@@ -300,11 +300,13 @@ def _link(call: Observed) -> str:
     return f"{call.name.caller} -> {call.name.callee}"
 
 
-def _links(entries: Sequence[Entry]) -> str:
+def _links(entries: Sequence[CallEntry]) -> str:
     return and_list(list(dict.fromkeys(_link(entry.call) for entry in entries)))
 
 
-def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Iterator[str]:
+def _omissions(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[str]:
     if not settings.faults:
         yield "all faults"
     else:
@@ -322,7 +324,7 @@ def _omissions(findings: Findings, plan: Plan, settings: SweepSettings) -> Itera
         yield f"waiting for quiet in {attempts}, because the application kept repeating calls"
 
 
-def _skipped_calls(plan: Plan) -> Iterator[str]:
+def _skipped_calls(plan: SweepPlan) -> Iterator[str]:
     by_reason = defaultdict(list)
     for entry in plan.ledger.entries:
         if entry.skipped:

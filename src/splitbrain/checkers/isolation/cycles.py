@@ -45,7 +45,7 @@ _VISITS_PER_EDGE: Final = 2
 """The search for a shorter cycle ends after that many visits, plus this many per edge."""
 
 
-class Step(msgspec.Struct, frozen=True):
+class CycleEdge(msgspec.Struct, frozen=True):
     """A dependency between two transactions.
 
     Attributes:
@@ -69,7 +69,7 @@ class Step(msgspec.Struct, frozen=True):
 class Cycle(msgspec.Struct, frozen=True):
     """A closed path, in which each step begins where the previous one ends."""
 
-    steps: tuple[Step, ...]
+    steps: tuple[CycleEdge, ...]
 
 
 class CycleGroup(msgspec.Struct, frozen=True):
@@ -185,7 +185,7 @@ def renamed(cycle: Cycle, names: Ints) -> Cycle:
     """Map the vertices of a cycle in a subgraph back to their numbers in the whole graph."""
     ends = [(int(names[step.source]), int(names[step.target])) for step in cycle.steps]
     steps = zip(ends, cycle.steps, strict=True)
-    return Cycle(tuple(Step(*pair, step.kind, step.key) for pair, step in steps))
+    return Cycle(tuple(CycleEdge(*pair, step.kind, step.key) for pair, step in steps))
 
 
 def graph_of(edges: Edges, dependencies: int, time: int) -> Graph:
@@ -353,7 +353,7 @@ def _shortest_path_back(
     return path[::-1], visits
 
 
-def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[Step, list[int]]]:
+def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[CycleEdge, list[int]]]:
     """Split a closed path into steps, each with its edges (several if it passes through stops)."""
     path = [edge for edge in path if edge >= 0]
     leaves_txn = [bool(edges.source[edge] < edges.transactions) for edge in path]
@@ -367,7 +367,7 @@ def steps_of(edges: Edges, path: Iterable[int]) -> list[tuple[Step, list[int]]]:
     steps = []
     for group in groups:
         source, kind, key = (int(column[group[0]]) for column in columns)
-        steps.append((Step(source, int(edges.target[group[-1]]), kind, key), group))
+        steps.append((CycleEdge(source, int(edges.target[group[-1]]), kind, key), group))
     return steps
 
 

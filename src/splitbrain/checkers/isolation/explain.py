@@ -21,8 +21,7 @@ import msgspec
 
 from splitbrain.checkers.isolation.appends import Appends, Micro, Violation, value_excerpt
 from splitbrain.checkers.isolation.components import tuples
-from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle
-from splitbrain.checkers.isolation.cycles import Step as Edge
+from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, CycleEdge
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, WR, WW
 from splitbrain.checkers.isolation.levels import CYCLE_KINDS
 from splitbrain.checkers.isolation.picture import (
@@ -30,7 +29,7 @@ from splitbrain.checkers.isolation.picture import (
     Lane,
     Part,
     Picture,
-    Step,
+    PictureEdge,
     lane_of,
     micro_text,
     word,
@@ -41,8 +40,7 @@ from splitbrain.checkers.isolation.registers_weak import Orders
 from splitbrain.checkers.result_text import because
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly
-from splitbrain.checkers.verdict import Step as Line
+from splitbrain.checkers.verdict import Anomaly, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -139,7 +137,7 @@ class Explainer:
         )
         return self._anomaly(kind, text, txns, evidence, keys, steps)
 
-    def _name(self, edges: Sequence[Edge]) -> str:
+    def _name(self, edges: Sequence[CycleEdge]) -> str:
         return _common_name(edges)
 
     def overlap(self, kind: str, pair: tuple[int, int]) -> Anomaly:
@@ -170,7 +168,7 @@ class Explainer:
         for index, number in enumerate(finding.transactions):
             text = text.replace(f"{{{index}}}", f"T{numbers.index(number) + 1}")
         txns = [self._txn(number) for number in numbers]
-        steps: dict[tuple[int, int], Step] = {}
+        steps: dict[tuple[int, int], PictureEdge] = {}
         for source, target, kind in _VIOLATION_EDGES.get(finding.kind, ()):
             if kind == WW and self._has_registers:
                 continue  # the version order is unknown
@@ -218,7 +216,7 @@ class Explainer:
             txns.append(self._txn(number))
         return index
 
-    def _key_names(self, edges: Iterable[Edge]) -> list[Any]:
+    def _key_names(self, edges: Iterable[CycleEdge]) -> list[Any]:
         return [self._keys[edge.key] for edge in edges if edge.key >= 0]
 
     def _anomaly(
@@ -226,9 +224,9 @@ class Explainer:
         kind: str,
         text: str,
         txns: Sequence[Participant],
-        evidence: tuple[Line, ...],
+        evidence: tuple[Step, ...],
         keys: Iterable[Any] = (),
-        steps: Sequence[Step] = (),
+        steps: Sequence[PictureEdge] = (),
         *,
         key: Any = None,
         drawn_count: int | None = None,
@@ -264,7 +262,7 @@ class Explainer:
     def _boxes(
         self,
         txns: Sequence[Participant],
-        steps: Sequence[Step],
+        steps: Sequence[PictureEdge],
         keys: Sequence[Any],
         focus: Collection[Any],
     ) -> tuple[Box, ...]:
@@ -358,8 +356,8 @@ class Explainer:
         txns: Sequence[Participant],
         keys: Collection[Any],
         conclusions: Iterable[str],
-        steps: Sequence[Step] = (),
-    ) -> tuple[Line, ...]:
+        steps: Sequence[PictureEdge] = (),
+    ) -> tuple[Step, ...]:
         """Return the lines for the verdict: what each transaction did, then the conclusions.
 
         The start of a transaction gets a separate line only if a real-time dependency relies on it.
@@ -419,7 +417,7 @@ class Explainer:
 
     # --- reasons ------------------------------------------------------------------------------
 
-    def _steps(self, edges: Iterable[Edge], txns: list[Participant]) -> list[Step]:
+    def _steps(self, edges: Iterable[CycleEdge], txns: list[Participant]) -> list[PictureEdge]:
         """Explain each edge, and add its transactions to ``txns``."""
         indexes: dict[int, int] = {}  # a cycle can have thousands of transactions
 
@@ -440,7 +438,7 @@ class Explainer:
 
     def _step(
         self, kind: int, key: Any, txns: list[Participant], source: int, target: int
-    ) -> Step:
+    ) -> PictureEdge:
         """Explain one dependency, and identify the micro-operations that cause it."""
         before, after = txns[source], txns[target]
         first, second = f"T{source + 1}", f"T{target + 1}"
@@ -473,7 +471,7 @@ class Explainer:
                 f"after {first}'s {value_excerpt(old)}"
             )
             note = f"{word(new)} after {word(old)}"
-        return Step(
+        return PictureEdge(
             kind=EDGE_NAMES[kind],
             source=source,
             target=target,
@@ -637,7 +635,7 @@ class RegisterExplainer(Explainer):
         evidence = self._evidence(txns, _shared_keys(txns), [text])
         return self._anomaly(kind, text, txns, evidence, key=key, drawn_count=0)
 
-    def order(self, kind: str, orders: Orders, cycle: Sequence[Edge]) -> Anomaly:
+    def order(self, kind: str, orders: Orders, cycle: Sequence[CycleEdge]) -> Anomaly:
         """Explain a cycle of version orders that are implied by reads."""
         rows = tuples(orders.before, orders.after, orders.key, orders.reader)
         readers = {(before, after, key): reader for before, after, key, reader in rows}
@@ -670,14 +668,14 @@ class RegisterExplainer(Explainer):
 
 def _refutations(
     reason: Reason,
-) -> tuple[list[tuple[tuple[int, int, int], tuple[Edge, ...]]], tuple[Edge, ...]]:
+) -> tuple[list[tuple[tuple[int, int, int], tuple[CycleEdge, ...]]], tuple[CycleEdge, ...]]:
     """Return the forced version orders and the cycle that remains once they are known.
 
     Each order comes with the cycle that refutes the opposite order. The remaining cycle is empty if
     the cycles depend on several orders at the same time.
     """
     orders = {step.choice: (step.key, *step.order) for cycle in reason for step in cycle}
-    refutations: list[tuple[tuple[int, int, int], tuple[Edge, ...]]] = []
+    refutations: list[tuple[tuple[int, int, int], tuple[CycleEdge, ...]]] = []
     derived_choices, remaining = {0}, list(reason)
     while remaining:
         open_choices = [
@@ -698,7 +696,7 @@ def _refutations(
     return [], ()
 
 
-def cycle_sentence(steps: Sequence[Step], separator: str = ", ") -> str:
+def cycle_sentence(steps: Sequence[PictureEdge], separator: str = ", ") -> str:
     clauses = [
         f"T{step.source + 1} must precede T{step.target + 1}, because {step.why}"
         for step in steps
@@ -706,12 +704,12 @@ def cycle_sentence(steps: Sequence[Step], separator: str = ", ") -> str:
     return separator.join([*clauses[:-1], f"but {clauses[-1]}" if clauses[1:] else clauses[0]])
 
 
-def cycle_path(steps: Sequence[Step]) -> str:
+def cycle_path(steps: Sequence[PictureEdge]) -> str:
     """Format a cycle as ``T1 -> T2 -> T1``."""
     return " -> ".join(f"T{step.source + 1}" for step in (*steps, steps[0]))
 
 
-def cycle_conclusions(steps: Sequence[Step], name: str = "") -> list[str]:
+def cycle_conclusions(steps: Sequence[PictureEdge], name: str = "") -> list[str]:
     """Return one line for each dependency of a cycle, and one that states the contradiction."""
     lines = [
         f"T{step.source + 1} must precede T{step.target + 1}: {step.why}" for step in steps
@@ -734,13 +732,13 @@ def _first_difference(reads: Sequence[Sequence[Any]]) -> set[Any]:
     return next(({first, second} for first, second in pairs if first != second), set())
 
 
-def rotate(edges: Sequence[Edge]) -> Sequence[Edge]:
+def rotate(edges: Sequence[CycleEdge]) -> Sequence[CycleEdge]:
     """Rotate a cycle so that it ends with the step that points farthest back in time."""
     last = max(range(len(edges)), key=lambda index: edges[index].source - edges[index].target)
     return (*edges[last + 1 :], *edges[: last + 1])
 
 
-def _common_name(edges: Sequence[Edge]) -> str:
+def _common_name(edges: Sequence[CycleEdge]) -> str:
     """Return the common name for a cycle with these edges, as a prefix for its explanation."""
     kinds = [edge.kind for edge in edges]
     same_key = len({edge.key for edge in edges}) == 1

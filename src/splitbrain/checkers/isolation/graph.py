@@ -24,7 +24,7 @@ import numpy as np
 
 from splitbrain.checkers.isolation.appends import Appends, Transaction
 from splitbrain.checkers.isolation.components import Ints, Mask, sorting, spread
-from splitbrain.history.tables import Lazy, TableHistory
+from splitbrain.history.tables import LazySequence, TableHistory
 
 WW: Final = 1
 WR: Final = 2
@@ -142,7 +142,7 @@ class GraphBuilder:
         )
 
 
-class TransactionColumns(Lazy[Transaction]):
+class TransactionColumns(LazySequence[Transaction]):
     """The transactions of a table that did not fail."""
 
     def __init__(self, history: TableHistory) -> None:
@@ -155,7 +155,7 @@ class TransactionColumns(Lazy[Transaction]):
         self.history = history
 
 
-class Selection(Lazy[Transaction]):
+class Selection(LazySequence[Transaction]):
     """Some of the transactions, renumbered, and optionally with other times or processes.
 
     Args:

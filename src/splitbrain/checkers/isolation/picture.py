@@ -59,7 +59,7 @@ class Box(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     left_out: int = 0
 
 
-class Step(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
+class PictureEdge(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A dependency between two transactions.
 
     Attributes:
@@ -116,7 +116,7 @@ class Picture(msgspec.Struct, frozen=True, omit_defaults=True):
     """A complete diagram."""
 
     transactions: tuple[Box, ...]
-    steps: tuple[Step, ...] = ()
+    steps: tuple[PictureEdge, ...] = ()
     versions: tuple[Lane, ...] = ()
 
 

@@ -30,7 +30,7 @@ import numpy as np
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.components import Ints, Mask, Reach, sorted_by_time
-from splitbrain.checkers.isolation.cycles import SNAPSHOT, Step, graph_of, steps_of
+from splitbrain.checkers.isolation.cycles import SNAPSHOT, CycleEdge, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import PROCESS, REALTIME, RW, Edges
 from splitbrain.checkers.isolation.registers import INITIAL, OutOfBudget, Registers, sessions_of
 from splitbrain.checkers.isolation.registers_paths import PathFinder
@@ -68,7 +68,7 @@ _SHORTENING_VISITS_MAX: Final = 50_000
 """The number of edge visits after which no further start edge is tried."""
 
 
-Reason = tuple[tuple[Step, ...], ...]
+Reason = tuple[tuple[CycleEdge, ...], ...]
 """A set of cycles such that every version order closes at least one of them."""
 
 
@@ -399,7 +399,7 @@ class _Search:
                 candidates.append((int(self._price[cycle].sum()), cycle))
         return min(candidates)[1]
 
-    def _steps_of(self, cycle: list[int]) -> tuple[Step, ...]:
+    def _steps_of(self, cycle: list[int]) -> tuple[CycleEdge, ...]:
         """Return the steps of a cycle, each with the version order that it depends on."""
         edges, choices, chains = self._edges, self._choices, self._chains
         columns = self._graph.edge[cycle].tolist(), self._literal[cycle].tolist()

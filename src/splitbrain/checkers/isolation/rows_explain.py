@@ -15,7 +15,7 @@ import msgspec
 
 from splitbrain.checkers.isolation.appends import Micro, Violation
 from splitbrain.checkers.isolation.conditions import Condition
-from splitbrain.checkers.isolation.cycles import Step as Edge
+from splitbrain.checkers.isolation.cycles import CycleEdge
 from splitbrain.checkers.isolation.explain import (
     EDGE_NAMES,
     Explainer,
@@ -26,7 +26,7 @@ from splitbrain.checkers.isolation.explain import (
     rotate,
 )
 from splitbrain.checkers.isolation.graph import RW, WR, WW
-from splitbrain.checkers.isolation.picture import Lane, Step, lane_of
+from splitbrain.checkers.isolation.picture import Lane, PictureEdge, lane_of
 from splitbrain.checkers.isolation.rows import Chains, Rows, Write, write_of
 from splitbrain.checkers.isolation.rows_graph import Absence, RowGraph
 from splitbrain.checkers.isolation.rows_search import Proof
@@ -82,7 +82,7 @@ class RowExplainer(Explainer):
         txns.append(self._txn(cause.txn))
         change = _change(cause, "T2")
         first, second = sorted((read, missed))
-        misses = Step(
+        misses = PictureEdge(
             kind="rw",
             source=0,
             target=1,
@@ -91,7 +91,7 @@ class RowExplainer(Explainer):
             note=f"misses {_state(cause)}",
             why=f"the first select of T1 does not show that {change}",
         )
-        sees = Step(
+        sees = PictureEdge(
             kind="wr",
             source=1,
             target=0,
@@ -108,7 +108,7 @@ class RowExplainer(Explainer):
         evidence = self._evidence(txns, [row], lines, steps)
         return self._anomaly("PMP", "; ".join(lines), txns, evidence, [row], steps, key=row)
 
-    def proof(self, kind: str, proof: Proof, main: Sequence[Edge] = ()) -> Anomaly:
+    def proof(self, kind: str, proof: Proof, main: Sequence[CycleEdge] = ()) -> Anomaly:
         """Explain the ``main`` cycle of a proof, and why the other orders are no better."""
         main = main or next(cycle for cycle in proof if any(map(self.is_predicate_rw, cycle)))
         txns: list[Participant] = []
@@ -147,10 +147,10 @@ class RowExplainer(Explainer):
             kind, text, txns, evidence, drawn_rows, steps, drawn_count=drawn_count
         )
 
-    def is_predicate_rw(self, edge: Edge) -> bool:
+    def is_predicate_rw(self, edge: CycleEdge) -> bool:
         return edge.kind == RW and self._graph.absence(edge.key) is not None
 
-    def _name(self, edges: Sequence[Edge]) -> str:
+    def _name(self, edges: Sequence[CycleEdge]) -> str:
         if not any(map(self.is_predicate_rw, edges)):
             return super()._name(edges)
         rw_count = sum(edge.kind == RW for edge in edges)
@@ -161,7 +161,7 @@ class RowExplainer(Explainer):
 
     # --- dependencies -----------------------------------------------------------------------------
 
-    def _key_names(self, edges: Iterable[Edge]) -> list[Any]:
+    def _key_names(self, edges: Iterable[CycleEdge]) -> list[Any]:
         return [
             absence.enter.row
             if (absence := self._graph.absence(edge.key))
@@ -170,7 +170,7 @@ class RowExplainer(Explainer):
             if edge.key >= 0
         ]
 
-    def _steps(self, edges: Iterable[Edge], txns: list[Participant]) -> list[Step]:
+    def _steps(self, edges: Iterable[CycleEdge], txns: list[Participant]) -> list[PictureEdge]:
         steps = []
         for edge in edges:
             absence = self._graph.absence(edge.key)
@@ -183,7 +183,7 @@ class RowExplainer(Explainer):
 
     def _step(
         self, kind: int, key: Any, txns: list[Participant], source: int, target: int
-    ) -> Step:
+    ) -> PictureEdge:
         if kind not in (WW, WR, RW):
             return super()._step(kind, key, txns, source, target)
         before, after = txns[source], txns[target]
@@ -213,7 +213,7 @@ class RowExplainer(Explainer):
                 if _follows(versions, old, new)
             ]  # fmt: skip
         from_micro, to_micro, note, why = reasons[0]  # ``finding`` expects a LookupError
-        return Step(
+        return PictureEdge(
             kind=EDGE_NAMES[kind],
             source=source,
             target=target,
@@ -301,13 +301,13 @@ def _follows(versions: Sequence[Write], old: Write, new: Write) -> bool:
     return old in versions and new in versions[versions.index(old) + 1 :]
 
 
-def _absence_step(absence: Absence, kind: int, source: int, target: int) -> Step:
+def _absence_step(absence: Absence, kind: int, source: int, target: int) -> PictureEdge:
     select, write = absence.select, absence.enter if kind == RW else absence.leave
     assert write is not None
     reader, writer = (source, target) if kind == RW else (target, source)
     micros = (select.micro, write.micro) if kind == RW else (write.micro, select.micro)
     change = _change(write, f"T{writer + 1}", "")
-    return Step(
+    return PictureEdge(
         kind=EDGE_NAMES[kind],
         source=source,
         target=target,

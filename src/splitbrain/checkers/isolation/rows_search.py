@@ -23,7 +23,7 @@ import numpy as np
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.appends import Transaction
 from splitbrain.checkers.isolation.components import Ints, rows
-from splitbrain.checkers.isolation.cycles import SNAPSHOT, Step, graph_of, steps_of
+from splitbrain.checkers.isolation.cycles import SNAPSHOT, CycleEdge, graph_of, steps_of
 from splitbrain.checkers.isolation.graph import RW, WR, column
 from splitbrain.checkers.isolation.registers import OutOfBudget
 from splitbrain.checkers.isolation.rows_graph import RowGraph
@@ -32,7 +32,7 @@ _BEFORE: Final = 0
 """The side of a choice on which the reader precedes the span. On the other side, it follows."""
 _AFTER: Final = 1
 
-Proof = tuple[tuple[Step, ...], ...]
+Proof = tuple[tuple[CycleEdge, ...], ...]
 """Cycles of which at least one exists under every choice. Each begins with an edge of a choice."""
 
 

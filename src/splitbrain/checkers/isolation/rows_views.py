@@ -20,7 +20,7 @@ import numpy as np
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.components import tuples
-from splitbrain.checkers.isolation.cycles import Step, graph_of, shortest_cycles
+from splitbrain.checkers.isolation.cycles import CycleEdge, graph_of, shortest_cycles
 from splitbrain.checkers.isolation.graph import PROCESS, RW, WR, WW
 from splitbrain.checkers.isolation.registers import OutOfBudget
 from splitbrain.checkers.isolation.rows import Chains, Rows, Select, Write
@@ -28,7 +28,7 @@ from splitbrain.checkers.isolation.rows_graph import Absence, RowGraph
 from splitbrain.checkers.isolation.rows_search import Proof
 
 
-class Rule(NamedTuple):
+class VisibilityRule(NamedTuple):
     """The writes that a level requires a select to see.
 
     Attributes:
@@ -46,14 +46,18 @@ class Rule(NamedTuple):
 
 
 RULES: Final = {
-    "monotonic-atomic-view": Rule("G-monotonic", later_only=True),
-    "repeatable-read": Rule("G-monotonic", later_only=True, cycles=(3, 0)),
-    "read-atomic": Rule("fractured-read"),
-    "causal": Rule("causality-violation", transitive=True),
-    "parallel-snapshot-isolation": Rule("G-single-predicate", WW, transitive=True),
-    "strong-session-monotonic-atomic-view": Rule("G-monotonic", later_only=True, cycles=(1, 1)),
-    "strong-session-read-atomic": Rule("fractured-read-process", PROCESS, cycles=(1, 1)),
-    "strong-session-causal": Rule(
+    "monotonic-atomic-view": VisibilityRule("G-monotonic", later_only=True),
+    "repeatable-read": VisibilityRule("G-monotonic", later_only=True, cycles=(3, 0)),
+    "read-atomic": VisibilityRule("fractured-read"),
+    "causal": VisibilityRule("causality-violation", transitive=True),
+    "parallel-snapshot-isolation": VisibilityRule("G-single-predicate", WW, transitive=True),
+    "strong-session-monotonic-atomic-view": VisibilityRule(
+        "G-monotonic", later_only=True, cycles=(1, 1)
+    ),
+    "strong-session-read-atomic": VisibilityRule(
+        "fractured-read-process", PROCESS, cycles=(1, 1)
+    ),
+    "strong-session-causal": VisibilityRule(
         "causality-violation-process", PROCESS, transitive=True, cycles=(1, 1)
     ),
 }
@@ -72,7 +76,13 @@ class Visibility:
     """
 
     def __init__(
-        self, data: Rows, chains: Chains, graph: RowGraph, rule: Rule, *, assumes: bool
+        self,
+        data: Rows,
+        chains: Chains,
+        graph: RowGraph,
+        rule: VisibilityRule,
+        *,
+        assumes: bool,
     ) -> None:
         self._data = data
         self._versions = chains.versions
@@ -82,12 +92,12 @@ class Visibility:
         self.graph = msgspec.structs.replace(graph, absences=self._cited)
         self.is_ambiguous = self.misses_write = False
         self._key_of = {number: key for key, number in enumerate(data.rows)}
-        self._inferred: list[Step] = []
+        self._inferred: list[CycleEdge] = []
         self._unexplained: dict[int, list[Absence]] = defaultdict(list)
         """The absences without an inferred edge, by the ``id`` of their select."""
         for absence in graph.absences:
             self._unexplained[id(absence.select)].append(absence)
-        self._sources: list[dict[int, tuple[int, Step]]] = [{} for _ in data.transactions]
+        self._sources: list[dict[int, tuple[int, CycleEdge]]] = [{} for _ in data.transactions]
         """For each transaction, those that it sees directly, with the first select that did."""
         self._ancestors = [0] * len(data.transactions)
         """For a transitive rule, the bit set of all transactions that each one sees."""
@@ -95,11 +105,11 @@ class Visibility:
         for source, target, kind, key in tuples(
             edges.source, edges.target, edges.kind, edges.key
         ):
-            self._see(Step(source, target, kind, key), -1)
+            self._see(CycleEdge(source, target, kind, key), -1)
         for select in data.selects:
             for write in self._returned(select):
                 self._see(
-                    Step(write.txn, select.txn, WR, self._key_of[write.row]), select.micro
+                    CycleEdge(write.txn, select.txn, WR, self._key_of[write.row]), select.micro
                 )
 
     def violation(self, budget: Budget) -> Proof | None:
@@ -129,7 +139,7 @@ class Visibility:
             if row not in select.own:
                 yield self._data.rows[row].by_value[value]
 
-    def _see(self, step: Step, micro: int) -> None:
+    def _see(self, step: CycleEdge, micro: int) -> None:
         sources = self._sources[step.target]
         if step.source not in sources or (
             self._rule.later_only and micro < sources[step.source][0]
@@ -176,14 +186,14 @@ class Visibility:
                 break
         return None
 
-    def _stale_row(self, select: Select) -> Step | None:
+    def _stale_row(self, select: Select) -> CycleEdge | None:
         for write in self._returned(select):
             newest = self._newest_visible(select, write)
             if newest is not None and newest is not write:
-                return Step(select.txn, newest.txn, RW, self._key_of[write.row])
+                return CycleEdge(select.txn, newest.txn, RW, self._key_of[write.row])
         return None
 
-    def _missing_row(self, select: Select) -> Step | None:
+    def _missing_row(self, select: Select) -> CycleEdge | None:
         """Infer the edges that explain absent rows, and return the rw edge of one that has none."""
         remaining = []
         for absence in self._unexplained[id(select)]:
@@ -199,9 +209,9 @@ class Visibility:
             key = len(self._key_of) + len(self._cited)
             self._cited.append(Absence(select, newest, leave))
             if leave is None:
-                return Step(select.txn, newest.txn, RW, key)
+                return CycleEdge(select.txn, newest.txn, RW, key)
             # Whichever later version the select read, it follows ``leave``.
-            self._inferred.append(Step(leave.txn, select.txn, WR, key))
+            self._inferred.append(CycleEdge(leave.txn, select.txn, WR, key))
             if self._assumes or self._rule.edges == WW or self._is_only_reason(select, later):
                 self._see(self._inferred[-1], select.micro)
             else:
@@ -222,11 +232,11 @@ class Visibility:
                 return False
         return True
 
-    def _cycle(self, miss: Step) -> tuple[Step, ...]:
+    def _cycle(self, miss: CycleEdge) -> tuple[CycleEdge, ...]:
         """Close an rw edge with a shortest path of the edges that were known before it."""
         reader, writer = miss.source, miss.target
         if self._precedes_in_session(writer, reader):
-            return miss, Step(writer, reader, PROCESS, -1)
+            return miss, CycleEdge(writer, reader, PROCESS, -1)
         if not self._rule.transitive:
             _, step = self._sources[reader][writer]
             return miss, step
@@ -244,7 +254,7 @@ class Visibility:
             steps.append(onward[steps[-1].target])
         return tuple(steps)
 
-    def _with_premises(self, main: tuple[Step, ...]) -> Proof:
+    def _with_premises(self, main: tuple[CycleEdge, ...]) -> Proof:
         cycles = [main]
         keys = set()
         for cycle in cycles:  # the list grows during the loop
@@ -253,6 +263,6 @@ class Visibility:
                 if absence is not None and step.kind == WR and step.key not in keys:
                     keys.add(step.key)
                     cycles.append(
-                        self._cycle(Step(step.target, absence.enter.txn, RW, step.key))
+                        self._cycle(CycleEdge(step.target, absence.enter.txn, RW, step.key))
                     )
         return tuple(cycles)

@@ -37,8 +37,8 @@ from splitbrain.checkers.isolation.cycles import (
     PREFIX,
     SNAPSHOT,
     Cycle,
+    CycleEdge,
     Graph,
-    Step,
     graph_of,
     renamed,
     shortest_cycles,
@@ -232,7 +232,9 @@ class _Conflicts(msgspec.Struct, frozen=True, kw_only=True, eq=False):
                 for other, read_key in seen_writers.items():
                     if versions.get((other, key), -1) >= first_missed:
                         ends = int(self.graph_txn[reader]), int(self.graph_txn[other])
-                        return Cycle((Step(*ends, RW, key), Step(*ends[::-1], WR, read_key)))
+                        return Cycle(
+                            (CycleEdge(*ends, RW, key), CycleEdge(*ends[::-1], WR, read_key))
+                        )
         return None
 
 

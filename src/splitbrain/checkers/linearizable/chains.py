@@ -31,7 +31,7 @@ from typing import Any, Final
 
 from splitbrain.checkers.linearizable.condensed import Search, check_condensed
 from splitbrain.checkers.linearizable.condensed_mismatches import check_with_mismatches
-from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, Version
+from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, LineageVersion
 from splitbrain.checkers.linearizable.mismatches import order_with_mismatches
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome
@@ -67,8 +67,8 @@ class _Chains:
         self.model = model
         self.updates = [call for call in calls if call.action[0] not in OBSERVING]
         self.lineage = Lineage(self.updates, model.init())
-        self.reads: dict[Version, list[Call]] = {}
-        self.successors: dict[Version, Version] = {}
+        self.reads: dict[LineageVersion, list[Call]] = {}
+        self.successors: dict[LineageVersion, LineageVersion] = {}
 
     def decide(self, search: Search | None) -> Outcome | None:
         """Test the four conditions in order."""
@@ -142,10 +142,10 @@ class _Chains:
                 chains[update.number] = self._chain_from(version)
         return chains
 
-    def _chain_from(self, first: Version) -> list[Call]:
+    def _chain_from(self, first: LineageVersion) -> list[Call]:
         """Return the calls of a chain in order, and remove its versions from ``successors``."""
         chain: list[Call] = []
-        version: Version | None = first
+        version: LineageVersion | None = first
         while version is not None:
             if version.update is not None:
                 chain.append(version.update)
@@ -188,7 +188,9 @@ class _Chains:
             [traced[call.number] for call in calls if call.number in traced], calls
         )
 
-    def _invalid(self, versions: Sequence[Version], calls: Sequence[Call] = ()) -> Outcome:
+    def _invalid(
+        self, versions: Sequence[LineageVersion], calls: Sequence[Call] = ()
+    ) -> Outcome:
         """Blame the versions and calls, with everything that produced and revealed their values."""
         blamed = list(calls)
         for version in versions:
@@ -198,7 +200,7 @@ class _Chains:
             is_evident = update.action[0] != "append" and not update.crashed
             blamed.append(update if is_evident else version.observer)
         observed = [call.action[1] for call in blamed if call.action[0] in ("read", "cas")]
-        ancestors: set[Version] = set()
+        ancestors: set[LineageVersion] = set()
         for last in (*versions, *map(self.lineage.of_value.get, observed)):
             ancestor = last
             while ancestor is not None and ancestor not in ancestors:

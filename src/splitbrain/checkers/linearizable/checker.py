@@ -22,7 +22,7 @@ from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.final_reads import keys_read_by
 from splitbrain.checkers.linearizable.engines import ENGINES, decide
 from splitbrain.checkers.linearizable.explain import explain, unexplained
-from splitbrain.checkers.linearizable.keys import KEYS_LISTED, Keys
+from splitbrain.checkers.linearizable.keys import KEYS_LISTED, HistoryKeys
 from splitbrain.checkers.linearizable.longest_order import LinearizableResult
 from splitbrain.checkers.linearizable.model import (
     MODELS,
@@ -129,7 +129,7 @@ class LinearizableChecker:
         )
         engine = _validate_engine(str(settings.engine))
         history, model = prepared(history, model, settings.order, is_file=settings.file)
-        keys = Keys(model, engine, float(settings.key_seconds))
+        keys = HistoryKeys(model, engine, float(settings.key_seconds))
         keys.keep_orders, keys.keep_states = settings.witness, settings.final_states
         keys.order_field = settings.order or getattr(model, "ordered_by", None)
         if keys.order_field is None and not settings.file:
@@ -221,7 +221,7 @@ class LinearizableChecker:
             return run_with_values(self.model, run)
 
 
-def _observations(keys: Keys, model: Model) -> tuple[Observation, ...]:
+def _observations(keys: HistoryKeys, model: Model) -> tuple[Observation, ...]:
     """Count the keys with a final read. Objects without reads, such as locks, need none."""
     reads = getattr(model, "observing", ("read",))
     decided = all_of(
@@ -266,7 +266,7 @@ def _original_events(history: History) -> Iterator[None]:
         raise
 
 
-def _why_unknown(keys: Keys, requested_order: str | None) -> tuple[str, str] | None:
+def _why_unknown(keys: HistoryKeys, requested_order: str | None) -> tuple[str, str] | None:
     """Return the reason and summary if the verdict is unknown although no violation was found.
 
     Raises:
@@ -304,7 +304,7 @@ def _observable(model: Model) -> str:
 
 
 def _anomalies(
-    keys: Keys, model: Model, budget: Budget, verdict_cpu_s: float
+    keys: HistoryKeys, model: Model, budget: Budget, verdict_cpu_s: float
 ) -> tuple[Anomaly, ...]:
     """Explain the violations of the invalid keys, in the order in which they became visible.
 

@@ -20,7 +20,7 @@ from splitbrain.checkers.linearizable.classify import (
     call_text,
     start_step,
 )
-from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, Version
+from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, LineageVersion
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
 from splitbrain.checkers.linearizable.prepare import Call, Calls
 from splitbrain.checkers.result_text import show
@@ -53,7 +53,7 @@ def classify_appends(shrunk: Calls, calls: Calls, model: Model) -> Diagnosis | N
 def _diagnose(read: Call, lineage: Lineage, updates: Calls, model: Model) -> Diagnosis | None:
     included: dict[int, Call] = {}
     oldest: Call | None = None  # the included update that ended first
-    root: Version = lineage.of_value[read.action[1]]
+    root: LineageVersion = lineage.of_value[read.action[1]]
     while (update := root.update) is not None:
         if update.number in included:
             if update.action[0] != "append":

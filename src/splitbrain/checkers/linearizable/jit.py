@@ -58,8 +58,8 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.dominance import Counts
 from splitbrain.checkers.linearizable.model import NIL, OBSERVING, Action, Model
 from splitbrain.checkers.linearizable.open_calls import (
+    CallEnd,
     OpenCalls,
-    Step,
     begins_of_sources,
     complete_order,
     last_sources,
@@ -280,7 +280,7 @@ class _Search:
         self.configurations = self._best(survivors, self.width, ending_bit)
         self.step_number += 1
 
-    def _begin_step(self, step: Step) -> None:
+    def _begin_step(self, step: CallEnd) -> None:
         """Add the calls that begin, and compute the values that the open calls expect and produce."""
         self.ending_bit = step.bit
         self.calls_by_bit.update(step.new_calls)

@@ -65,7 +65,7 @@ SUSPENDED_MAX: Final = 16
 KEYS_LISTED: Final = 1_000
 
 
-class Keys:
+class HistoryKeys:
     """The keys of a history, and what is known about each.
 
     Attributes:

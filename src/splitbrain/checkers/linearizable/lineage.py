@@ -31,7 +31,7 @@ class Ambiguous(Exception):
     """More than one sequence of updates can produce an observed value."""
 
 
-class Version(msgspec.Struct, eq=False):
+class LineageVersion(msgspec.Struct, eq=False):
     """The state after one update.
 
     Attributes:
@@ -42,7 +42,7 @@ class Version(msgspec.Struct, eq=False):
 
     update: Call | None
     observer: Call | None = None
-    predecessor: Version | None = None
+    predecessor: LineageVersion | None = None
     text: str = ""
     length: int = 0
 
@@ -61,11 +61,11 @@ class Lineage:
     """
 
     def __init__(self, updates: Calls, initial: Any) -> None:
-        self.initial = Version(None)
-        self.versions: dict[int, Version] = {}
-        self.of_value: dict[Any, Version] = {}
-        self.shared: dict[Version, Any] = {}
-        self.reapplied: tuple[Version, ...] = ()
+        self.initial = LineageVersion(None)
+        self.versions: dict[int, LineageVersion] = {}
+        self.of_value: dict[Any, LineageVersion] = {}
+        self.shared: dict[LineageVersion, Any] = {}
+        self.reapplied: tuple[LineageVersion, ...] = ()
         self._writers: dict[Any, list[Call | None]] = {initial: [None]}
         self._appends: dict[str, Call | None] = {}
         """The call that appended each string, or None if several did."""
@@ -105,7 +105,7 @@ class Lineage:
         Raises:
             Ambiguous: the observed value, or one that led to it, has several origins.
         """
-        self._untraced: list[Version] = []
+        self._untraced: list[LineageVersion] = []
         """The versions that a cas produced, and whose predecessors are still missing."""
         if observer.action[0] == "cas":
             self._written_by(observer, observer)
@@ -123,7 +123,7 @@ class Lineage:
         """Return the writes and cas calls whose new value this is."""
         return [writer for writer in self._writers[value] if writer is not None]
 
-    def _written(self, value: Any, observer: Call) -> Version:
+    def _written(self, value: Any, observer: Call) -> LineageVersion:
         """Return the version of a value that was written, and that no append can produce."""
         version = self.of_value.get(value)
         writers = self._writers[value]
@@ -133,21 +133,21 @@ class Lineage:
             return self._written_by(writers[0], observer)
         if any(writer.action[0] == "cas" for writer in self.writers_of(value)):
             raise Ambiguous
-        version = self.of_value[value] = Version(None)
+        version = self.of_value[value] = LineageVersion(None)
         self.shared[version] = value
         return version
 
-    def _written_by(self, writer: Call | None, observer: Call) -> Version:
+    def _written_by(self, writer: Call | None, observer: Call) -> LineageVersion:
         if writer is None:
             return self.initial
         version = self.versions.get(writer.number)
         if version is None:
-            version = self.versions[writer.number] = Version(writer, observer)
+            version = self.versions[writer.number] = LineageVersion(writer, observer)
             if writer.action[0] == "cas":
                 self._untraced.append(version)
         return version
 
-    def _version_of(self, value: Any, observer: Call) -> Version | None:
+    def _version_of(self, value: Any, observer: Call) -> LineageVersion | None:
         """Return the version that has this value, or None if no updates can produce it."""
         version = self.of_value.get(value)
         if version is not None:
@@ -160,7 +160,7 @@ class Lineage:
             self.of_value[value] = version
         return version
 
-    def _parse(self, text: str, observer: Call) -> Version | None:
+    def _parse(self, text: str, observer: Call) -> LineageVersion | None:
         """Return the version of a string, and add one for each new append in it."""
         origins, piece_ends = self._divisions(text)
         if not origins:
@@ -168,7 +168,7 @@ class Lineage:
         if len(origins) > 1:
             raise Ambiguous
         position, origin = origins[0]
-        if isinstance(origin, Version):
+        if isinstance(origin, LineageVersion):
             version = origin
         elif position == len(text) and text not in self._writers:
             return None  # nil is not the empty string, and 1 is not "1"
@@ -179,7 +179,7 @@ class Lineage:
             append = None if end == _SEVERAL else self._appends[text[position:end]]
             if append is None:
                 raise Ambiguous
-            version = Version(append, observer, version, text, end)
+            version = LineageVersion(append, observer, version, text, end)
             first = self.versions.setdefault(append.number, version)
             if first is not version:
                 self.reapplied = (first, version)

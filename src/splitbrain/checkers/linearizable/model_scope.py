@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.linearizable.model import Register
-from splitbrain.checkers.scope import Scope, Split, is_split_by_key
+from splitbrain.checkers.scope import CheckerScope, Split, is_split_by_key
 
 
-def scope_by_model(checker: Any) -> Scope:
+def scope_by_model(checker: Any) -> CheckerScope:
     """Return the scope of a ``LinearizableChecker``.
 
     Every prefix of a linearizable history is linearizable, because its open operations may take
@@ -22,4 +22,4 @@ def scope_by_model(checker: Any) -> Scope:
         elif is_split_by_key(getattr(model, "inner", model)):
             split = "key"
     registers = model if model.family == "register" else None
-    return Scope(split=split, prefixes=True, registers=registers)
+    return CheckerScope(split=split, prefixes=True, registers=registers)

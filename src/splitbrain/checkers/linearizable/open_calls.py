@@ -20,7 +20,7 @@ from splitbrain.checkers.linearizable.prepare import Call, Calls, events_of
 Value = Any
 
 
-class Step(NamedTuple):
+class CallEnd(NamedTuple):
     """The end of one call, and the calls that began since the previous end.
 
     Attributes:
@@ -35,9 +35,9 @@ class Step(NamedTuple):
     call: Call
 
 
-def steps_of(calls: Calls) -> list[Step]:
+def steps_of(calls: Calls) -> list[CallEnd]:
     """Return all steps in order.  Calls that begin after the last end are irrelevant and omitted."""
-    steps: list[Step] = []
+    steps: list[CallEnd] = []
     new_calls: dict[int, Call] = {}
     new_crashed: list[Call] = []
     bits: dict[int, int] = {}
@@ -46,7 +46,7 @@ def steps_of(calls: Calls) -> list[Step]:
         if is_end:
             bit = bits.pop(call.number)
             used_bits ^= bit
-            steps.append(Step(new_calls, new_crashed, bit, call))
+            steps.append(CallEnd(new_calls, new_crashed, bit, call))
             new_calls, new_crashed = {}, []
         elif call.crashed:
             new_crashed.append(call)
@@ -158,7 +158,7 @@ def last_sources(calls: Calls, begins: Mapping[Value, Sequence[int]]) -> dict[in
 
 
 def complete_order(
-    calls: Calls, model: Model, steps: Sequence[Step], changes: Mapping[int, Sequence[int]]
+    calls: Calls, model: Model, steps: Sequence[CallEnd], changes: Mapping[int, Sequence[int]]
 ) -> tuple[int, ...]:
     """Extend an order of the calls that changed the register to a full linearization.
 

@@ -6,7 +6,7 @@ is linearizable.  Some operations have an unknown outcome, and take effect befor
 after it, or never.  Others fail without effect.
 
     >>> from splitbrain.env.random import Random
-    >>> history = synthetic(Random(1).stream("demo"), Shape(calls=3, processes=2))
+    >>> history = synthetic(Random(1).stream("demo"), HistoryProfile(calls=3, processes=2))
     >>> sum(op.type == "invoke" for op in history)
     3
 """
@@ -27,7 +27,7 @@ from splitbrain.history.op import Op
 REVISION: Final = "revision"
 
 
-class Shape(msgspec.Struct, frozen=True, kw_only=True):
+class HistoryProfile(msgspec.Struct, frozen=True, kw_only=True):
     """The parameters of a synthetic history.
 
     Attributes:
@@ -64,7 +64,7 @@ class _Running(msgspec.Struct):
     completion: Op | None = None
 
 
-def synthetic(stream: Stream, shape: Shape) -> History:
+def synthetic(stream: Stream, shape: HistoryProfile) -> History:
     model = make_model("kv")
     states: dict[Any, Any] = {}
     ops: list[Op] = []
@@ -108,7 +108,10 @@ NextOperation = Callable[[int, int], tuple[str, Any]]
 
 
 def synthetic_object(
-    stream: Stream, model: SequentialObject, next_operation: NextOperation, shape: Shape
+    stream: Stream,
+    model: SequentialObject,
+    next_operation: NextOperation,
+    shape: HistoryProfile,
 ) -> History:
     """Generate a linearizable history of any object.  It ends when the last operation has begun.
 
@@ -209,7 +212,7 @@ def broken(stream: Stream, history: History) -> History:
     )
 
 
-def _invocation(stream: Stream, shape: Shape, process: int, new_value: int) -> Op:
+def _invocation(stream: Stream, shape: HistoryProfile, process: int, new_value: int) -> Op:
     f = stream.choice(shape.functions)
     key = f"k{stream.randrange(shape.keys)}"
 
@@ -226,14 +229,16 @@ def _invocation(stream: Stream, shape: Shape, process: int, new_value: int) -> O
     return Op(process=process, type="invoke", f=f, key=key, value=argument)
 
 
-def _fate(stream: Stream, shape: Shape) -> str:
+def _fate(stream: Stream, shape: HistoryProfile) -> str:
     draw = stream.random()
     if draw < shape.crash:
         return stream.choice(("crash-before", "crash-after", "crash-late"))
     return "refused" if draw < shape.crash + shape.refuse else "done"
 
 
-def _take_effect(operation: _Running, model: Any, states: dict[Any, Any], shape: Shape) -> Op:
+def _take_effect(
+    operation: _Running, model: Any, states: dict[Any, Any], shape: HistoryProfile
+) -> Op:
     """Apply the operation to the object if its fate allows, and return its eventual completion."""
     invoke, replace = operation.invoke, msgspec.structs.replace
     unknown: Op = replace(invoke, type="info", error="timeout")

@@ -27,7 +27,7 @@ _ENCODE: Final = msgspec.json.Encoder().encode
 _DECODE: Final = msgspec.json.Decoder(list[Operation]).decode
 
 
-class State(enum.IntEnum):
+class PartState(enum.IntEnum):
     """What is known about a part. It only ever increases."""
 
     VALID = 0
@@ -58,7 +58,7 @@ class Archive:
                 "its operations do not all have integer keys, or all string keys"
             )
 
-    def add_part(self, state: State) -> int:
+    def add_part(self, state: PartState) -> int:
         self._execute("INSERT INTO parts VALUES (?)", int(state))
         self.parts += 1
         return self.parts
@@ -66,10 +66,12 @@ class Archive:
     def reopen(self, part: int) -> None:
         """Mark a part as unchecked, unless it is invalid."""
         self._execute(
-            "UPDATE parts SET state = max(state, ?) WHERE rowid = ?", int(State.UNCHECKED), part
+            "UPDATE parts SET state = max(state, ?) WHERE rowid = ?",
+            int(PartState.UNCHECKED),
+            part,
         )
 
-    def parts_in(self, state: State) -> Iterator[int]:
+    def parts_in(self, state: PartState) -> Iterator[int]:
         rows = self._tables.scan("SELECT rowid FROM parts WHERE state = ?", int(state))
         return (part for (part,) in rows)
 

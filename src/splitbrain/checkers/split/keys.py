@@ -20,7 +20,7 @@ from splitbrain.checkers.linearizable.model import NIL, as_state
 from splitbrain.checkers.linearizable.version_order import declared_order
 from splitbrain.checkers.observations import at_least_one
 from splitbrain.checkers.result_text import counted
-from splitbrain.checkers.split.archive import Retired, State
+from splitbrain.checkers.split.archive import PartState, Retired
 from splitbrain.checkers.split.parts import STATES, SplitCheck
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.excerpt import Operation
@@ -160,7 +160,7 @@ class KeyCheck(ByKey):
         return result
 
     def _check_again(self) -> None:
-        parts = map(self._archive.parts_in, (State.INVALID, State.UNCHECKED))
+        parts = map(self._archive.parts_in, (PartState.INVALID, PartState.UNCHECKED))
         for _, batch in self._batches(chain(*parts)):
             self._report(self._name, self._check(batch), batch)
 

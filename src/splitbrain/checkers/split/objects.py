@@ -18,9 +18,9 @@ from splitbrain.checkers.durability import OtherParts
 from splitbrain.checkers.early import early_anomaly
 from splitbrain.checkers.final_reads import OTHER_PARTS, keys_read_by
 from splitbrain.checkers.observations import observed_too_little
-from splitbrain.checkers.split.archive import State
+from splitbrain.checkers.split.archive import PartState
 from splitbrain.checkers.split.keys import ByKey
-from splitbrain.checkers.split.totals import Totals
+from splitbrain.checkers.split.totals import PartTotals
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.history import freeze
@@ -33,7 +33,7 @@ _BUCKETS: Final = 1024
 class ObjectCheck(ByKey):
     def __init__(self, *arguments: Any) -> None:
         super().__init__(*arguments)
-        self._totals = {name: Totals() for name in self._checkers}
+        self._totals = {name: PartTotals() for name in self._checkers}
         self._has_early_anomaly = False
 
     @property
@@ -56,7 +56,7 @@ class ObjectCheck(ByKey):
             if retired := archive.retired(key):
                 part = retired.part
             else:
-                part = archive.add_part(State.VALID)
+                part = archive.add_part(PartState.VALID)
                 archive.retire(key, part, ())
                 new += operations
             archive.add_operations(part, operations)
@@ -77,7 +77,7 @@ class ObjectCheck(ByKey):
             raise Unsplittable("it has no operations")
         others = OtherParts(self.sampler.nodes)
         self._decide(iter(range(1, self._archive.parts + 1)), others, is_last=False)
-        self._decide(self._archive.parts_in(State.UNCHECKED), others, is_last=True)
+        self._decide(self._archive.parts_in(PartState.UNCHECKED), others, is_last=True)
 
     def _decide(self, parts: Iterator[int], others: OtherParts, *, is_last: bool) -> None:
         checker = compose(self._checkers)

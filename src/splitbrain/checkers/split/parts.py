@@ -19,11 +19,11 @@ from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.final_reads import LastAccesses
 from splitbrain.checkers.observations import require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
-from splitbrain.checkers.split.archive import Archive, State
+from splitbrain.checkers.split.archive import Archive, PartState
 from splitbrain.checkers.split.sampler import Sampler
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
 from splitbrain.history.contradictions import find_contradictions
-from splitbrain.history.excerpt import Excerpt, Operation, events_of
+from splitbrain.history.excerpt import HistoryExcerpt, Operation, events_of
 from splitbrain.history.op import Op
 
 BLOCK_EVENTS = 20_000
@@ -198,8 +198,8 @@ class SplitCheck:
 
     def _history(
         self, operations: list[Operation], nemesis_events: Sequence[Op] = ()
-    ) -> Excerpt:
-        history = Excerpt(
+    ) -> HistoryExcerpt:
+        history = HistoryExcerpt(
             [*events_of(operations), *(nemesis_events or self.sampler.phases.values())]
         )
         if self._options.get("file") and not self._options.get("structured"):
@@ -220,7 +220,7 @@ class SplitCheck:
     def _run(
         self,
         checker: Checker,
-        history: Excerpt,
+        history: HistoryExcerpt,
         operations: list[Operation],
         options: Mapping[str, Any],
     ) -> Result:
@@ -247,8 +247,8 @@ class SplitCheck:
         self._archive.add_accesses(accesses, self._final_index if self.transactions else None)
 
 
-STATES: Final[Mapping[str, State]] = {
-    VALID: State.VALID,
-    UNKNOWN: State.UNCHECKED,
-    INVALID: State.INVALID,
+STATES: Final[Mapping[str, PartState]] = {
+    VALID: PartState.VALID,
+    UNKNOWN: PartState.UNCHECKED,
+    INVALID: PartState.INVALID,
 }

@@ -41,7 +41,7 @@ from splitbrain.checkers.isolation.decision import Evidence, result_of
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
 from splitbrain.checkers.observations import successful_reads
 from splitbrain.checkers.result_text import counted
-from splitbrain.checkers.split.archive import State
+from splitbrain.checkers.split.archive import PartState
 from splitbrain.checkers.split.parts import STATES, SplitCheck
 from splitbrain.checkers.transactions.transactions import OTHER
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
@@ -269,10 +269,10 @@ class RoundCheck(SplitCheck):
 
     def _check_again(self) -> None:
         # Later rounds come first, because their data shows that a node is not merely lagging.
-        unchecked = sorted(self._archive.parts_in(State.UNCHECKED), reverse=True)
+        unchecked = sorted(self._archive.parts_in(PartState.UNCHECKED), reverse=True)
         stale_rounds = []
         for part, operations in self._unsettled(
-            chain(self._archive.parts_in(State.INVALID), unchecked)
+            chain(self._archive.parts_in(PartState.INVALID), unchecked)
         ):
             result = self._check(operations)
             self._stats[part] = result.stats

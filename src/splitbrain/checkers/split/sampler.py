@@ -26,7 +26,7 @@ from splitbrain.checkers.undecodable import undecodable
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.excerpt import (
     Category,
-    Excerpt,
+    HistoryExcerpt,
     Operation,
     Overview,
     Unsplittable,
@@ -240,7 +240,7 @@ class Sampler:
                 self._evidence += 1
                 self._keep(invoke, end)
 
-    def excerpt(self) -> Excerpt:
+    def excerpt(self) -> HistoryExcerpt:
         sampled = [(invoke, end) for _, invoke, end in self._sample]
         self._keep(*events_of(self._latest + sampled))
         for successes in self._successes.values():
@@ -256,4 +256,4 @@ class Sampler:
             sampled=frozenset(invoke.index for _, invoke, _ in self._sample),
             weight=self._weight,
         )
-        return Excerpt(self._kept.values(), overview)
+        return HistoryExcerpt(self._kept.values(), overview)

@@ -32,7 +32,7 @@ _COUNTS: Final = re.compile(r"^[\d,]+ of [\d,]+ ")
 _ONE_KEY: Final = re.compile(r"key \S+: ")
 
 
-class Totals:
+class PartTotals:
     def __init__(self) -> None:
         self._parts = 0
         self._stats: dict[str, Any] = {}

@@ -49,7 +49,7 @@ def within(key: str, start: str, end: str) -> bool:
     return start <= key and (not end or key < end)
 
 
-class Step(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
+class TxnStep(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
     """One request of a transaction and its response, as described in the module docstring."""
 
     kind: Literal["get", "lock", "guard", "scan", "put", "insert", "delete"]
@@ -98,7 +98,7 @@ class Footprint(msgspec.Struct, omit_defaults=True, kw_only=True):
     read_from: str = ""
     primary: str | None = None
     for_update_ts: dict[str, int] = {}
-    steps: list[Step] = []
+    steps: list[TxnStep] = []
     prewritten_ns: int = 0
     commit_asked_ns: int = 0
     group_ts: int = 0

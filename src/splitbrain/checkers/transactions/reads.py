@@ -25,7 +25,7 @@ from splitbrain.checkers.examples import Group
 from splitbrain.checkers.result_text import anomaly, because, show
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.transactions.evidence import WRITES, Step, within
+from splitbrain.checkers.transactions.evidence import WRITES, TxnStep, within
 from splitbrain.checkers.transactions.timelines import Timelines, Version
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction
 from splitbrain.checkers.verdict import Anomaly, WriteOutcome
@@ -118,7 +118,7 @@ class _ReadChecker:
                     self.reads.untimed += 1
 
     def _scan(
-        self, txn: Transaction, step_number: int, step: Step, writes: Mapping[str, Any]
+        self, txn: Transaction, step_number: int, step: TxnStep, writes: Mapping[str, Any]
     ) -> None:
         at = _read_at(txn, step)
         values = {key: freeze(value) for key, value in step.value or ()}
@@ -128,7 +128,7 @@ class _ReadChecker:
             read = BadRead(txn.number, step_number, key, at, values.get(key), 0)
             self._compare(txn, read, writes)
 
-    def _insert(self, txn: Transaction, step_number: int, step: Step) -> None:
+    def _insert(self, txn: Transaction, step_number: int, step: TxnStep) -> None:
         """Check that the key of a committed insert was absent just before its commit."""
         commit_ts = self.lines.commits.get(txn.number)
         if txn.fate != "committed" or not commit_ts:
@@ -186,7 +186,7 @@ class _ReadChecker:
         reads.writers[writers[0]] = min(at, bad.at), min(first_end, end)
 
 
-def _read_at(txn: Transaction, step: Step) -> int:
+def _read_at(txn: Transaction, step: TxnStep) -> int:
     """Return the timestamp of a read, or 0 if it is unknown."""
     if step.at:
         return step.at

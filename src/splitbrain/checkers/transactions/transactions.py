@@ -20,7 +20,7 @@ import msgspec
 from splitbrain.checkers import verdict
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.result_text import step as event_line
-from splitbrain.checkers.transactions.evidence import WRITES, Footprint, Step, within
+from splitbrain.checkers.transactions.evidence import WRITES, Footprint, TxnStep, within
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 
@@ -107,7 +107,7 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
             if step.kind != "lock"
         )
 
-    def outside_reads(self) -> Iterator[tuple[int, Step]]:
+    def outside_reads(self) -> Iterator[tuple[int, TxnStep]]:
         """Yield (step index, step) for each read of a key that it had not yet written itself.
 
         All scans are included. Use ``written_before`` to exclude the keys in a scan that it had

@@ -28,7 +28,7 @@ from splitbrain.cluster.store.reads import Reads
 # -- steps of directed schedules ---------------------------------------------------------------
 
 
-class Step(msgspec.Struct, frozen=True):
+class ReproductionStep(msgspec.Struct, frozen=True):
     """A scheduled fault. The fields match those of a line in ``faults.jsonl``."""
 
     time_ns: int
@@ -38,7 +38,9 @@ class Step(msgspec.Struct, frozen=True):
     parameters: Mapping[str, Any]
 
 
-def scenes(scene: Callable[[float], Sequence[Step]], *begin_s: float) -> Sequence[Step]:
+def scenes(
+    scene: Callable[[float], Sequence[ReproductionStep]], *begin_s: float
+) -> Sequence[ReproductionStep]:
     """Repeat a scene at each of the given start times."""
     return tuple(step for start_s in begin_s for step in scene(start_s))
 
@@ -49,26 +51,26 @@ def at(
     id: str = "",  # noqa: A002
     *targets: str,
     **parameters: Any,
-) -> Step:
-    return Step(round(time_s * 1e9), f, id, targets, parameters)
+) -> ReproductionStep:
+    return ReproductionStep(round(time_s * 1e9), f, id, targets, parameters)
 
 
-def cut(time_s: float, id: str, *pairs: str) -> Step:  # noqa: A002
+def cut(time_s: float, id: str, *pairs: str) -> ReproductionStep:  # noqa: A002
     """Cut links such as ``n1-n2``. The proof of effect is skipped, because it takes too long."""
     node_pairs = [pair.split("-") for pair in pairs]
     links = [link for i, j in node_pairs for link in ([i, j], [j, i])]
     return at(time_s, "start-partition", id, cut=links, proof=False)
 
 
-def heal(time_s: float, id: str) -> Step:  # noqa: A002
+def heal(time_s: float, id: str) -> ReproductionStep:  # noqa: A002
     return at(time_s, "stop-partition", id)
 
 
-def campaign(time_s: float, node: str) -> Step:
+def campaign(time_s: float, node: str) -> ReproductionStep:
     return at(time_s, "start-admin", "", node, action="campaign")
 
 
-def transfer(time_s: float, to: str) -> Step:
+def transfer(time_s: float, to: str) -> ReproductionStep:
     return at(time_s, "start-admin", "", "leader", action="transfer-leader", to=to)
 
 
@@ -110,7 +112,7 @@ class Reproduction(msgspec.Struct, frozen=True, kw_only=True):
     workload: str = "register"
     nemesis: tuple[str, ...] = ()
     harmless: tuple[str, ...] = ()
-    schedule: Sequence[Step] = ()
+    schedule: Sequence[ReproductionStep] = ()
     needs_fault: bool = False
     options: Mapping[str, Any] = {}
     spec: Mapping[str, Any] = {}

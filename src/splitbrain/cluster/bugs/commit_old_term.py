@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from splitbrain.cluster.bugs.base import (
     RaftBug,
     Reproduction,
-    Step,
+    ReproductionStep,
     at,
     campaign,
     cut,
@@ -35,7 +35,7 @@ from splitbrain.cluster.bugs.base import (
 )
 
 
-def _figure_8(begin_s: float) -> Sequence[Step]:
+def _figure_8(begin_s: float) -> Sequence[ReproductionStep]:
     """Figure 8 of the Raft paper: n3's vote elects n1, n2, n1 and n2 in turn.
 
     Messages from n1 and n2 to n3 take 600 ms. As a result, n3 receives none of the second leader's

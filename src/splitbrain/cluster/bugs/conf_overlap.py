@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from splitbrain.cluster.bugs.base import (
     RaftBug,
     Reproduction,
+    ReproductionStep,
     SeededBug,
-    Step,
     at,
     campaign,
     cut,
@@ -32,12 +32,12 @@ from splitbrain.cluster.messages.region import Region
 from splitbrain.cluster.store.changes import Changes, ConfChangeContext
 
 
-def _add(time_s: float, node: str, peer_id: int) -> Step:
+def _add(time_s: float, node: str, peer_id: int) -> ReproductionStep:
     changes = [["add", node, peer_id]]
     return at(time_s, "start-admin", "", "n1", action="peers", changes=changes)
 
 
-def _two_additions(begin_s: float) -> Sequence[Step]:
+def _two_additions(begin_s: float) -> Sequence[ReproductionStep]:
     """n1 adds n4 and n5 together, and n2 receives both entries but never learns of their commit.
 
     n3 is partitioned from n1, and messages from n1 to n2 take 300 ms. n2 acknowledges both changes

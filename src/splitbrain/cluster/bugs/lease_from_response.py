@@ -16,10 +16,18 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from splitbrain.cluster.bugs.base import RaftBug, Reproduction, Step, at, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import (
+    RaftBug,
+    Reproduction,
+    ReproductionStep,
+    at,
+    heal,
+    scenes,
+    transfer,
+)
 
 
-def _slow_responses(begin_s: float) -> Sequence[Step]:
+def _slow_responses(begin_s: float) -> Sequence[ReproductionStep]:
     """Delay the followers' responses to n1 by 950 ms, and then cut the links from n1 to them.
 
     The last heartbeat that reaches the followers is sent less than T/3 before the cut, and they

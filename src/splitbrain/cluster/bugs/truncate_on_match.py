@@ -21,7 +21,7 @@ from collections.abc import Sequence
 from splitbrain.cluster.bugs.base import (
     RaftBug,
     Reproduction,
-    Step,
+    ReproductionStep,
     at,
     campaign,
     cut,
@@ -32,7 +32,7 @@ from splitbrain.cluster.bugs.base import (
 from splitbrain.cluster.raft.types import Entry
 
 
-def _late_append(begin_s: float) -> Sequence[Step]:
+def _late_append(begin_s: float) -> Sequence[ReproductionStep]:
     """Delay some appends to n3 while it is the only follower that the leader n1 can reach.
 
     A message normally takes 45 ms. During a window of 30 ms, messages from n1 to n3 are delayed by

@@ -23,7 +23,7 @@ from collections.abc import Sequence
 from splitbrain.cluster.bugs.base import (
     RaftBug,
     Reproduction,
-    Step,
+    ReproductionStep,
     at,
     campaign,
     cut,
@@ -33,7 +33,7 @@ from splitbrain.cluster.bugs.base import (
 from splitbrain.cluster.raft.types import Message, MessageKind
 
 
-def _twice_in_one_term(begin_s: float) -> Sequence[Step]:
+def _twice_in_one_term(begin_s: float) -> Sequence[ReproductionStep]:
     """n3 bridges n1 and n2. It votes for n1, loses power, and votes for n2 in the same term.
 
     Messages from n3 to n1 are slow, so the first vote is still in flight when n3 casts the second.

@@ -34,7 +34,7 @@ PRESETS: Final = (
 Script = Callable[[Any], Awaitable[None]]
 
 
-class Abandoned(BaseException):
+class PlayAbandoned(BaseException):
     """A play cannot reach the state that its next step needs.
 
     ``except Exception`` in a sequence does not catch it. Details go in parentheses, which a hunt omits

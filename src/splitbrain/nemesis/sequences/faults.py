@@ -22,7 +22,7 @@ from splitbrain.nemesis.base import FaultContext, FaultInjector, Urgent, checked
 from splitbrain.nemesis.faults.partition import affects_only_minority
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.rotation import RotationOptions
-from splitbrain.nemesis.sequences.definition import Abandoned
+from splitbrain.nemesis.sequences.definition import PlayAbandoned
 
 _LEADERS_FRESH_T = 0.5
 """For how many election timeouts a query of the leaders is considered current."""
@@ -97,7 +97,7 @@ class SequenceFaults:
         return checked_draw(self.context.instance(self.injectors[name]), stream)
 
     def start(self, injection: Injection) -> Started:
-        """Begin to inject a fault, or raise Abandoned if the fault model does not allow it."""
+        """Begin to inject a fault, or raise PlayAbandoned if the fault model does not allow it."""
         self._check_fault_model(injection)
         injection.id = f"{injection.fault}-{next(self._numbers)}"
         is_fresh = self._run.testbed.time_ns() <= self._leaders_until_ns
@@ -134,18 +134,20 @@ class SequenceFaults:
         run, fault = self._run, self.injectors[injection.fault]
         for node in self.context.system.spared_nodes(run.spec):
             if node in injection.targets:
-                raise Abandoned(f"the service of {node} has faults=False")
+                raise PlayAbandoned(f"the service of {node} has faults=False")
         cut = injection.parameters.get("cut", ())
         is_allowed = (
             self.may_cut(cut) if cut else self.may_stop(injection.fault, injection.targets)
         )
         if not is_allowed:
-            raise Abandoned(f"the fault model allows {fault.name} only on a minority")
+            raise PlayAbandoned(f"the fault model allows {fault.name} only on a minority")
         if fault.kind and RotationOptions.of(run.spec).targets:
             for leader in self.leaders:
                 is_target = leader in injection.targets
                 if is_target or reaches_no_majority(leader, cut, run.client_nodes):
-                    raise Abandoned(f"targets=follower does not allow {fault.name} on a leader")
+                    raise PlayAbandoned(
+                        f"targets=follower does not allow {fault.name} on a leader"
+                    )
 
     async def await_effect(self, faults: Iterable[Started]) -> None:
         """Wait until the faults are active. Their proofs may still be running."""
@@ -153,7 +155,7 @@ class SequenceFaults:
             events: list[asyncio.Future[Any]] = [fault.struck, fault.completion]
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
             if fault.completion.done() and (error := fault.completion.result().error):
-                raise Abandoned(f"its {fault.injection.fault} fault failed ({error})")
+                raise PlayAbandoned(f"its {fault.injection.fault} fault failed ({error})")
 
     async def stop(self, faults: Iterable[Started]) -> None:
         """Stop the faults together. Those that end on their own are awaited."""

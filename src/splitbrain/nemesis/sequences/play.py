@@ -20,15 +20,15 @@ import msgspec
 
 from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.checkers.result_text import counted
-from splitbrain.contracts.director import Load
+from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, RequestError
 from splitbrain.nemesis.faults.partition import cut_between
 from splitbrain.nemesis.parameters import parameter_problems, settable_parameters
-from splitbrain.nemesis.sequences.clients import Clients
+from splitbrain.nemesis.sequences.clients import DirectedClients
 from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
-from splitbrain.nemesis.sequences.definition import ALIASES, Abandoned, FaultSequence
+from splitbrain.nemesis.sequences.definition import ALIASES, FaultSequence, PlayAbandoned
 from splitbrain.nemesis.sequences.faults import SequenceFaults, Started
 from splitbrain.nemesis.triggers.call_faults import side_problem
 from splitbrain.nemesis.triggers.events import is_request
@@ -52,7 +52,7 @@ _MISSPELLING: Final = 0.76
 _CRASH_TEXTS: Final = {"power": "cut the power of", "kill": "killed"}
 
 
-class Stage(msgspec.Struct, kw_only=True):
+class PlayStage(msgspec.Struct, kw_only=True):
     """What the plays of one run share.
 
     Attributes:
@@ -68,7 +68,7 @@ class Stage(msgspec.Struct, kw_only=True):
     """
 
     faults: SequenceFaults
-    clients: Clients
+    clients: DirectedClients
     nodes: tuple[str, ...]
     usable: Mapping[str, Sequence[str]]
     leader_roles: tuple[str, ...]
@@ -99,7 +99,7 @@ class Play:
 
     def __init__(
         self,
-        stage: Stage,
+        stage: PlayStage,
         sequence: FaultSequence,
         variant: int,
         crash_points: list[str],
@@ -165,7 +165,7 @@ class Play:
         spared = self._faults.leaders if self._sequence.spares_leader else ()
         others = [node for node in others if node not in spared]
         if not others:
-            raise Abandoned(f"no node is left to be the {part}")
+            raise PlayAbandoned(f"no node is left to be the {part}")
         chosen = self.random.shuffled(others)[: max(1, (len(self.nodes) - 1) // 2)]
         self._parts |= dict.fromkeys(chosen, part)
         return sorted(chosen)
@@ -208,7 +208,7 @@ class Play:
     async def _any_node(self, excluded: Sequence[str]) -> str:
         candidates = [node for node in await self._leaders("leader") if node not in excluded]
         if not candidates:
-            raise Abandoned("no other node is left")
+            raise PlayAbandoned("no other node is left")
         if excluded:
             available = list(filter(self._faults.is_available, candidates))
             with contextlib.suppress(TimeoutError):
@@ -258,7 +258,7 @@ class Play:
         """
         try:
             yield
-        except Abandoned as reason:
+        except PlayAbandoned as reason:
             self._record(text=f"continued although {reason}", omitted=[ability])
 
     async def sleep(self, election_timeouts: float) -> None:
@@ -271,13 +271,13 @@ class Play:
         By default, these are the nodes that are running and can reach a majority.
         """
         nodes = self._names(via) or tuple(filter(self._faults.is_available, self.nodes))
-        load = Load(rate_hz=self._stage.rate_hz, prefers="writes", nodes=nodes)
+        load = ClientLoad(rate_hz=self._stage.rate_hz, prefers="writes", nodes=nodes)
         limit_s = self._stage.limit_s + 2 * count / load.rate_hz
         if not await self._stage.clients.work_until(
             load, lambda: load.acknowledged_writes >= count, limit_s
         ):
             counts = f"{load.acknowledged_writes} of {count} within {limit_s:.0f} s"
-            raise Abandoned(f"too few writes were acknowledged ({counts})")
+            raise PlayAbandoned(f"too few writes were acknowledged ({counts})")
         self._record(text=f"the system acknowledged {counted(count, 'write')}")
 
     async def reads(self, *via: Nodes, count: int = 10) -> None:
@@ -289,8 +289,8 @@ class Play:
         named = self._names(via) or filter(self._faults.is_available, self.nodes)
         nodes = tuple(node for node in named if node in self._stage.serving)
         if not nodes:
-            raise Abandoned("no client can use the nodes from which it reads")
-        load = Load(rate_hz=2 * self._stage.rate_hz, prefers="reads", nodes=nodes)
+            raise PlayAbandoned("no client can use the nodes from which it reads")
+        load = ClientLoad(rate_hz=2 * self._stage.rate_hz, prefers="reads", nodes=nodes)
 
         def missing() -> list[str]:
             return [node for node in nodes if load.served[node] < count]
@@ -313,7 +313,7 @@ class Play:
         self._check_kind(of)
         rate_hz = _BURST_FACTOR * self._stage.rate_hz
         nodes = self._names(via)
-        load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
+        load = ClientLoad(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
         through = f" through {self._text(nodes)}" if nodes else ""
         self._record(text=f"clients sent a burst of {of or 'operations'}{through}")
         clients = self._stage.clients
@@ -330,7 +330,7 @@ class Play:
         if not nodes:
             return
         rate_hz = _BURST_FACTOR * self._stage.rate_hz
-        load = Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
+        load = ClientLoad(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
         self._record(text=f"clients sent {of} through {self._text(nodes)}")
         clients = self._stage.clients
         await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
@@ -353,7 +353,7 @@ class Play:
         nodes = self._with_clients(via)
         if not nodes:
             return False
-        loads: list[Load] = []
+        loads: list[ClientLoad] = []
 
         def missing() -> int:
             if of == "writes":
@@ -371,7 +371,7 @@ class Play:
                     if loads:
                         await self.sleep(_RETRY_T)
                     loads.append(
-                        Load(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=missing())
+                        ClientLoad(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=missing())
                     )
                     await self._stage.clients.work_until(loads[-1], is_over, 2 * patience_s)
         successes = counted(count - missing(), of.removesuffix("s"))
@@ -383,7 +383,9 @@ class Play:
         """Keep all clients working at the test's rate during a ``with`` block."""
         self._check_kind(of)
         self._record(text=f"all clients began to send {of or 'operations'}")
-        with self._stage.clients.working(Load(rate_hz=self._run.spec.rate_hz, prefers=of)):
+        with self._stage.clients.working(
+            ClientLoad(rate_hz=self._run.spec.rate_hz, prefers=of)
+        ):
             yield
 
     # --- faults -----------------------------------------------------------------------------------
@@ -484,7 +486,7 @@ class Play:
             elif point := await self._crash_at_call(node, step, at):
                 return point
         if at and at not in self._crash_points:
-            raise Abandoned(f"a node did not reach its crash point ({node}, {at})")
+            raise PlayAbandoned(f"a node did not reach its crash point ({node}, {at})")
         await self.crash(node)
         return ""
 
@@ -644,7 +646,7 @@ class Play:
 
     def _choose(self, fault: str) -> str:
         if not self.has(fault):
-            raise Abandoned(f"the test does not support the {fault} fault")
+            raise PlayAbandoned(f"the test does not support the {fault} fault")
         usable = self._run.random.stream("sequence-order", fault).shuffled(self._usable(fault))
         self._stage.turns[fault] += 1
         return usable[self._stage.turns[fault] % len(usable)]
@@ -679,8 +681,8 @@ class Play:
     def _text(self, nodes: Iterable[str]) -> str:
         return ", ".join(f"{n} ({self._parts[n]})" if n in self._parts else n for n in nodes)
 
-    def _timeout(self, text: str, detail: str = "") -> Abandoned:
-        return Abandoned(f"{text} ({detail}within {self._stage.limit_s:.0f} s)")
+    def _timeout(self, text: str, detail: str = "") -> PlayAbandoned:
+        return PlayAbandoned(f"{text} ({detail}within {self._stage.limit_s:.0f} s)")
 
     def _mistake(self, text: str) -> HarnessError:
         return HarnessError(f"the sequence {self._sequence.script.__name__} {text}")

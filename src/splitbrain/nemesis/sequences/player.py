@@ -16,14 +16,14 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.contracts.director import Controls, Load
+from splitbrain.contracts.director import ClientLoad, Controls
 from splitbrain.contracts.fault import Fault
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis.sequence_options import SequenceOptions
-from splitbrain.nemesis.sequences.clients import Clients
-from splitbrain.nemesis.sequences.definition import Abandoned, FaultSequence
+from splitbrain.nemesis.sequences.clients import DirectedClients
+from splitbrain.nemesis.sequences.definition import FaultSequence, PlayAbandoned
 from splitbrain.nemesis.sequences.faults import SequenceFaults
-from splitbrain.nemesis.sequences.play import Play, Stage
+from splitbrain.nemesis.sequences.play import Play, PlayStage
 
 _WAIT_T: Final = 12.0
 _WAIT_STARTUPS: Final = 2.0
@@ -38,8 +38,8 @@ _READS_PER_NODE: Final = 4
 _FIRST_WRITES: Final = 5
 
 
-class Program(msgspec.Struct, frozen=True, kw_only=True):
-    """The sequences of a test, and what they can use. See ``Stage`` for most attributes.
+class SequenceProgram(msgspec.Struct, frozen=True, kw_only=True):
+    """The sequences of a test, and what they can use. See ``PlayStage`` for most attributes.
 
     Attributes:
         minority_kinds: the faults that must not affect more than a minority of the nodes.
@@ -58,15 +58,17 @@ class Program(msgspec.Struct, frozen=True, kw_only=True):
 class Player:
     """Directs the main phase of one run."""
 
-    def __init__(self, program: Program, faults: SequenceFaults, controls: Controls) -> None:
+    def __init__(
+        self, program: SequenceProgram, faults: SequenceFaults, controls: Controls
+    ) -> None:
         self._program = program
         self._controls = controls
         run = self._run = faults.context.run
         self._crash_points = program.options.crash_points
         slowest_hz, fastest_hz = _RATE_RANGE_HZ
-        self._stage = Stage(
+        self._stage = PlayStage(
             faults=faults,
-            clients=Clients(controls),
+            clients=DirectedClients(controls),
             nodes=tuple(node for node in run.client_nodes if self._status(node) != "new"),
             usable=program.usable,
             leader_roles=program.leader_roles,
@@ -101,7 +103,7 @@ class Player:
         stage = self._stage
         nodes_with_clients = self._run.client_nodes[: self._run.spec.concurrency]
         nodes = [node for node in nodes_with_clients if node in stage.nodes]
-        load = Load(rate_hz=2 * stage.rate_hz)
+        load = ClientLoad(rate_hz=2 * stage.rate_hz)
         count = max(map(_reads_per_node, self._program.sequences.values()))
 
         def is_warm() -> bool:
@@ -131,7 +133,7 @@ class Player:
         try:
             with _every_step_awaited(play, name):
                 await sequence(play)
-        except Abandoned as reason:
+        except PlayAbandoned as reason:
             problem = str(reason)
         await play.heal()
         faults = {
@@ -160,8 +162,8 @@ class Player:
     async def _recover(self, count: int) -> bool:
         """Wait until every node serves reads, which come first because writes can hide a loss."""
         stage = self._stage
-        reads = Load(rate_hz=stage.rate_hz, prefers="reads")
-        mixed = Load(rate_hz=stage.rate_hz)
+        reads = ClientLoad(rate_hz=stage.rate_hz, prefers="reads")
+        mixed = ClientLoad(rate_hz=stage.rate_hz)
 
         def is_served() -> bool:
             return all(

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, cast
 
 from splitbrain.contracts.test import RunContext
 from splitbrain.nemesis.triggers.call_actions import FORWARD
-from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, Name, Point
+from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint, Name
 from splitbrain.nemesis.triggers.event_watch import Occurrence
 from splitbrain.nemesis.triggers.events import Event
 from splitbrain.substrates.local.links import proxy_name
@@ -105,7 +105,11 @@ class CallGates:
         if is_probe and held.side == "request" and held.has_reply:
             self._probes.add(held.number)
         call = _Call(
-            _SIDES[held.side], *self.links[held.link], held.shape, held.outcome, held.protocol
+            _SIDES[held.side],
+            *self.links[held.link],
+            held.signature,
+            held.outcome,
+            held.protocol,
         )
         if not is_probe:
             for wait in self._waits:
@@ -246,7 +250,7 @@ class CallWait:
     def _point(self, call: _Call) -> str:
         """Return the trigger point with which a replay waits for the same call."""
         caller, callee = map(self._gates.service, (call.caller, call.callee))
-        first = Point(call.side, Name(caller, callee, call.signature), call.outcome, 1)
+        first = CallPoint(call.side, Name(caller, callee, call.signature), call.outcome, 1)
         exact = Event.parse(str(first))
         count = sum(
             count for earlier, count in self._calls.items() if self._matches(exact, earlier)

@@ -3,7 +3,7 @@
 A call is identified by its caller, its callee, its signature, the class of its reply, and its
 occurrence. Callers are services rather than nodes, because either replica may get the work.
 
->>> point = Point.parse("after-request(worker->bank POST /charges => data)#2")
+>>> point = CallPoint.parse("after-request(worker->bank POST /charges => data)#2")
 >>> point.name.callee, point.occurrence
 ('bank', 2)
 >>> str(point)
@@ -26,17 +26,17 @@ _EXCEPT_IDLE: Final = " except idle calls"
 
 
 class Name(NamedTuple):
-    """What is known of a call before its reply. The field ``shape`` holds its signature."""
+    """What is known of a call before its reply."""
 
     caller: str
     callee: str
-    shape: str
+    signature: str
 
     def __str__(self) -> str:
-        return f"{self.caller}->{self.callee} {self.shape}"
+        return f"{self.caller}->{self.callee} {self.signature}"
 
 
-class Point(NamedTuple):
+class CallPoint(NamedTuple):
     """A trigger point that selects exactly one call.
 
     Attributes:
@@ -54,7 +54,7 @@ class Point(NamedTuple):
     skips_idle: bool = False
 
     @classmethod
-    def parse(cls, text: str) -> Point:
+    def parse(cls, text: str) -> CallPoint:
         """The inverse of ``str``. Raises RequestError."""
         counted = text.removesuffix(DURING_STARTUP)
         event = Event.parse(counted.removesuffix(_EXCEPT_IDLE))

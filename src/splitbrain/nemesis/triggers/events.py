@@ -161,7 +161,7 @@ def split_points(text: str) -> tuple[str, ...]:
 
 
 def _is_complete(point: str, depth: int, rest: str) -> bool:
-    """Whether a comma ends a point. The shortened shape of a call may have unpaired parentheses."""
+    """Whether a comma ends a point. The shortened signature of a call may have unpaired parentheses."""
     request = _REQUEST_PATTERN.fullmatch(point)
     if request is None:
         return depth <= 0

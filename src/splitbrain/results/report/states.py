@@ -23,7 +23,7 @@ _ORDER_MAX = 200
 _TEXT_MAX = 400
 
 
-class Step(msgspec.Struct, frozen=True, kw_only=True):
+class CandidateStep(msgspec.Struct, frozen=True, kw_only=True):
     """A candidate next operation, with the reason it is impossible or the state it leads to."""
 
     op: int | None = None
@@ -48,9 +48,9 @@ class State(msgspec.Struct, frozen=True, kw_only=True):
     why: str = ""
     order: tuple[int, ...] = ()
     earlier: int = 0
-    needs: tuple[Step, ...] = ()
-    impossible: tuple[Step, ...] = ()
-    leads: tuple[Step, ...] = ()
+    needs: tuple[CandidateStep, ...] = ()
+    impossible: tuple[CandidateStep, ...] = ()
+    leads: tuple[CandidateStep, ...] = ()
     more_next: int = 0
 
 
@@ -70,7 +70,7 @@ class Reasoning(msgspec.Struct, frozen=True, kw_only=True):
     about: str = ""
     states: tuple[State, ...] = ()
     more_states: int = 0
-    impossible: tuple[Step, ...] = ()
+    impossible: tuple[CandidateStep, ...] = ()
     order: tuple[int, ...] = ()
     line: tuple[tuple[int, str], ...] = ()
     unstated: str = ""
@@ -109,10 +109,10 @@ def _state_text(item: Mapping[str, Any]) -> str:
     return _text(value_text(abbreviate(item["state"], _TEXT_MAX))) if "state" in item else ""
 
 
-def _steps(value: Any) -> tuple[Step, ...]:
+def _steps(value: Any) -> tuple[CandidateStep, ...]:
     items = [item for item in as_list(value) if isinstance(item, Mapping)]
     return tuple(
-        Step(
+        CandidateStep(
             op=op if isinstance(op := item.get("op"), int) else None,
             what=_text(item.get("what", "")),
             state=_state_text(item),
@@ -175,7 +175,7 @@ def reasoning_of(data: Mapping[str, Any]) -> Reasoning:
         more_states=_as_int(data.get("more_states")),
         impossible=(
             *_steps(data.get("impossible")),
-            *(Step(what=_text(why)) for why in reasons),
+            *(CandidateStep(what=_text(why)) for why in reasons),
         ),
         order=_as_indexes(data.get("order")),
         line=drawn_order(data),

@@ -22,7 +22,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 from markupsafe import Markup, escape
 
-from splitbrain.checkers.isolation.picture import Box, Lane, Picture, Step, Version
+from splitbrain.checkers.isolation.picture import Box, Lane, Picture, PictureEdge, Version
 from splitbrain.results.text import count, shorten, visible
 
 _ROWS_MAX: Final = 8
@@ -100,7 +100,7 @@ def draw_transactions(data: Any) -> Markup | None:
     if transaction_count > len(rows):
         left_out_text = f"{count(transaction_count - len(rows))} more in between"
         steps.append(
-            Step(
+            PictureEdge(
                 kind=_MORE, source=half - 1, target=half, note=left_out_text, why=left_out_text
             )
         )
@@ -114,7 +114,7 @@ def draw_transactions(data: Any) -> Markup | None:
     )
 
 
-def _legend(steps: Sequence[Step], lanes: Sequence[Lane]) -> str:
+def _legend(steps: Sequence[PictureEdge], lanes: Sequence[Lane]) -> str:
     """Write the caption, which explains the arrows that appear and the versions."""
     versions_text = " The versions of each key are shown below the transactions, in order."
     if any(lane.forks for lane in lanes):
@@ -139,7 +139,7 @@ def _legend(steps: Sequence[Step], lanes: Sequence[Lane]) -> str:
 class _Layout:
     """Computes the pixel positions of a diagram's elements, and draws them."""
 
-    def __init__(self, rows: Mapping[int, Box], steps: Sequence[Step]) -> None:
+    def __init__(self, rows: Mapping[int, Box], steps: Sequence[PictureEdge]) -> None:
         self._rows = rows
         self._steps = steps
         detour_count = sum(not _joins_neighbors(step) for step in steps)
@@ -258,7 +258,7 @@ class _Layout:
         return x + width / 2
 
     def _detour(
-        self, step: Step, across: tuple[float, float, float], to_y: float, width: float
+        self, step: PictureEdge, across: tuple[float, float, float], to_y: float, width: float
     ) -> tuple[str, list[_LabelPosition]]:
         """Route an arrow around the right of all rows. Return its path and label position."""
         x, to_x, corridor = across
@@ -337,11 +337,11 @@ class _Layout:
         return positions, elements
 
 
-def _joins_neighbors(step: Step) -> bool:
+def _joins_neighbors(step: PictureEdge) -> bool:
     return abs(step.target - step.source) == 1
 
 
-def _ends(step: Step) -> tuple[_ArrowEnd, _ArrowEnd]:
+def _ends(step: PictureEdge) -> tuple[_ArrowEnd, _ArrowEnd]:
     down = step.target > step.source or not _joins_neighbors(step)
     return _ArrowEnd(step.source, step.from_micro, down), _ArrowEnd(
         step.target, step.to_micro, not down

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.results.attempt_calls import (
-    Comparison,
+    AttemptComparison,
     calls_of,
     compare,
     has_startup,
@@ -134,7 +134,7 @@ def _attempt_context(
     baseline: Baseline | None = None
     if record is not None and not _is_passed_recording(record, run.path.resolve().name):
         baseline = baseline_of(record, sweep, calls, read)
-    comparison = compare(calls, baseline.calls) if baseline else Comparison()
+    comparison = compare(calls, baseline.calls) if baseline else AttemptComparison()
     logs = [
         (node, [shorten(line, _LOG_LINE_MAX) for line in lines])
         for node, lines in run.log_tails.items()

@@ -17,7 +17,7 @@ import msgspec
 from splitbrain.checkers.attempts import ACT, CHECK, EXITED, MISSED, UNHEALTHY
 from splitbrain.errors import MalformedFile
 from splitbrain.history.op import Op
-from splitbrain.results.attempt_calls import CLIENT, MISSING, Call, Comparison
+from splitbrain.results.attempt_calls import CLIENT, MISSING, AttemptComparison, StoredCall
 from splitbrain.results.attempts import FAULT_NOUNS
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.text import plural
@@ -61,7 +61,7 @@ class _Value(msgspec.Struct, frozen=True):
     proof: list[object] | None = None
 
 
-class Row(msgspec.Struct, kw_only=True):
+class DiagramRow(msgspec.Struct, kw_only=True):
     """One line of the diagram.
 
     Attributes:
@@ -80,15 +80,15 @@ class Row(msgspec.Struct, kw_only=True):
     target: str = CLIENT
     style: str = ""
     is_cut: bool = False
-    call: Call | None = None
+    call: StoredCall | None = None
     mark: str = ""
     reply: str = ""
 
 
-class Stretch(msgspec.Struct, frozen=True):
+class RowStretch(msgspec.Struct, frozen=True):
     """Consecutive rows. They are folded if they have a ``summary``, and may then be omitted."""
 
-    rows: Sequence[Row]
+    rows: Sequence[DiagramRow]
     summary: str = ""
 
 
@@ -96,16 +96,18 @@ class Diagram(msgspec.Struct, frozen=True, kw_only=True):
     """A diagram. ``lanes`` has the number of each service's lifeline."""
 
     lanes: dict[str, int]
-    stretches: Sequence[Stretch]
+    stretches: Sequence[RowStretch]
 
     @property
-    def first_struck(self) -> Row | None:
+    def first_struck(self) -> DiagramRow | None:
         """The request of the first call at which a fault struck."""
         rows = (row for stretch in self.stretches for row in stretch.rows)
         return next((row for row in rows if row.call and row.call.fault), None)
 
 
-def diagram_of(run: StoredRun, calls: Sequence[Call], comparison: Comparison) -> Diagram:
+def diagram_of(
+    run: StoredRun, calls: Sequence[StoredCall], comparison: AttemptComparison
+) -> Diagram:
     """Lay out the diagram of an attempt, or raise MalformedFile."""
     try:
         ops = [(op, msgspec.convert(op.value or {}, _Value)) for op in run.history]
@@ -131,7 +133,7 @@ def diagram_of(run: StoredRun, calls: Sequence[Call], comparison: Comparison) ->
     )
 
 
-def _open_calls(rows: Sequence[Row]) -> set[Call]:
+def _open_calls(rows: Sequence[DiagramRow]) -> set[StoredCall]:
     """Choose the calls that are not folded.
 
     Rank 0 has the neighbors and repetitions of a call with a fault, 1 the writes that differ from the
@@ -161,20 +163,20 @@ def _open_calls(rows: Sequence[Row]) -> set[Call]:
     return chosen | {call for call in calls if call.fault or call.caller == CLIENT}
 
 
-def _fold(rows: Sequence[Row], open_calls: set[Call]) -> Iterator[Stretch]:
+def _fold(rows: Sequence[DiagramRow], open_calls: set[StoredCall]) -> Iterator[RowStretch]:
     room = _FOLDED_ROWS_MAX
     for is_open, group in groupby(rows, lambda row: row.call is None or row.call in open_calls):
         stretch = list(group)
         if is_open or len(stretch) < _FOLDED_ROWS_MIN:
-            yield Stretch(stretch)
+            yield RowStretch(stretch)
         elif len(stretch) > room:
-            yield Stretch((), _summary(stretch))
+            yield RowStretch((), _summary(stretch))
         else:
             room -= len(stretch)
-            yield Stretch(stretch, _summary(stretch))
+            yield RowStretch(stretch, _summary(stretch))
 
 
-def _summary(rows: Sequence[Row]) -> str:
+def _summary(rows: Sequence[DiagramRow]) -> str:
     """Describe folded rows, as in ``40 calls during startup (3 writes, 2 new)``."""
     requests = [row for row in rows if row.kind == "request"]
     if not requests:
@@ -199,7 +201,7 @@ def _actor_style(actor: str) -> str:
     return f" actor f{_ACTOR_COLORS[position % len(_ACTOR_COLORS)]}"
 
 
-def _arrows(call: Call, mark: str, *, is_related: bool) -> Iterator[Row]:
+def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[DiagramRow]:
     style = ("write" if call.writes else "read") + _actor_style(call.actor)
     if is_related and not call.fault:
         style += " related"
@@ -207,7 +209,7 @@ def _arrows(call: Call, mark: str, *, is_related: bool) -> Iterator[Row]:
     noun = FAULT_NOUNS[call.fault][0] if call.fault else ""
     is_early_kill = call.fault == "kill" and call.replied_ns is None
     is_reply_lost = call.fault in _LOST_REPLIES and not is_early_kill
-    yield Row(
+    yield DiagramRow(
         kind="request",
         time_ns=call.time_ns,
         text=prefix + call.shape,
@@ -219,7 +221,7 @@ def _arrows(call: Call, mark: str, *, is_related: bool) -> Iterator[Row]:
         mark=noun if call.fault and not is_reply_lost else mark,
     )
     if call.replied_ns is not None and call.fault not in _LOST_REQUESTS:
-        yield Row(
+        yield DiagramRow(
             kind="reply",
             time_ns=max(call.replied_ns, call.time_ns),
             text=f"{prefix}reply to {call.shape}",
@@ -233,8 +235,8 @@ def _arrows(call: Call, mark: str, *, is_related: bool) -> Iterator[Row]:
         )
 
 
-def _missing_arrow(call: Call, due_ns: int) -> Row:
-    return Row(
+def _missing_arrow(call: StoredCall, due_ns: int) -> DiagramRow:
+    return DiagramRow(
         kind="request",
         time_ns=due_ns,
         text=call.shape,
@@ -246,8 +248,8 @@ def _missing_arrow(call: Call, due_ns: int) -> Row:
     )
 
 
-def _join_replies(rows: Sequence[Row]) -> list[Row]:
-    joined: list[Row] = []
+def _join_replies(rows: Sequence[DiagramRow]) -> list[DiagramRow]:
+    joined: list[DiagramRow] = []
     for row in rows:
         if row.kind == "reply" and not row.is_cut and joined[-1].call is row.call:
             joined[-1].reply = row.reply
@@ -256,8 +258,8 @@ def _join_replies(rows: Sequence[Row]) -> list[Row]:
     return joined
 
 
-def _note(op: Op, value: _Value, calls: Sequence[Call]) -> Row | None:
-    note = Row(kind="note", time_ns=op.time_ns, text="", style="plain")
+def _note(op: Op, value: _Value, calls: Sequence[StoredCall]) -> DiagramRow | None:
+    note = DiagramRow(kind="note", time_ns=op.time_ns, text="", style="plain")
     error = (op.error or "").strip().partition("\n")[0]
     if op.f == ACT:
         ending = {"invoke": "began", "ok": "returned"}.get(op.type, f"raised {error}")

@@ -15,9 +15,9 @@ from splitbrain.results.attempt_calls import (
     NEW,
     OTHER_REPLY,
     REPEATED,
-    Call,
+    AttemptComparison,
     CallKey,
-    Comparison,
+    StoredCall,
     by_name,
 )
 from splitbrain.results.attempts import FAULT_NOUNS, call_result
@@ -33,13 +33,13 @@ _REPLIES_MAX: Final = 6
 class Line(msgspec.Struct, frozen=True, kw_only=True):
     """All calls with one name. ``usual`` and ``actual`` list their replies in both attempts."""
 
-    call: Call
+    call: StoredCall
     writes: bool
     usual: str
     actual: str
 
 
-class Group(msgspec.Struct, kw_only=True):
+class LineGroup(msgspec.Struct, kw_only=True):
     """Lines under one heading. The first screen has room for ``shown`` of them."""
 
     heading: str
@@ -48,7 +48,7 @@ class Group(msgspec.Struct, kw_only=True):
     shown: int = 0
 
 
-def overview_of(calls: Sequence[Call], comparison: Comparison) -> list[Group]:
+def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> list[LineGroup]:
     """Return the groups that have lines. Among the differences, writes come first."""
     made = [call for call in calls if not call.is_background]
     struck = [call for call in made if call.fault]
@@ -75,17 +75,17 @@ def overview_of(calls: Sequence[Call], comparison: Comparison) -> list[Group]:
     return _share_rows(groups)
 
 
-def background_of(calls: Sequence[Call]) -> list[tuple[Call, int]]:
+def background_of(calls: Sequence[StoredCall]) -> list[tuple[StoredCall, int]]:
     """Count the background calls by their name, the most frequent first."""
     groups = by_name(call for call in calls if call.is_background).values()
     return [(group[0], len(group)) for group in sorted(groups, key=len, reverse=True)]
 
 
-def _lines(made: Sequence[Call], usual: Sequence[Call]) -> dict[CallKey, Line]:
-    actual = defaultdict[CallKey, list[Call]](list)
+def _lines(made: Sequence[StoredCall], usual: Sequence[StoredCall]) -> dict[CallKey, Line]:
+    actual = defaultdict[CallKey, list[StoredCall]](list)
     for call in made:
         actual[call.key].append(call)
-    expected = defaultdict[CallKey, list[Call]](list)
+    expected = defaultdict[CallKey, list[StoredCall]](list)
     for call in usual:
         expected[call.key].append(call)
     lines = {}
@@ -100,7 +100,7 @@ def _lines(made: Sequence[Call], usual: Sequence[Call]) -> dict[CallKey, Line]:
     return lines
 
 
-def _replies(calls: Sequence[Call]) -> str:
+def _replies(calls: Sequence[StoredCall]) -> str:
     replies = (FAULT_NOUNS[call.fault][0] if call.fault else call.reply for call in calls)
     runs = [(reply, len(list(run))) for reply, run in groupby(replies)]
     texts = [reply if count == 1 else f"{reply} (\u00d7{count})" for reply, count in runs]
@@ -109,10 +109,10 @@ def _replies(calls: Sequence[Call]) -> str:
     return ", ".join(texts) or _NOT_MADE
 
 
-def _share_rows(lines: Mapping[str, Sequence[Line]]) -> list[Group]:
+def _share_rows(lines: Mapping[str, Sequence[Line]]) -> list[LineGroup]:
     """Give each group a row in turn, so that a large one cannot displace the others."""
     groups = [
-        Group(heading=heading, lines=members[:_GROUP_MAX], total=len(members))
+        LineGroup(heading=heading, lines=members[:_GROUP_MAX], total=len(members))
         for heading, members in lines.items()
         if members
     ]

@@ -13,7 +13,7 @@ from splitbrain.results.stored_sweeps import (
     BEYOND,
     NOT_RUN,
     UNDECIDED,
-    Trial,
+    StoredTrial,
     steps_of,
     trials_of,
 )
@@ -45,11 +45,11 @@ class CallRow(msgspec.Struct, frozen=True):
     """
 
     call: SweptCall
-    cells: Mapping[str, list[Trial]]
+    cells: Mapping[str, list[StoredTrial]]
     after: dict[str, None]
 
 
-class Part(msgspec.Struct, frozen=True, kw_only=True):
+class TablePart(msgspec.Struct, frozen=True, kw_only=True):
     """Some of the table's rows. ``heading`` follows their number, as in "3 calls during startup"."""
 
     heading: str
@@ -58,7 +58,7 @@ class Part(msgspec.Struct, frozen=True, kw_only=True):
     is_open: bool
 
 
-class Table(msgspec.Struct, frozen=True, kw_only=True):
+class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
     """What a sweep has tried.
 
     Attributes:
@@ -71,18 +71,18 @@ class Table(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     columns: Mapping[str, str]
-    parts: Sequence[Part]
+    parts: Sequence[TablePart]
     counts: Mapping[str, int]
     depths: Mapping[str, Counter[str]]
-    orders: Sequence[Trial]
+    orders: Sequence[StoredTrial]
     omitted_orders: int
     remaining_orders: int
-    troubles: Sequence[tuple[Trial, Sequence[str]]]
+    troubles: Sequence[tuple[StoredTrial, Sequence[str]]]
     omitted_troubles: int
     disturbed: int
 
 
-def table_of(record: SweepRecord) -> Table:
+def table_of(record: SweepRecord) -> SweepTable:
     """Build the table. Its size is bounded, and the rows with failures are kept first."""
     trials = trials_of(record)
     planned = [trial for trial in trials if trial.decisive.faults or trial.decisive.order]
@@ -112,7 +112,7 @@ def table_of(record: SweepRecord) -> Table:
         depth: Counter(trial.status for trial in planned if trial.depth == depth)
         for depth in DEPTHS
     }
-    return Table(
+    return SweepTable(
         columns=columns,
         parts=list(_parts(rows)),
         counts={status: counts[status] for status in _STATUSES if counts[status]},
@@ -128,16 +128,16 @@ def table_of(record: SweepRecord) -> Table:
     )
 
 
-def _was_disturbed(trial: Trial) -> bool:
+def _was_disturbed(trial: StoredTrial) -> bool:
     first = trial.attempts[0]
     return trial.status == "passed" and first.is_parallel and first.result != "passed"
 
 
-def _parts(rows: Sequence[CallRow]) -> Iterator[Part]:
+def _parts(rows: Sequence[CallRow]) -> Iterator[TablePart]:
     for heading in _PARTS:
         if members := [row for row in rows if _part_of(row) == heading]:
             is_short = len(members) <= _OPEN_ROWS_MAX
-            yield Part(
+            yield TablePart(
                 heading=heading,
                 rows=_best(members, _row_rank, ROWS_MAX),
                 total=len(members),
@@ -176,7 +176,7 @@ def _describe(fault: PlannedFault, record: SweepRecord) -> str:
     return f"{with_article(_noun(fault.fault))} at {next(names, fault.at)}"
 
 
-def _rank(trial: Trial) -> int:
+def _rank(trial: StoredTrial) -> int:
     return _STATUSES.index(trial.status)
 
 

@@ -33,7 +33,7 @@ from splitbrain.runner.checking.evaluation import (
 from splitbrain.runner.checking.field_audit import FieldAudit
 from splitbrain.runner.checking.options import CheckOptions, TxnModel
 from splitbrain.runner.checking.readings import (
-    Reading,
+    AlternativeReading,
     initial_readings,
     stricter_readings,
     weaker_readings,
@@ -59,7 +59,7 @@ class _ModelCheck(msgspec.Struct, frozen=True):
     given: Mapping[str, Any]
     catalog: Catalog
     budget: Budget
-    reading: Reading | None = None
+    reading: AlternativeReading | None = None
 
     def __call__(self, history: History) -> Result:
         if self.reading is not None:
@@ -113,7 +113,7 @@ def check_recorded(
         audit.reject_stand_ins()
     outcome = _check_nil_reads(recorded, model_check, options)
     result = audit.conclude(outcome.result, remarks)
-    readings: Iterable[Reading] = ()
+    readings: Iterable[AlternativeReading] = ()
     if result.verdict == VALID:
         readings = stricter_readings(recorded, options.fields)
     elif result.verdict == INVALID:

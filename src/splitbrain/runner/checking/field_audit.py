@@ -42,7 +42,7 @@ from splitbrain.history.stand_ins import (
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.checking.evaluation import applicable_options, make_checker
 from splitbrain.runner.checking.options import CheckOptions
-from splitbrain.runner.checking.readings import Reading, with_options
+from splitbrain.runner.checking.readings import AlternativeReading, with_options
 
 UNUSED_FIELDS: Final = "unused_fields"
 _READER_FIELDS: Final = ("process", "independent", UNDECODABLE)
@@ -167,7 +167,7 @@ class FieldAudit:
             candidates += absences(self._tally, self._fields.words.get("error", {}))
         self._outcomes = candidates
 
-    def outcome_readings(self) -> Iterator[Reading]:
+    def outcome_readings(self) -> Iterator[AlternativeReading]:
         """Yield the readings in which unused fields override the types of completions."""
         if not self._outcomes:
             return

@@ -33,7 +33,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.errors import BadOperation, MalformedFile, RequestError
 from splitbrain.history import formats
 from splitbrain.history.contradictions import Contradiction
-from splitbrain.history.excerpt import Excerpt, Unsplittable
+from splitbrain.history.excerpt import HistoryExcerpt, Unsplittable
 from splitbrain.history.op import Op
 from splitbrain.history.streaming import Blocks
 from splitbrain.runner.catalog import Catalog, Parts
@@ -47,7 +47,7 @@ class CheckedParts(msgspec.Struct, frozen=True):
     """The results of the checkers that needed all operations, and an excerpt for everything else."""
 
     results: Mapping[str, Result]
-    excerpt: Excerpt
+    excerpt: HistoryExcerpt
     notes: tuple[str, ...] = ()
 
 
@@ -223,7 +223,7 @@ def _reads_value(op: Op) -> bool:
 
 
 @rare_garbage_collection()
-def excerpt_around(file: Path, anomalies: Sequence[Anomaly]) -> Excerpt:
+def excerpt_around(file: Path, anomalies: Sequence[Anomaly]) -> HistoryExcerpt:
     """Read what the report of a long run needs, if its verdict is already known."""
     sampler = Sampler()
     for ops in Blocks(file):

@@ -48,7 +48,7 @@ _OPERATIONS_MIN: Final = 20
 """In fewer operations than this, a harmless field may well separate the ones that conflict."""
 
 
-class Reading(msgspec.Struct, frozen=True):
+class AlternativeReading(msgspec.Struct, frozen=True):
     """Another meaning of a file.
 
     Attributes:
@@ -104,7 +104,7 @@ def _quoted(ops: Sequence[Op]) -> tuple[str, str]:
     return listed, longest_part.strip()[:80]
 
 
-def with_options(first: Op, problem: str, options: Sequence[str]) -> Reading:
+def with_options(first: Op, problem: str, options: Sequence[str]) -> AlternativeReading:
     """Return the reading in which these values of ``--field`` determine the outcomes."""
     finder = FieldFinder(parse_fields(options))
 
@@ -120,10 +120,10 @@ def with_options(first: Op, problem: str, options: Sequence[str]) -> Reading:
             ext = {**(ext or {}), "observed": event["observed"]}
         return replace(op, type=event["type"], value=event.get("value"), ext=ext)
 
-    return Reading(first, problem, change)
+    return AlternativeReading(first, problem, change)
 
 
-def initial_readings(recorded: Recorded) -> Iterator[Reading]:
+def initial_readings(recorded: Recorded) -> Iterator[AlternativeReading]:
     """Yield the reading that keys start as a zero value that a cas expects, if no read found nil."""
     if recorded.format != OPERATIONS or recorded.model != "kv":
         return
@@ -137,11 +137,11 @@ def initial_readings(recorded: Recorded) -> Iterator[Reading]:
                 f"as {zero}, as in Go, add --initial {shlex.quote(zero)}. If it starts without a "
                 "value, add --initial null"
             )
-            yield Reading(op, problem, options={"initial": op.value[0]})
+            yield AlternativeReading(op, problem, options={"initial": op.value[0]})
             return
 
 
-def stricter_readings(recorded: Recorded, fields: FieldMap) -> Iterator[Reading]:
+def stricter_readings(recorded: Recorded, fields: FieldMap) -> Iterator[AlternativeReading]:
     """Yield the readings under which a valid history may be invalid."""
     reads = [op for op in _uncertain_errors(recorded, fields) if op.f in READS]
     if not reads:
@@ -160,12 +160,12 @@ def stricter_readings(recorded: Recorded, fields: FieldMap) -> Iterator[Reading]
         f"error found no value, add {_option(f'error:absent={text}')}. If it failed, add "
         f"{_option(f'error:fail={text}')}"
     )
-    yield Reading(reads[0], problem, change)
+    yield AlternativeReading(reads[0], problem, change)
 
 
 def weaker_readings(
     recorded: Recorded, fields: FieldMap, unused: Iterable[str], *, has_keys: bool
-) -> Iterator[Reading]:
+) -> Iterator[AlternativeReading]:
     """Yield the readings under which an invalid history may be valid."""
     uncertain = _uncertain_errors(recorded, fields)
     failed = [op for op in uncertain if op.type == "fail" and op.f not in READS]
@@ -200,7 +200,7 @@ def weaker_readings(
         yield from islice(filter(None, keys), _READINGS_MAX)
 
 
-def _unknown_failures(failed: Sequence[Op]) -> Reading:
+def _unknown_failures(failed: Sequence[Op]) -> AlternativeReading:
     texts = {op.error for op in failed}
 
     def change(op: Op, _invoke: Op, _end: Op) -> Op:
@@ -212,7 +212,7 @@ def _unknown_failures(failed: Sequence[Op]) -> Reading:
         f"update certainly had no effect, add {_option(f'error:fail={text}')}. Otherwise, add "
         f"{_option(f'error:info={text}')}"
     )
-    return Reading(failed[0], problem, change)
+    return AlternativeReading(failed[0], problem, change)
 
 
 def _field(op: Op, path: str) -> Any:
@@ -223,7 +223,7 @@ def _field(op: Op, path: str) -> Any:
 
 def _as_outcome(
     path: str, operations: Sequence[tuple[Op, Op]], *, has_types: bool
-) -> Reading | None:
+) -> AlternativeReading | None:
     """Read the unusual values of a response's field as errors.
 
     If the file gives types itself, the name or the values of the field must also suggest errors.
@@ -282,7 +282,7 @@ def _as_outcome(
         f"in this {first.f}. If it reports errors, add {' '.join(map(_option, options))}. If it "
         f"is harmless, add {_option(f'ignore={path}')}"
     )
-    return Reading(first, problem, change)
+    return AlternativeReading(first, problem, change)
 
 
 def _usual_with_results(path: str, ends: Sequence[Op]) -> set[str]:
@@ -309,7 +309,7 @@ def _is_left_unset(path: str, ends: Sequence[Op]) -> bool:
 
 def _as_key(
     path: str, operations: Sequence[tuple[Op, Op]], *, has_types: bool, prefix: str = ""
-) -> Reading | None:
+) -> AlternativeReading | None:
     """Read a field as the key, if it forms groups that are not those of the functions.
 
     A request must name its key, and the response cannot name another. ``prefix`` is set if the
@@ -343,4 +343,4 @@ def _as_key(
         f'the verdict depends on whether the field "{path}" names separate objects. If it does, '
         f"add {_option(f'key={prefix}{path}')}. If it is harmless, add {_option(f'ignore={path}')}"
     )
-    return Reading(first, problem, change)
+    return AlternativeReading(first, problem, change)

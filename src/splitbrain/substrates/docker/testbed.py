@@ -21,7 +21,7 @@ from splitbrain.substrates.addresses import (
     split_address,
 )
 from splitbrain.substrates.docker.engine import RUN, Engine, EngineEvents, labels, object_name
-from splitbrain.substrates.docker.image import Step, ensure_image, image_tag
+from splitbrain.substrates.docker.image import BuildStep, ensure_image, image_tag
 from splitbrain.substrates.docker.node import (
     CONFIG,
     CONTROL,
@@ -53,7 +53,7 @@ class _StepLog:
     def __init__(self, tag: str) -> None:
         self._tag = tag
 
-    def __call__(self, step: Step) -> None:
+    def __call__(self, step: BuildStep) -> None:
         if self._tag:
             _LOG.warning(
                 "building the Docker image %s for the nodes. This takes a few minutes, but "

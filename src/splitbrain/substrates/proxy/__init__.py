@@ -28,7 +28,7 @@ from typing import Final, Literal
 import msgspec
 
 CONNECT: Final = "connect"
-"""The name under which a new connection is held. It is like a request that has no reply."""
+"""The signature with which a new connection is held. It is like a request that has no reply."""
 UNCONFIRMED_HOLD_S: Final = 5.0
 """How long a call is held if the proxy's client does not respond to its report."""
 
@@ -90,7 +90,7 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A call that has reached a gate. ``protocols.base.Call`` describes the remaining attributes.
+    """A call that has reached a gate. ``protocols.base.ParsedCall`` describes the remaining attributes.
 
     Attributes:
         number: identifies the call, and is the same for its request and its reply.
@@ -107,7 +107,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     side: Literal["request", "reply", "abandoned"]
     link: str
     protocol: str
-    shape: str
+    signature: str
     writes: bool
     outcome: str = ""
     status: str = ""
@@ -151,10 +151,10 @@ class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The calls that a fault or a race waits for.
 
-    An empty ``side``, ``shape`` or ``outcome`` matches any.
+    An empty ``side``, ``signature`` or ``outcome`` matches any.
 
     Attributes:
-        unlike: the calls that do not match, although they have the name.
+        unlike: the calls that do not match, although they have the signature.
         earlier_calls: the numbers of further calls that do not match.
         first: the number of the first match that is held. All later ones are also held.
         action: if given, the proxy applies it to that match by itself, and holds no other.
@@ -163,7 +163,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     id: int
     links: frozenset[str]
     side: str = ""
-    shape: str = ""
+    signature: str = ""
     outcome: str = ""
     unlike: Likeness | None = None
     earlier_calls: frozenset[int] = frozenset()
@@ -177,7 +177,7 @@ class Trigger(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             call.link in self.links
             and call.number not in self.earlier_calls
             and self.side in ("", call.side)
-            and self.shape in ("", call.shape)
+            and self.signature in ("", call.signature)
             and self.outcome in ("", call.outcome)
         )
 
@@ -230,7 +230,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         names: the links that the trap observes, for ``arm``. For ``watch``, all links whose calls
             are reported from now on.
         connections: for ``watch``, whether new connections are also reported.
-        old_shapes: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
+        old_signatures: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
         triggers: all calls that are held from now on, for ``triggers``.
         call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
@@ -246,7 +246,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     trap: TrapSpec = TrapSpec()
     names: tuple[str, ...] = ()
     connections: bool = False
-    old_shapes: tuple[str, ...] = ()
+    old_signatures: tuple[str, ...] = ()
     triggers: tuple[Trigger, ...] = ()
     call: int = 0
     side: str = ""

@@ -19,7 +19,7 @@ from splitbrain.env.real import reuse_large_blocks
 from splitbrain.substrates.proxy import Reply, Request, TrapReport
 from splitbrain.substrates.proxy.relay import Link
 from splitbrain.substrates.proxy.traps import Trap
-from splitbrain.substrates.proxy.watch import Watch
+from splitbrain.substrates.proxy.watch import CallWatch
 
 
 class _Server:
@@ -28,7 +28,7 @@ class _Server:
     def __init__(self, send: Callable[[Reply], None]) -> None:
         self._links: dict[str, Link] = {}
         self._traps: dict[int, tuple[Trap, list[Link]]] = {}
-        self._watch = Watch(
+        self._watch = CallWatch(
             report=lambda call: send(Reply(id=0, call=call)),
             set_state=lambda name, state: self._links[name].set(state),
         )
@@ -72,7 +72,7 @@ class _Server:
         if request.op == "watch":
             self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
             self._watch.connections = request.connections
-            self._watch.old_shapes = request.old_shapes
+            self._watch.old_signatures = request.old_signatures
             self._watch.plumbing = 0
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)

@@ -84,13 +84,13 @@ class Proxies:
         listener: Callable[[HeldCall], None],
         *,
         connections: bool = False,
-        old_shapes: Sequence[str] = (),
+        old_signatures: Sequence[str] = (),
     ) -> None:
         """Report the calls of these links, and of no others. The links must have ``parses``.
 
         ``listener`` gets each call, and must answer a held one with ``keep``, ``act``, ``release``
         or ``drop``. With ``connections``, each new connection is also reported. ``Request``
-        describes ``old_shapes``.
+        describes ``old_signatures``.
         """
         self._listener = listener
         await self._request(
@@ -99,7 +99,7 @@ class Proxies:
                 op="watch",
                 names=tuple(names),
                 connections=connections,
-                old_shapes=tuple(old_shapes),
+                old_signatures=tuple(old_signatures),
             )
         )
 

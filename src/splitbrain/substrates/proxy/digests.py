@@ -1,4 +1,4 @@
-"""Digests of a call's values, with which calls of one name are compared outside the proxy.
+"""Digests of a call's values, by which calls of one signature are compared outside the proxy.
 
 The values may be secret, so they never leave the proxy. One exact digest would not be enough,
 because two heartbeats differ in their timestamps and IDs.

@@ -16,15 +16,15 @@ from splitbrain.substrates.proxy import CONNECT, HeldCall
 from splitbrain.substrates.proxy.digests import digests_of
 from splitbrain.substrates.proxy.pipe import END, REPLAY_GAP_S, Ending, Item
 from splitbrain.substrates.proxy.protocols.base import (
-    Call,
     Cancellation,
     Delivery,
+    ParsedCall,
     Parser,
     Part,
     Side,
     Timeout,
 )
-from splitbrain.substrates.proxy.watch import Watch
+from splitbrain.substrates.proxy.watch import CallWatch
 
 _PENDING_MAX: Final = 100_000
 """How many calls without a reply a connection remembers."""
@@ -39,21 +39,21 @@ class ParsedConnection:
     """
 
     def __init__(
-        self, link: str, parser: Parser, watch: Watch, reset: Callable[[], None]
+        self, link: str, parser: Parser, watch: CallWatch, reset: Callable[[], None]
     ) -> None:
         self.watch = watch
         self.reset = reset
         self._link = link
         self._parser = parser
-        self._pending: dict[Call, int] = {}
+        self._pending: dict[ParsedCall, int] = {}
         self._has_sent_plumbing = False
-        self.requests = Gate(self, "request", parser.from_client)
-        self.replies = Gate(self, "reply", parser.from_server)
+        self.requests = CallGate(self, "request", parser.from_client)
+        self.replies = CallGate(self, "reply", parser.from_server)
         if watch.connections:
-            connect = Call("tcp", CONNECT, writes=False, may_write=False, has_reply=False)
+            connect = ParsedCall("tcp", CONNECT, writes=False, may_write=False, has_reply=False)
             self.requests.begin_with(connect)
 
-    def hold(self, call: Call, gate: Gate) -> bool:
+    def hold(self, call: ParsedCall, gate: CallGate) -> bool:
         """Report a call if its link is watched, and return whether the gate must wait."""
         responder = self._parser.responder
         if responder and responder.discards(call, gate.side):
@@ -74,7 +74,7 @@ class ParsedConnection:
         responder = self._parser.responder
         self._deliver(responder.edit(data, side) if responder else [(side, data)])
 
-    def fail(self, call: Call, side: Side) -> bool:
+    def fail(self, call: ParsedCall, side: Side) -> bool:
         """Answer a held call with an error, and return whether that is possible."""
         responder = self._parser.responder
         if not responder or not call.accepts_error:
@@ -105,7 +105,7 @@ class ParsedConnection:
             gate = self.requests if side == "request" else self.replies
             gate.send(data or END)
 
-    def cancel(self, call: Call) -> None:
+    def cancel(self, call: ParsedCall) -> None:
         """Report a call that will get no reply."""
         number = self._pending.pop(call, None)
         if number is None:
@@ -128,7 +128,9 @@ class ParsedConnection:
             if is_plumbing and self._link in self.watch.links:
                 self.watch.plumbing += 1
 
-    def _describe(self, call: Call, number: int, side: Side | Literal["abandoned"]) -> HeldCall:
+    def _describe(
+        self, call: ParsedCall, number: int, side: Side | Literal["abandoned"]
+    ) -> HeldCall:
         is_reply = side == "reply"
         if side == "request" or not call.request_digests:  # unparsed content may grow later
             call.request_digests = digests_of(call.content)
@@ -137,7 +139,7 @@ class ParsedConnection:
             side=side,
             link=self._link,
             protocol=call.protocol,
-            shape=call.shape,
+            signature=call.signature,
             writes=call.writes,
             outcome=call.outcome if is_reply else "",
             status=call.status if is_reply else "",
@@ -150,7 +152,7 @@ class ParsedConnection:
         )
 
 
-class Gate:
+class CallGate:
     """Parses one direction of a connection, and forwards it up to the first held call.
 
     Attributes:
@@ -166,9 +168,9 @@ class Gate:
         self.side = side
         self.queued_bytes = 0
         self._parse = parse
-        self._queue: deque[Item | Call | Cancellation] = deque()
+        self._queue: deque[Item | ParsedCall | Cancellation] = deque()
         self._passed: list[Item] = []
-        self._held: Call | None = None
+        self._held: ParsedCall | None = None
         self._held_since = 0.0
         self._is_holding = False
         self._has_ended = False
@@ -181,7 +183,7 @@ class Gate:
             return False
         return self._held.protocol in ("tls", "bytes")
 
-    def begin_with(self, call: Call) -> None:
+    def begin_with(self, call: ParsedCall) -> None:
         self._queue.append(call)
 
     def put(self, item: Item) -> None:
@@ -202,7 +204,7 @@ class Gate:
                 self.queued_bytes += len(part)
             self._queue.append(part)
         if parts and not self._has_ended:
-            has_call = any(isinstance(part, Call) for part in parts)
+            has_call = any(isinstance(part, ParsedCall) for part in parts)
             self.connection.count_plumbing(self.side, has_call=has_call)
 
     def _expire(self, timeout: Timeout) -> None:
@@ -258,7 +260,7 @@ class Gate:
                 loop.call_later(REPLAY_GAP_S, self._advance)
                 break
             item = self._queue.popleft()
-            if isinstance(item, Call):
+            if isinstance(item, ParsedCall):
                 self._held = item
                 self._held_since = loop.time()
                 self._is_holding = self.connection.hold(item, self)

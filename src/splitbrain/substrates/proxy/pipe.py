@@ -41,7 +41,7 @@ class Wire:
         self.free_at = 0.0
 
 
-class Pipe:
+class DelayPipe:
     """The queue of delayed bytes for one direction of one connection.
 
     Bytes are only ever delayed. They are never lost, duplicated or reordered.
@@ -57,7 +57,7 @@ class Pipe:
 
     Example::
 
-        pipe = Pipe(Random(7).stream("jitter"))
+        pipe = DelayPipe(Random(7).stream("jitter"))
         pipe.shape(Flow(delay_ms=50), 0.0)
         pipe.put(b"hello", 1.0)
         assert pipe.take(1.049) == [] and pipe.due(1.049) == 1.05

@@ -18,11 +18,11 @@ from collections.abc import Callable, Sequence
 
 from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
-from splitbrain.substrates.proxy.gates import Gate, ParsedConnection
-from splitbrain.substrates.proxy.pipe import END, RESET, Ending, Item, Pipe, Wire
+from splitbrain.substrates.proxy.gates import CallGate, ParsedConnection
+from splitbrain.substrates.proxy.pipe import END, RESET, DelayPipe, Ending, Item, Wire
 from splitbrain.substrates.proxy.redirection import bound_socket, original_port
 from splitbrain.substrates.proxy.traps import Trap
-from splitbrain.substrates.proxy.watch import Watch
+from splitbrain.substrates.proxy.watch import CallWatch
 
 BUFFER_BYTES_MAX = 1 << 20
 """How many bytes one direction of a connection buffers before the proxy stops reading."""
@@ -92,7 +92,7 @@ class _Direction:
     """Forwards bytes from one socket to the other through a pipe."""
 
     def __init__(
-        self, source: _End, target: _End, pipe: Pipe, relay: _Relay, gate: Gate | None
+        self, source: _End, target: _End, pipe: DelayPipe, relay: _Relay, gate: CallGate | None
     ) -> None:
         self._gate = gate
         if gate is not None:
@@ -205,8 +205,8 @@ class _Relay:
         self._connecting: asyncio.Task[None] | None = None
         self._client_end = _End(self)
         self._server_end = _End(self)
-        forward_pipe = Pipe(link.jitter_stream, link.forward_wire)
-        backward_pipe = Pipe(link.jitter_stream, link.backward_wire)
+        forward_pipe = DelayPipe(link.jitter_stream, link.forward_wire)
+        backward_pipe = DelayPipe(link.jitter_stream, link.backward_wire)
         calls = link.parse(self.reset)
         self._calls = calls
         requests, replies = (calls.requests, calls.replies) if calls else (None, None)
@@ -325,7 +325,7 @@ class _Relay:
 class Link:
     """A listening port, its destination, and its faults."""
 
-    def __init__(self, spec: LinkSpec, seed: int, watch: Watch | None = None) -> None:
+    def __init__(self, spec: LinkSpec, seed: int, watch: CallWatch | None = None) -> None:
         self.spec = spec
         self._watch = watch
         self.state = LinkState()
@@ -357,7 +357,9 @@ class Link:
             return None
         from splitbrain.substrates.proxy.protocols.detection import ConnectionParser  # is slow
 
-        parser = ConnectionParser(has_old_shapes=self.spec.name in self._watch.old_shapes)
+        parser = ConnectionParser(
+            has_old_signatures=self.spec.name in self._watch.old_signatures
+        )
         return ParsedConnection(self.spec.name, parser, self._watch, reset)
 
     def set(self, state: LinkState) -> None:

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from splitbrain.substrates.proxy import UNCONFIRMED_HOLD_S, Action, HeldCall, LinkState, Trigger
 
 
-class Gate(Protocol):
+class HoldingGate(Protocol):
     """The ways in which the hold on a call can end. See ``gates``."""
 
     def release(self) -> None: ...
@@ -30,12 +30,12 @@ class Gate(Protocol):
 
 @dataclass
 class _Hold:
-    gate: Gate
+    gate: HoldingGate
     timer: asyncio.TimerHandle | None = None
     cuts: tuple[str, ...] = ()
 
 
-class Watch:
+class CallWatch:
     """The calls that one proxy process reports and holds.
 
     Args:
@@ -44,7 +44,7 @@ class Watch:
     Attributes:
         links: the names of the links whose calls are reported.
         connections: whether their new connections are also reported, at the client's first bytes.
-        old_shapes: the links whose new connections are parsed as in version 0.1.0.
+        old_signatures: the links whose new connections are parsed as in version 0.1.0.
         plumbing: how many exchanges on these links were not calls, such as logins.
     """
 
@@ -53,7 +53,7 @@ class Watch:
     ) -> None:
         self.links: frozenset[str] = frozenset()
         self.connections = False
-        self.old_shapes: tuple[str, ...] = ()
+        self.old_signatures: tuple[str, ...] = ()
         self.plumbing = 0
         self.numbers = itertools.count(1)
         self._report = report
@@ -70,7 +70,7 @@ class Watch:
         self._matches = Counter({trigger.id: self._matches[trigger.id] for trigger in triggers})
         self._expired.intersection_update(self._matches)
 
-    def offer(self, call: HeldCall, gate: Gate | None) -> bool:
+    def offer(self, call: HeldCall, gate: HoldingGate | None) -> bool:
         """Report a call, and return whether its gate must wait. An abandoned call has no gate."""
         if gate is None:
             self._report(call)

@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import Shape
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.option_values import milliseconds_by_node
@@ -143,7 +143,7 @@ def permanent_client_shape(spec: TestSpec, source: str, target: str) -> Shape | 
 _AHEAD_MS = (20, 300, 3000)
 
 
-def draw_hunt_options(nodes: Sequence[str], choices: Choices) -> Mapping[str, Scalar]:
+def draw_hunt_options(nodes: Sequence[str], choices: SettingChoices) -> Mapping[str, Scalar]:
     """Choose the options for one run of a hunt. In half the runs, one node's wall clock is ahead."""
     options: dict[str, Scalar] = {
         name: choices.choice(name, values) for name, values in _HUNT_VALUES.items()

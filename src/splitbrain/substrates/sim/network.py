@@ -513,7 +513,7 @@ class Call:
             self._outcome.set_exception(EOFError(f"{self.token}: the client was closed"))
 
 
-class Server(Protocol):
+class ServingNode(Protocol):
     """The parts of a node that clients use."""
 
     def receive_request(self, envelope: Envelope) -> None:
@@ -546,7 +546,7 @@ class SimCaller:
         name: str,
         loop: SimLoop,
         net: SimNet,
-        nodes: Mapping[str, Server],
+        nodes: Mapping[str, ServingNode],
         distance_ns: Callable[[str], int],
         permanent_shape: Callable[[str, str], Shape | None],
     ) -> None:

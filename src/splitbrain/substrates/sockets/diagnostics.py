@@ -43,7 +43,7 @@ Ends = tuple[int, str, int]
 """The caller's port, and the callee's host and port."""
 
 
-class Connection(NamedTuple):
+class TcpConnection(NamedTuple):
     """A TCP connection.
 
     Attributes:
@@ -92,7 +92,7 @@ class Connections:
             self._ports = frozenset(ports)
             _attach_filter(self._announcements, self._ports)
 
-    def open_now(self) -> list[Connection]:
+    def open_now(self) -> list[TcpConnection]:
         states = _ALL_STATES & ~(_TIME_WAIT | _CLOSE | _LISTEN)
         conditions = [(_DESTINATION_PORT_IS, port) for port in self._ports]
         return list(_parse(_dump(states, conditions), self._ports))
@@ -108,7 +108,7 @@ class Connections:
         datagrams = _dump(_TIME_WAIT | _CLOSE_WAIT | _LAST_ACK, conditions)
         return lambda: {connection.ends for connection in _parse(datagrams, ports)}
 
-    def take_closed(self) -> list[Connection]:
+    def take_closed(self) -> list[TcpConnection]:
         """Return the connections that were closed since the previous call. The latest may be late."""
         self._receive()
         closed, self._closed = self._closed, []
@@ -130,7 +130,7 @@ class Connections:
         self._announcements.close()
 
 
-def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[Connection]:
+def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[TcpConnection]:
     """Either end describes a connection, because the end that resets it loses its address."""
     for datagram in datagrams:
         start = 0
@@ -143,9 +143,9 @@ def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[Conne
             received, sent = _data_segments(message)
             if port in ports:
                 (inode,) = struct.unpack_from("I", message, _INODE)
-                yield Connection(own_port, host_of(host[:size]), port, inode, sent)
+                yield TcpConnection(own_port, host_of(host[:size]), port, inode, sent)
             if port and own_port in ports:
-                yield Connection(port, host_of(own_host[:size]), own_port, 0, received)
+                yield TcpConnection(port, host_of(own_host[:size]), own_port, 0, received)
 
 
 def _data_segments(message: bytes) -> tuple[int, ...]:

@@ -27,12 +27,12 @@ _VISIBLE_STATES: Final = 32
 _REPLICAS: Final = 2
 
 
-class Service(Protocol):
+class MaelstromService(Protocol):
     def answer(self, node: str, body: Body) -> Body:
         """Handle a request from ``node``, and return the reply."""
 
 
-def services(random: Random) -> Mapping[str, Service]:
+def services(random: Random) -> Mapping[str, MaelstromService]:
     """Create all services, keyed by the names that nodes use to address them."""
     return {
         "lin-kv": Linearizable(),

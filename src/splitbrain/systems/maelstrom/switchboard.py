@@ -20,7 +20,7 @@ from splitbrain.errors import Definite, HarnessError, ReplyTooDeep, Undetermined
 from splitbrain.substrates.addresses import split_address
 from splitbrain.systems.common.sessions import WithoutTimestamps
 from splitbrain.systems.jsonlines import KvByMessages, completed, confirmed
-from splitbrain.systems.maelstrom.services import Body, Service
+from splitbrain.systems.maelstrom.services import Body, MaelstromService
 
 _RECONNECT_S = 0.05
 _LINE_MAX = 1 << 28
@@ -54,7 +54,9 @@ class Switchboard:
         addresses: the address of each node's relay.
     """
 
-    def __init__(self, addresses: Mapping[str, str], services: Mapping[str, Service]) -> None:
+    def __init__(
+        self, addresses: Mapping[str, str], services: Mapping[str, MaelstromService]
+    ) -> None:
         self._connections = {
             node: _NodeConnection(address) for node, address in addresses.items()
         }

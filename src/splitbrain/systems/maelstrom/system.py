@@ -39,9 +39,9 @@ from splitbrain.errors import (
 )
 from splitbrain.guest import COMPANION
 from splitbrain.substrates.tools.procfs import LAUNCHER
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.maelstrom import relay
-from splitbrain.systems.maelstrom.services import Service, services
+from splitbrain.systems.maelstrom.services import MaelstromService, services
 from splitbrain.systems.maelstrom.switchboard import Session, Switchboard
 from splitbrain.systems.programs import start_programs
 from splitbrain.systems.requirements import require_simulator
@@ -205,7 +205,7 @@ def _hash_of_files(argv: Sequence[str]) -> str:
     return f"sha256 {digest[:12]}" if contents else "version unknown"
 
 
-class _Running(Cluster):
+class _Running(DeployedCluster):
     """A running Maelstrom cluster, whose sessions share one switchboard."""
 
     _switchboard: Switchboard
@@ -217,7 +217,7 @@ class _Running(Cluster):
         self._timeout_s = timeout_s
         self._client_numbers = itertools.count(1)
 
-    async def connect(self, stores: Mapping[str, Service]) -> None:
+    async def connect(self, stores: Mapping[str, MaelstromService]) -> None:
         """Create the switchboard, which starts to connect to the nodes."""
         addresses = {name: self._testbed.client_address(name) for name in self._testbed.nodes}
         if self.client_process is None:

@@ -8,7 +8,15 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from splitbrain.cluster.bugs import all_bugs
-from splitbrain.cluster.bugs.base import SeededBug, Step, at, cut, heal, scenes, transfer
+from splitbrain.cluster.bugs.base import (
+    ReproductionStep,
+    SeededBug,
+    at,
+    cut,
+    heal,
+    scenes,
+    transfer,
+)
 from splitbrain.contracts.instrumented import Bug
 from splitbrain.contracts.spec import ScheduledFault
 
@@ -24,7 +32,7 @@ def _bug_of(bug: type[SeededBug]) -> Bug:
     )
 
 
-def _clock_beyond_lease(begin_s: float) -> Sequence[Step]:
+def _clock_beyond_lease(begin_s: float) -> Sequence[ReproductionStep]:
     """Make the leader n1 serve stale reads by slowing its clock beyond the lease's drift bound.
 
     The clock of n1 runs at 0.4 times true speed, and the other clocks at 1.2 times. The followers
@@ -63,7 +71,7 @@ def add_bugs(*bugs: type[SeededBug]) -> None:
         BUGS[name] = _bug_of(classes[0])
 
 
-_STEPS: Mapping[str, Sequence[Step]] = {
+_STEPS: Mapping[str, Sequence[ReproductionStep]] = {
     **{bug.name: bug.finding.schedule for bug in _SEEDED if bug.finding.schedule},
     "clock-beyond-lease": scenes(_clock_beyond_lease, 6.0, 12.0, 18.0, 24.0),
 }

@@ -14,7 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.cluster.config import StoreConfig
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.shared_options import (
     NO_CHECK,
     ConsistencyOptions,
@@ -108,7 +108,7 @@ def drawn_options(
     >>> drawn.snapshot_every, drawn.lease_reads
     (25, True)
     """
-    choices = Choices(Random(spec.seed).child("draws"))
+    choices = SettingChoices(Random(spec.seed).child("draws"))
     table = {**_OPTIONS, **(_TXN_OPTIONS if spec.vocabulary == "txn" else {})}
     given = ConsistencyOptions.given(spec)
     if given.locking_reads is not None:  # without locks, updates may legitimately be lost
@@ -284,7 +284,7 @@ _THOROUGH = (*(False,) * 11, True)
 
 
 def _simulation_options(
-    spec: TestSpec, choices: Choices, *, with_pd: bool
+    spec: TestSpec, choices: SettingChoices, *, with_pd: bool
 ) -> dict[str, Scalar]:
     """Draw extreme values and thorough checks, which would make real nodes too slow."""
     if not spec.is_simulated:
@@ -299,12 +299,12 @@ def _simulation_options(
     return options
 
 
-def _may_throttle(name: str, spec: TestSpec, choices: Choices) -> bool:
+def _may_throttle(name: str, spec: TestSpec, choices: SettingChoices) -> bool:
     return spec.is_simulated or choices.stream(f"throttle {name}").random() < 1 / 3
 
 
 def _draw_from(
-    table: Mapping[str, Sequence[Scalar | None]], spec: TestSpec, choices: Choices
+    table: Mapping[str, Sequence[Scalar | None]], spec: TestSpec, choices: SettingChoices
 ) -> dict[str, Scalar | None]:
     return {
         name: choices.choice(name, values)
@@ -314,7 +314,7 @@ def _draw_from(
 
 
 def hunt_options(
-    spec: TestSpec, stores: Sequence[str], choices: Choices, scale: float
+    spec: TestSpec, stores: Sequence[str], choices: SettingChoices, scale: float
 ) -> Mapping[str, Scalar]:
     """Draw the options of a hunt's run, which vary everything within the fault model.
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.systems.minitikv.options import StoreOptions
 
@@ -37,7 +37,7 @@ A snapshot replaces a repair in small steps, so few runs have both.
 
 
 def probe_options(
-    spec: TestSpec, stores: Sequence[str], choices: Choices
+    spec: TestSpec, stores: Sequence[str], choices: SettingChoices
 ) -> Mapping[str, Scalar]:
     """Draw the options of the stores, the clients and the simulator."""
     drawn = {name: choices.choice(name, values) for name, values in _CHOICES.items()}

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from splitbrain.checkers.transactions.evidence import Dump, Footprint, Part, Step
+from splitbrain.checkers.transactions.evidence import Dump, Footprint, Part, TxnStep
 from splitbrain.cluster.client.options import ClientOptions, CommitPath
 from splitbrain.cluster.client.options import TxnOptions as ClientTxnOptions
 from splitbrain.cluster.client.raw import RawClient, RawOptions
@@ -285,7 +285,9 @@ class SessionTxn:
         """Return the value or None, without locking the key."""
         values = self._decoded(await self._read(self._stored_key(key)))
         read_at = self._txn.read_at
-        self._steps.extend(Step("get", name, value, read_at) for name, value in values.items())
+        self._steps.extend(
+            TxnStep("get", name, value, read_at) for name, value in values.items()
+        )
         return values[key]
 
     async def get_for_update(self, key: str) -> Any:
@@ -293,7 +295,7 @@ class SessionTxn:
         values = self._decoded(await self._lock(self._stored_key(key)))
         locked_at = self._txn.facts.for_update_ts
         for name, value in values.items():
-            self._steps.append(Step("lock", name, value, locked_at[self._stored_key(name)]))
+            self._steps.append(TxnStep("lock", name, value, locked_at[self._stored_key(name)]))
         return values[key]
 
     async def scan(self, start: str, end: str, limit: int = 0) -> list[tuple[str, Any]]:
@@ -307,20 +309,20 @@ class SessionTxn:
         encoded_pairs = [(_plain_key(key, self._prefix), value) for key, value in stored]
         pairs = [(key, decode_value(value, key)) for key, value in encoded_pairs]
         recorded = [list(pair) for pair in pairs]
-        self._steps.append(Step("scan", [start, end, limit], recorded, self._txn.read_at))
+        self._steps.append(TxnStep("scan", [start, end, limit], recorded, self._txn.read_at))
         return pairs
 
     async def put(self, key: str, value: Any) -> None:
-        self._steps.append(Step("put", key, value))
+        self._steps.append(TxnStep("put", key, value))
         await self._txn.put(self._stored_key(key), encode_value(value))
 
     async def insert(self, key: str, value: Any) -> None:
-        self._steps.append(Step("insert", key, value))
+        self._steps.append(TxnStep("insert", key, value))
         await self._txn.insert(self._stored_key(key), encode_value(value))
 
     async def delete(self, key: str) -> None:
         """Delete the key at commit time."""
-        self._steps.append(Step("delete", key))
+        self._steps.append(TxnStep("delete", key))
         await self._txn.delete(self._stored_key(key))
 
     async def _read(self, stored_key: bytes) -> Values:

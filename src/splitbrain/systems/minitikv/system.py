@@ -13,7 +13,7 @@ from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.cluster.pd.config import PD_LOG_FILE, PdConfig
 from splitbrain.cluster.storage.logfile import LOG_FILE
 from splitbrain.contracts.capabilities import SelfManaged
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.declarations import Driver, FaultModel, Server, Timeouts
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.instrumented import Bug, Instrumented
@@ -231,7 +231,7 @@ class MinitikvSystem(SelfManaged, Instrumented):
         """Return the options that a run with ``--nemesis all`` draws from its seed."""
         return drawn_options(spec, stores_of(spec), self.timeouts(spec).election_s)
 
-    def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def draw_options(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         is_probed = spec.is_simulated and "composed-faults" in spec.sequences
         if is_probed and spec.vocabulary == "kv":
             return probe_options(spec, stores_of(spec), choices)

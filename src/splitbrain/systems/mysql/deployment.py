@@ -13,7 +13,7 @@ from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.mysql import variables
-from splitbrain.systems.mysql.endpoints import Server, servers_of
+from splitbrain.systems.mysql.endpoints import MysqlServer, servers_of
 from splitbrain.systems.mysql.replication import FixedPrimary, Galera
 
 if TYPE_CHECKING:
@@ -25,7 +25,7 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
     __latest: SavedDatabases | None = None
 
     @cached_property
-    def _existing(self) -> Mapping[str, tuple[str, Server]]:
+    def _existing(self) -> Mapping[str, tuple[str, MysqlServer]]:
         """The address and the credentials of each node's server in ``--endpoints``."""
         return dict(zip(self.spec.nodes, cycle(servers_of(self.spec).items()), strict=False))
 

@@ -16,7 +16,7 @@ _FILES: Final = ("cafile", "certfile", "keyfile")
 _TLS: Final = ("on", "off")
 
 
-class Server(msgspec.Struct, frozen=True, kw_only=True):
+class MysqlServer(msgspec.Struct, frozen=True, kw_only=True):
     """The address and credentials of a server.
 
     Attributes:
@@ -33,7 +33,7 @@ class Server(msgspec.Struct, frozen=True, kw_only=True):
     tls: ssl.SSLContext | Literal[False] | None = None
 
 
-def servers_of(spec: TestSpec) -> Mapping[str, Server]:
+def servers_of(spec: TestSpec) -> Mapping[str, MysqlServer]:
     """Return the servers of ``--endpoints`` by address, or nothing if the test starts its own.
 
     Raises:
@@ -48,7 +48,7 @@ def servers_of(spec: TestSpec) -> Mapping[str, Server]:
     return {endpoint.address: _server(endpoint) for endpoint in endpoints}
 
 
-def _server(endpoint: Endpoint) -> Server:
+def _server(endpoint: Endpoint) -> MysqlServer:
     options = endpoint.options
     for name, value in options.items():
         if name not in ("tls", *_FILES) or (name == "tls" and value not in _TLS):
@@ -57,7 +57,7 @@ def _server(endpoint: Endpoint) -> Server:
                 f"expected tls=on, tls=off, {', '.join(_FILES)}"
             )
     verified = options.get("tls") == "on" or any(name in options for name in _FILES)
-    return Server(
+    return MysqlServer(
         host=endpoint.host,
         port=endpoint.port,
         user=endpoint.user,

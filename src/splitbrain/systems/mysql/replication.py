@@ -15,7 +15,7 @@ from splitbrain import Definite, HostError, Links, Node, Undetermined
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.sql_connection import Connection
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 
 _NET_TIMEOUT_S: Final = 2
 """The value of ``slave_net_timeout``. The default of one minute is longer than a test."""
@@ -61,7 +61,9 @@ class FixedPrimary(Replication):
 
     has_replicas = True
 
-    def __init__(self, deployment: ReplicatedServers, server: Callable[[str], Server]) -> None:
+    def __init__(
+        self, deployment: ReplicatedServers, server: Callable[[str], MysqlServer]
+    ) -> None:
         super().__init__(deployment)
         self._leader, *self._replicas = self.spec.nodes
         self._server = server

@@ -19,7 +19,7 @@ import pymysql
 from pymysql.constants import ER
 
 from splitbrain import HostError, Unsupported
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 
 _PREFIX: Final = "splitbrain_saved"
 """Begins the name of each state's database with the copied rows."""
@@ -202,7 +202,7 @@ class _Session:
 class SavedDatabases:
     """One saved state of a server. All methods block."""
 
-    def __init__(self, server: Server, previous: SavedDatabases | None) -> None:
+    def __init__(self, server: MysqlServer, previous: SavedDatabases | None) -> None:
         self._server = server
         self._previous = previous
         self._number: int = previous._number + 1 if previous else 1

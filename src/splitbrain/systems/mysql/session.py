@@ -16,7 +16,7 @@ from pymysql.constants import CLIENT
 from splitbrain import CallThread, Definite, Dialect, Undetermined
 from splitbrain.systems.common.sessions import routed
 from splitbrain.systems.common.sql_connection import Answer
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 
 _DEFINITE: Final[Mapping[int, str]] = {
     1020: "write-conflict",  # innodb_snapshot_isolation: the row changed after the snapshot
@@ -182,7 +182,7 @@ class Connection:
         self._view: object = None
 
     @classmethod
-    async def open(cls, server: Server, timeout_s: float) -> Connection:
+    async def open(cls, server: MysqlServer, timeout_s: float) -> Connection:
         """Connect and log in.
 
         Raises:

@@ -55,7 +55,7 @@ from splitbrain.systems.common.sql_guarantees import (
     may_vary_isolation,
 )
 from splitbrain.systems.mysql.deployment import MySqlDeployment
-from splitbrain.systems.mysql.endpoints import Server, servers_of
+from splitbrain.systems.mysql.endpoints import MysqlServer, servers_of
 from splitbrain.systems.mysql.launch import JOIN, USER, command
 from splitbrain.systems.mysql.oracle.launch import find_server
 from splitbrain.systems.mysql.oracle.options import OracleOptions
@@ -366,9 +366,9 @@ class MySqlSystem(SqlDatabase):
             argv=command(node.data_dir, self.password, settings, first=first_start),
         )
 
-    def credentials(self, address: str) -> Server:
+    def credentials(self, address: str) -> MysqlServer:
         host, port = split_address(address)
-        return Server(host=host, port=port, user=USER, password=self.password, tls=False)
+        return MysqlServer(host=host, port=port, user=USER, password=self.password, tls=False)
 
     @property
     def dialect(self) -> Dialect:  # type: ignore[override] # its module imports the driver

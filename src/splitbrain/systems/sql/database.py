@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.isolation.levels import FORBIDS, ruled_out
 from splitbrain.contracts.capabilities import SelfManaged
-from splitbrain.contracts.choices import Choices
+from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.declarations import Driver
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
@@ -129,7 +129,7 @@ class SqlDatabase(SystemUnderTest):
     ) -> str:
         return isolation_cause(spec, kind, self.consistency(spec), self.isolation(spec))
 
-    def draw_options(self, spec: TestSpec, choices: Choices) -> Mapping[str, Scalar]:
+    def draw_options(self, spec: TestSpec, choices: SettingChoices) -> Mapping[str, Scalar]:
         options = draw_variation(self.variations, spec, choices, self.consistency)
         if not sends_sql(spec):
             return options

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 
 from splitbrain.contracts.deployment import (
     Deployment,
-    Description,
     LeaderCheck,
+    SystemDescription,
     overridable_with_def,
     poll_leaders,
 )
@@ -47,7 +47,7 @@ _POLL_S: Final = 0.05
 _REPLICATION_TIMEOUT_S: Final = 10.0
 
 
-class SqlDescription(Description, Protocol):
+class SqlDescription(SystemDescription, Protocol):
     """Stands for ``SqlDatabase``, whose module imports this one."""
 
     @property

@@ -8,7 +8,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.contracts.choices import Choices, sparse_choice
+from splitbrain.contracts.choices import SettingChoices, sparse_choice
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.errors import Unsupported
@@ -127,7 +127,7 @@ def _can_copy_table(dialect: Dialect) -> bool:
 
 
 def draw_variant(
-    spec: TestSpec, dialect: Dialect, choices: Choices, *, is_known: bool
+    spec: TestSpec, dialect: Dialect, choices: SettingChoices, *, is_known: bool
 ) -> Mapping[str, Scalar]:
     """Choose the SQL variant for one run of a hunt.
 

@@ -25,7 +25,7 @@ from splitbrain.nemesis.stacks.targets import check_targets
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.substrate import live_node_names
 from splitbrain.systems.clients import Prefixed
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.stack.commands import CommandSystem
 from splitbrain.systems.stack.definition import ComposeStack
 from splitbrain.systems.stack.system import ServiceSystem, declared_model
@@ -128,7 +128,7 @@ class ComposeSystem(ServiceSystem):
         return _RunningProject(self, spec, testbed)
 
 
-class _RunningProject(Cluster):
+class _RunningProject(DeployedCluster):
     def __init__(self, stack: ComposeSystem, spec: TestSpec, testbed: Testbed) -> None:
         super().__init__(CommandSystem(), spec, testbed)
         self._stack = stack

@@ -19,7 +19,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.lifecycle import start_system
 from splitbrain.systems.stack.commands import Commands, CommandSystem
 from splitbrain.systems.stack.definition import Stack, listens
@@ -54,7 +54,7 @@ class _ServiceTestbed:
         return Links(own(links), {port: own(links.at(port)) for port in self._ports})
 
 
-class _Worker(Cluster):
+class _Worker(DeployedCluster):
     """A started command that does not listen."""
 
     async def ready(self) -> None:
@@ -175,7 +175,7 @@ class RunningStack(RunningComposite):
                 system, service.spec, testbed, random, self._pacer
             )
             return
-        make = Cluster if listens(self._stack, name) else _Worker
+        make = DeployedCluster if listens(self._stack, name) else _Worker
         self._running[name] = make(system, service.spec, testbed)
         for launch in self._launches(name).values():
             await launch()

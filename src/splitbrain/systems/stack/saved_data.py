@@ -26,7 +26,7 @@ from splitbrain.contracts.testbed import Inhabited, Testbed
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
-from splitbrain.systems.cluster import Cluster
+from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 
@@ -37,7 +37,7 @@ _REMEDY: Final = "Define save_data and restore_data in the system's Deployment"
 
 _Probe = Callable[[], Awaitable[object]]
 
-_saved_by: Final = WeakKeyDictionary[Cluster, Literal["plugin", "files"]]()
+_saved_by: Final = WeakKeyDictionary[DeployedCluster, Literal["plugin", "files"]]()
 """How a service has been saved, if that restricts how its further states are saved."""
 
 
@@ -53,7 +53,7 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
             already holds the one state that ``SavedData`` allows. Earlier states stay valid.
         HostError: a server or the file system reported an error.
     """
-    deployment = running.deployment if isinstance(running, Cluster) else None
+    deployment = running.deployment if isinstance(running, DeployedCluster) else None
     run = testbed.run if provides(testbed, HasRunInfo) else None
     specs = [owner.spec for owner in (deployment, run) if owner is not None]
     if provides(testbed, Inhabited) or any(spec.has_endpoints for spec in specs):
@@ -67,17 +67,17 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
     service = _Service(running, testbed, RunOptions.of(run.spec).ready_seconds)
     with service.explaining("save"):
         await service.select_probes()
-        if isinstance(running, Cluster) and (restore := await _save_running(running)):
+        if isinstance(running, DeployedCluster) and (restore := await _save_running(running)):
             return partial(service.restore_running, restore)
         return partial(service.restore_files, await service.save_files())
 
 
 def was_restarted(running: RunningSystem) -> bool:
     """Whether the latest ``save_data`` has stopped the servers, and saved only their files."""
-    return not isinstance(running, Cluster) or _saved_by.get(running) == "files"
+    return not isinstance(running, DeployedCluster) or _saved_by.get(running) == "files"
 
 
-async def _save_running(cluster: Cluster) -> Callable[[], object] | None:
+async def _save_running(cluster: DeployedCluster) -> Callable[[], object] | None:
     """Save a state without stopping the servers. Return None if their files must be copied."""
     deployment = cluster.deployment
     if _saved_by.get(cluster) == "plugin":
@@ -142,7 +142,7 @@ class _Service:
             probes[f"{name} is not ready"] = partial(running.accepts_clients, name)
             probes[f"{name} does not report its version"] = partial(running.version_on, name)
         probes["there is no leader"] = running.primaries
-        system = running.deployment.system if isinstance(running, Cluster) else None
+        system = running.deployment.system if isinstance(running, DeployedCluster) else None
         vocabularies = running.openers if system is None else system.vocabularies
         if "kv" in vocabularies:
             for name in self._testbed.nodes:

@@ -1,7 +1,7 @@
 """Clients of a ledger, one for each protocol.
 
 ``add(kind, key)`` records an entry, and ``charges()`` counts those of the kind ``charge``. Except in
-``Paths``, all entries are calls with one shape. In an idempotent ledger, a repeated key has no effect.
+``Paths``, all entries have one signature. In an idempotent ledger, a repeated key has no effect.
 Each client has ``connection_errors``, and raises ``Unavailable`` for a response with an error status.
 """
 

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 from splitbrain.substrates.proxy import Action, HeldCall, LinkSpec, LinkState, Trigger
 from splitbrain.substrates.proxy.relay import Link
-from splitbrain.substrates.proxy.watch import Watch
+from splitbrain.substrates.proxy.watch import CallWatch
 
 _NAME = "a->b"
 
@@ -22,7 +22,7 @@ class LiveLink:
     def __init__(self, loop: asyncio.AbstractEventLoop, target: int) -> None:
         self.reports: list[HeldCall] = []
         self._loop = loop
-        self._watch = Watch(self.reports.append, lambda *_: None)
+        self._watch = CallWatch(self.reports.append, lambda *_: None)
         self._watch.links = frozenset({_NAME})
         self._link = Link(LinkSpec(name=_NAME, port=target, parses=True), 1, self._watch)
         self.port = self._run(self._link.listen())
@@ -30,22 +30,24 @@ class LiveLink:
     def _run(self, coroutine):
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
-    def strike(self, side: str, shape: str, ending: str = "error", hold_s: float = 0) -> None:
-        """Act on the next call of a shape."""
+    def strike(
+        self, side: str, signature: str, ending: str = "error", hold_s: float = 0
+    ) -> None:
+        """Act on the next call of a signature."""
 
         async def set_trigger() -> None:
             action = Action(ending=ending, hold_s=hold_s)
             links = self._watch.links
             self._watch.set_triggers([])
             self._watch.set_triggers(
-                [Trigger(id=1, links=links, side=side, shape=shape, action=action)]
+                [Trigger(id=1, links=links, side=side, signature=signature, action=action)]
             )
 
         self._run(set_trigger())
 
-    def sides(self, shape: str) -> list[str]:
+    def sides(self, signature: str) -> list[str]:
         self._run(asyncio.sleep(0))
-        return [report.side for report in self.reports if report.shape == shape]
+        return [report.side for report in self.reports if report.signature == signature]
 
     def counts(self):
         async def count():

@@ -100,7 +100,7 @@ def test_confirmed_publishes_on_several_channels(tap):
                 await channels[1].basic_publish(BODY, exchange="missing", routing_key="a.b")
 
     asyncio.run(publish())
-    assert [(call.shape, call.outcome, call.status) for call in tap.calls] == [
+    assert [(call.signature, call.outcome, call.status) for call in tap.calls] == [
         ("publish reply-?", "error", "312"),
         ("publish missing a.b", "error", "404"),
     ]
@@ -121,7 +121,7 @@ def test_deliveries_and_acknowledgements_are_named_after_their_queue(tap):
 
     asyncio.run(consume())
     assert tap.calls[5].content == tap.calls[7].content
-    assert [call.shape for call in tap.calls if not call.has_reply] == [
+    assert [call.signature for call in tap.calls if not call.has_reply] == [
         "nack amq.gen-?",
         "ack amq.gen-?",
     ]
@@ -182,13 +182,13 @@ def test_queue_with_kombu(tap):
     ):
         queue.put({"name": SECRET})
         queue.get(timeout=30).ack()
-    shapes = [call.shape for call in tap.calls]
-    assert shapes[:3] == [
+    signatures = [call.signature for call in tap.calls]
+    assert signatures[:3] == [
         "exchange.declare tasks",
         "queue.declare tasks",
         "queue.bind tasks tasks tasks",
     ]
-    assert shapes[-5:] == [
+    assert signatures[-5:] == [
         "publish tasks tasks",
         "consume tasks",
         "deliver tasks",

@@ -156,7 +156,7 @@ def test_grpc_retry_policy_applies_to_a_failed_reply(bank, ending):
 
 
 @pytest.mark.parametrize(
-    ("side", "shape", "received"),
+    ("side", "signature", "received"),
     [
         ("request", "/Bank/Chat open", []),
         ("request", "/Bank/Chat send", []),
@@ -164,9 +164,9 @@ def test_grpc_retry_policy_applies_to_a_failed_reply(bank, ending):
         ("reply", "/Bank/Chat end", [b"a", b"b"]),
     ],
 )
-def test_error_ends_a_stream_of_the_asyncio_client(bank, side, shape, received):
+def test_error_ends_a_stream_of_the_asyncio_client(bank, side, signature, received):
     link, _ = bank
-    link.strike(side, shape)
+    link.strike(side, signature)
     replies = []
 
     async def chat(channel):

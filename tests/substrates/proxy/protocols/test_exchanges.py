@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
 from splitbrain.substrates.proxy.protocols.exchanges import MESSAGE_S_MAX, PAUSE_S
 
@@ -28,8 +28,8 @@ def marks(*steps: str | float) -> list[str]:
             if isinstance(part, Cancellation):
                 found.append(f"cancel {part.call.content.decode()}")
             else:
-                assert isinstance(part, Call)
-                found.append(f"{side} {part.shape} {part.content.decode()}")
+                assert isinstance(part, ParsedCall)
+                found.append(f"{side} {part.signature} {part.content.decode()}")
     return found
 
 

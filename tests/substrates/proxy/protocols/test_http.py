@@ -116,4 +116,4 @@ def test_tls_falls_back_to_exchanges(tap, server, tmp_path):
     with contextlib.closing(connection):
         connection.request("GET", "/")
         assert connection.getresponse().read() == b"data\n"
-    assert {(call.protocol, call.shape) for call in tap.calls} == {("tls", "TLS")}
+    assert {(call.protocol, call.signature) for call in tap.calls} == {("tls", "TLS")}

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall
 from splitbrain.substrates.proxy.protocols.http2 import PREFACE
 from tests.substrates.proxy.protocols.live_link import live_link
 from tests.substrates.proxy.protocols.wiretap import (
@@ -209,7 +209,7 @@ def test_unary_reply_is_marked_before_its_headers():
     parser.feed(CLIENT, PREFACE + peers.request(1, "POST", "/a.B/Put") + data(1, bytes(5), END))
     reply = [peers.response(1), data(1, message(b"ok")), peers.trailers(1)]
     call, *forwarded = (part for each in reply for part in parser.feed(SERVER, each))
-    assert isinstance(call, Call)
+    assert isinstance(call, ParsedCall)
     assert forwarded == reply
 
 

@@ -74,7 +74,9 @@ def test_commands_and_their_outcomes(tap, client):
         orders.with_options(write_concern=pymongo.WriteConcern(w=SECRET)).delete_one({})
     with pytest.raises(pymongo.errors.OperationFailure):
         client.shop.command("frobnicate", SECRET)
-    assert [(call.shape, call.outcome, call.writes, call.may_write) for call in tap.calls] == [
+    assert [
+        (call.signature, call.outcome, call.writes, call.may_write) for call in tap.calls
+    ] == [
         ("insert orders", "data", True, True),
         ("insert orders", "error", False, True),
         ("update orders", "empty", False, False),
@@ -134,7 +136,7 @@ def test_commit_keeps_its_name_when_it_is_retried_on_another_connection(port, di
                 if client.shop.stock.find_one({"_id": key}, session=session):
                     client.shop.orders.insert_one({}, session=session)
         assert tap.reset_at is None
-        assert [call.shape for call in tap.calls if call.may_write] == [
+        assert [call.signature for call in tap.calls if call.may_write] == [
             "commitTransaction[update stock, insert orders]"
         ]
         assert tap.take()[-1] == "commitTransaction[update stock] -> empty"

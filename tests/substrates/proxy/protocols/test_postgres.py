@@ -304,7 +304,7 @@ def test_every_change_passes_through_a_possible_write(tap, direct, connection, b
 def test_sync_commits_what_a_catalog_query_wrote(tap, connection):
     with connection.pipeline():
         connection.execute("SELECT pay(1) FROM pg_type LIMIT 1").fetchone()
-    assert (tap.calls[-1].shape, tap.calls[-1].may_write) == ("Sync", True)
+    assert (tap.calls[-1].signature, tap.calls[-1].may_write) == ("Sync", True)
 
 
 def test_polls_cannot_write(tap, connection):
@@ -318,7 +318,7 @@ def test_polls_cannot_write(tap, connection):
     with connection.transaction():
         connection.execute(INSERT, (1, "a"))
     connection.execute(f"{INSERT} ON CONFLICT (id) DO NOTHING", (1, "a"))
-    assert [call.shape for call in tap.calls if call.may_write] == ["COMMIT[INSERT orders]"]
+    assert [call.signature for call in tap.calls if call.may_write] == ["COMMIT[INSERT orders]"]
 
 
 def test_contents_have_values_but_not_the_names_of_statements(tap, connection):

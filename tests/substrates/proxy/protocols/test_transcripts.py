@@ -10,7 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
 from tests.substrates.proxy.protocols import broker_transcripts as brokers
 from tests.substrates.proxy.protocols.wiretap import (
@@ -172,7 +172,7 @@ def test_command_complete_is_withheld_until_the_commit():
     parser = parser_after([*PG_LOGIN, (CLIENT, PG_EXECUTE + pg(b"S"))])
     assert not parser.from_server(pg(b"CDELETE 1\0"))
     call, reply = parser.from_server(pg(b"ZI"))
-    assert isinstance(call, Call)
+    assert isinstance(call, ParsedCall)
     assert reply == pg(b"CDELETE 1\0", b"ZI")
 
 

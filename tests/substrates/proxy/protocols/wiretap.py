@@ -12,7 +12,7 @@ import threading
 import time
 from collections.abc import Iterable, Iterator
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Timeout
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall, Timeout
 from splitbrain.substrates.proxy.protocols.detection import ConnectionParser
 
 CLIENT, SERVER = 0, 1
@@ -33,7 +33,7 @@ class TimedParser:
     def is_due(self, side: int) -> bool:
         return bool(self._timeouts[side]) and time.monotonic() > self._deadlines[side]
 
-    def feed(self, side: int, data: bytes | None) -> list[bytes | Call | Cancellation]:
+    def feed(self, side: int, data: bytes | None) -> list[bytes | ParsedCall | Cancellation]:
         timeouts = self._timeouts[side]
         if data is None:
             parts = [part for timeout in timeouts for part in timeout.expire()]
@@ -47,12 +47,12 @@ class TimedParser:
         return [part for part in parts if not isinstance(part, Timeout)]
 
 
-def parse(transcript: Iterable[tuple[int, bytes | None]]) -> list[Call]:
+def parse(transcript: Iterable[tuple[int, bytes | None]]) -> list[ParsedCall]:
     """Return a transcript's calls, after checking all that must hold for any input."""
     parser = TimedParser()
     sent, forwarded = (bytearray(), bytearray()), (bytearray(), bytearray())
-    shapes: dict[Call, str] = {}
-    answered: set[Call] = set()
+    signatures: dict[ParsedCall, str] = {}
+    answered: set[ParsedCall] = set()
     for side, data in [*transcript, (CLIENT, b""), (SERVER, b"")]:
         sent[side].extend(data or b"")
         output = parser.feed(side, data)
@@ -64,20 +64,20 @@ def parse(transcript: Iterable[tuple[int, bytes | None]]) -> list[Call]:
                 assert item.call not in answered
                 answered.add(item.call)
             elif side == CLIENT:
-                assert item not in shapes
-                shapes[item] = item.shape
+                assert item not in signatures
+                signatures[item] = item.signature
             else:
                 assert item not in answered
                 assert item.outcome
                 assert item.has_reply
-                assert item.shape == shapes.setdefault(item, item.shape)
+                assert item.signature == signatures.setdefault(item, item.signature)
                 answered.add(item)
         assert len(sent[side]) - len(forwarded[side]) <= 1 << 22
     assert forwarded == sent
-    for call in shapes:
-        assert 0 < len(call.shape) <= 100
-        assert (call.shape + call.status).isprintable()
-    return list(shapes)
+    for call in signatures:
+        assert 0 < len(call.signature) <= 100
+        assert (call.signature + call.status).isprintable()
+    return list(signatures)
 
 
 def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, bytes | None]]:
@@ -96,25 +96,25 @@ def split(transcript: Transcript, rng: random.Random) -> Iterator[tuple[int, byt
             start += size
 
 
-def summary(calls: Iterable[Call]) -> list[str]:
-    return [f"{call.shape} -> {call.outcome}{', writes' * call.writes}" for call in calls]
+def summary(calls: Iterable[ParsedCall]) -> list[str]:
+    return [f"{call.signature} -> {call.outcome}{', writes' * call.writes}" for call in calls]
 
 
 class Wiretap(socketserver.ThreadingTCPServer):
     """Forwards connections to a local port.
 
     Attributes:
-        reset_at: a side and the start of a shape. The first such mark resets its connection.
+        reset_at: a side and the start of a signature. The first such mark resets its connection.
     """
 
     def __init__(self, target: int) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
         self.port = self.server_address[1]
-        self.calls: list[Call] = []
-        self.cancelled: list[Call] = []
+        self.calls: list[ParsedCall] = []
+        self.cancelled: list[ParsedCall] = []
         self.reset_at: tuple[int, str] | None = None
         self._target = target
-        self._connections: list[tuple[Transcript, list[Call]]] = []
+        self._connections: list[tuple[Transcript, list[ParsedCall]]] = []
         self._errors: list[Exception] = []
         self._closing = False
 
@@ -160,11 +160,11 @@ class Wiretap(socketserver.ThreadingTCPServer):
                     self._connections.append((transcript, calls))
                     return
 
-    def _resets(self, side: int, call: Call) -> bool:
+    def _resets(self, side: int, call: ParsedCall) -> bool:
         if (
             self.reset_at
             and side == self.reset_at[0]
-            and call.shape.startswith(self.reset_at[1])
+            and call.signature.startswith(self.reset_at[1])
         ):
             self.reset_at = None
             return True

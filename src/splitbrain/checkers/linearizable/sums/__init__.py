@@ -23,8 +23,8 @@ from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.prepare import Calls, Limits, Outcome, advance
 from splitbrain.checkers.linearizable.sums.beam import Beam
 from splitbrain.checkers.linearizable.sums.bounds import out_of_bounds
-from splitbrain.checkers.linearizable.sums.problem import Observation, Problem, problem_of
-from splitbrain.checkers.linearizable.sums.search import Search
+from splitbrain.checkers.linearizable.sums.problem import ObservedSum, SumProblem, problem_of
+from splitbrain.checkers.linearizable.sums.search import SumSearch
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 
 STUCK_STEPS = 2_000
@@ -49,8 +49,8 @@ def check_sums(
     return advance(_outcomes(calls, problem, limits), limits, budget, steps_max)
 
 
-def _outcomes(calls: Calls, problem: Problem, limits: Limits) -> Iterator[Outcome]:
-    search = Search(problem)
+def _outcomes(calls: Calls, problem: SumProblem, limits: Limits) -> Iterator[Outcome]:
+    search = SumSearch(problem)
     beam = Beam(problem)
     patience = STUCK_STEPS + len(calls) // 4
     steps = 0
@@ -75,7 +75,7 @@ def _outcomes(calls: Calls, problem: Problem, limits: Limits) -> Iterator[Outcom
     )
 
 
-def _steps(search: Search, beam: Beam, first_patience: int) -> Iterator[Observation | None]:
+def _steps(search: SumSearch, beam: Beam, first_patience: int) -> Iterator[ObservedSum | None]:
     """Yield None for each step, and then the observation that fits nowhere, if there is one."""
     farthest = 0
     idle_steps = 0
@@ -116,12 +116,12 @@ def _until_stuck(beam: Beam, steps: Iterator[None], patience: int) -> Iterator[N
             return
 
 
-def _window_steps(search: Search) -> Iterator[Observation | None]:
+def _window_steps(search: SumSearch) -> Iterator[ObservedSum | None]:
     """Search ever larger windows around the point at which the search is stuck."""
     problem = search.problem
     size = WINDOW_MIN
     while size < len(problem.observations):
-        window = Search(problem.window(search.misfit(), size), is_relaxed=True)
+        window = SumSearch(problem.window(search.misfit(), size), is_relaxed=True)
         yield from window.steps()
         if window.order is None:
             yield window.misfit()
@@ -129,7 +129,7 @@ def _window_steps(search: Search) -> Iterator[Observation | None]:
         size *= 2
 
 
-def _unexplained(calls: Calls, misfit: Observation, steps: int) -> Outcome:
+def _unexplained(calls: Calls, misfit: ObservedSum, steps: int) -> Outcome:
     """Describe a violation that only the search found, with the calls that ended just before it."""
     call = misfit.call
     earlier = sorted(

@@ -21,7 +21,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from splitbrain.checkers.linearizable.prepare import OPEN, Call
-from splitbrain.checkers.linearizable.sums.problem import Problem
+from splitbrain.checkers.linearizable.sums.problem import SumProblem
 
 _WIDTH_MIN: Final = 4
 _WIDTH_MAX: Final = 1024
@@ -67,7 +67,7 @@ class Beam:
         farthest: the most levels that were reached.
     """
 
-    def __init__(self, problem: Problem) -> None:
+    def __init__(self, problem: SumProblem) -> None:
         self.problem = problem
         self.order: list[Call] | None = None
         self.farthest = 0

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Final
 
 from splitbrain.checkers.linearizable.prepare import OPEN, Call
-from splitbrain.checkers.linearizable.sums.problem import Add, Observation, Problem
+from splitbrain.checkers.linearizable.sums.problem import Add, ObservedSum, SumProblem
 
 Violation = tuple[str, tuple[Call, ...]]
 """The reason, and the calls to show."""
@@ -26,7 +26,7 @@ Violation = tuple[str, tuple[Call, ...]]
 _ADDS_SHOWN: Final = 3
 
 
-class Totals:
+class PrefixSums:
     """The sum of the amounts before any event."""
 
     def __init__(self, amounts_by_event: Iterable[tuple[int, int]]) -> None:
@@ -38,17 +38,17 @@ class Totals:
         return self._sums[bisect_left(self._events, event)]
 
 
-def out_of_bounds(problem: Problem) -> Violation | None:
+def out_of_bounds(problem: SumProblem) -> Violation | None:
     """Return the violation of the first observation to end that has one."""
     adds = problem.changes()
     direction = problem.direction()
-    rises_begun = Totals((add.begin, add.amount) for add in adds if add.amount > 0)
-    rises_ended = Totals((add.end, add.amount) for add in adds if add.amount > 0)
-    falls_begun = Totals((add.begin, add.amount) for add in adds if add.amount < 0)
-    falls_ended = Totals((add.end, add.amount) for add in adds if add.amount < 0)
+    rises_begun = PrefixSums((add.begin, add.amount) for add in adds if add.amount > 0)
+    rises_ended = PrefixSums((add.end, add.amount) for add in adds if add.amount > 0)
+    falls_begun = PrefixSums((add.begin, add.amount) for add in adds if add.amount < 0)
+    falls_ended = PrefixSums((add.end, add.amount) for add in adds if add.amount < 0)
     completed = [add for add in adds if add.end != OPEN]
-    begun = Totals((add.begin, direction * add.amount) for add in completed)
-    ended = Totals((add.end, direction * add.amount) for add in completed)
+    begun = PrefixSums((add.begin, direction * add.amount) for add in completed)
+    ended = PrefixSums((add.end, direction * add.amount) for add in completed)
     sums = _Records()
     surpluses = _Records()
     for observation in sorted(problem.observations, key=attrgetter("end")):
@@ -79,14 +79,14 @@ class _Records:
 
     def __init__(self) -> None:
         self._ends: list[int] = []
-        self._records: list[tuple[int, Observation]] = []
+        self._records: list[tuple[int, ObservedSum]] = []
 
-    def add(self, score: int, observation: Observation) -> None:
+    def add(self, score: int, observation: ObservedSum) -> None:
         if not self._records or score > self._records[-1][0]:
             self._ends.append(observation.end)
             self._records.append((score, observation))
 
-    def above(self, score: int, event: int) -> Observation | None:
+    def above(self, score: int, event: int) -> ObservedSum | None:
         """Return an observation with a higher score that ended before the event."""
         position = bisect_left(self._ends, event)
         if position == 0:
@@ -95,7 +95,7 @@ class _Records:
         return observation if best_score > score else None
 
 
-def _outside(observation: Observation, least: int, most: int, adds: list[Add]) -> Violation:
+def _outside(observation: ObservedSum, least: int, most: int, adds: list[Add]) -> Violation:
     possible = f"{least}" if least == most else f"between {least} and {most}"
     reason = (
         f"{observation.text()}, but the sum could only be {possible}, given the adds that completed "
@@ -108,7 +108,7 @@ def _outside(observation: Observation, least: int, most: int, adds: list[Add]) -
 
 
 def _too_close(
-    earlier: Observation, later: Observation, between: int, direction: int
+    earlier: ObservedSum, later: ObservedSum, between: int, direction: int
 ) -> Violation:
     reason = f"{later.text()}, but {earlier.text()}, before that operation started"
     if between:

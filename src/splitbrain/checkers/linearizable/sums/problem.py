@@ -22,7 +22,7 @@ class Add(msgspec.Struct, frozen=True, gc=False):
     call: Call
 
 
-class Observation(msgspec.Struct, frozen=True, gc=False):
+class ObservedSum(msgspec.Struct, frozen=True, gc=False):
     """A read, or an add that returned the sum, with the sums just before and after it."""
 
     begin: int
@@ -42,11 +42,11 @@ class Observation(msgspec.Struct, frozen=True, gc=False):
         return Add(self.begin, self.end, self.after - self.before, self.call)
 
 
-class Problem(msgspec.Struct, frozen=True):
+class SumProblem(msgspec.Struct, frozen=True):
     """The initial sum and the calls.  Both lists are ordered by ``begin``."""
 
     initial: int
-    observations: list[Observation]
+    observations: list[ObservedSum]
     adds: list[Add]
 
     def changes(self) -> list[Add]:
@@ -64,7 +64,7 @@ class Problem(msgspec.Struct, frozen=True):
             return 1
         return -1 if max(amounts) <= 0 else 0
 
-    def window(self, center: Observation, size: int) -> Problem:
+    def window(self, center: ObservedSum, size: int) -> SumProblem:
         """Keep only the results of ``size`` observations on each side of ``center``.
 
         Every linearization of the whole is one of the window.  Adds that precede all remaining
@@ -82,10 +82,10 @@ class Problem(msgspec.Struct, frozen=True):
         begin, end = kept[0].begin, max(observation.end for observation in kept)
         initial = self.initial + sum(add.amount for add in adds if add.end < begin)
         overlapping = [add for add in adds if add.end > begin and add.begin < end]
-        return Problem(initial, kept, sorted(overlapping, key=attrgetter("begin")))
+        return SumProblem(initial, kept, sorted(overlapping, key=attrgetter("begin")))
 
 
-def problem_of(calls: Calls, model: Model) -> Problem | None:
+def problem_of(calls: Calls, model: Model) -> SumProblem | None:
     """Return the problem, or None if this is another model or a number is not an integer.
 
     The sum of floating-point numbers depends on their order.
@@ -95,7 +95,7 @@ def problem_of(calls: Calls, model: Model) -> Problem | None:
     initial = model.init()
     if type(initial) is not int:
         return None
-    problem = Problem(initial, [], [])
+    problem = SumProblem(initial, [], [])
     for call in calls:
         f, amount, result = call.action
         if f == "read":
@@ -105,7 +105,7 @@ def problem_of(calls: Calls, model: Model) -> Problem | None:
             return None
         if type(result) is int:
             problem.observations.append(
-                Observation(call.begin, call.end, result - amount, result, call)
+                ObservedSum(call.begin, call.end, result - amount, result, call)
             )
         elif result is not ANY:
             return None

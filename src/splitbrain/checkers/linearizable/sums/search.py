@@ -30,8 +30,8 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.linearizable.prepare import OPEN, Call
 from splitbrain.checkers.linearizable.sums.batches import Equals, subsets
-from splitbrain.checkers.linearizable.sums.bounds import Totals
-from splitbrain.checkers.linearizable.sums.problem import Observation, Problem
+from splitbrain.checkers.linearizable.sums.bounds import PrefixSums
+from splitbrain.checkers.linearizable.sums.problem import ObservedSum, SumProblem
 
 CRASH_PENALTY: Final = 8
 """The number of observations that the search may undo to avoid one batch with crashed adds."""
@@ -71,7 +71,7 @@ class _Node(msgspec.Struct, gc=False):
 _Successors = Iterator[_Node | None]
 
 
-class Search:
+class SumSearch:
     """Adds are numbered in the order of their ends, and observations in that of their begins.
 
     Args:
@@ -83,7 +83,7 @@ class Search:
         farthest: the most observations that were placed.
     """
 
-    def __init__(self, problem: Problem, *, is_relaxed: bool = False) -> None:
+    def __init__(self, problem: SumProblem, *, is_relaxed: bool = False) -> None:
         self.problem = problem
         self._is_relaxed = is_relaxed
         self.order: list[Call] | None = None
@@ -98,8 +98,8 @@ class Search:
         self._add_begins = [adds[add].begin for add in self._by_begin]
         crashed = adds[self._first_crashed :]
         self._crashed_begins = [add.begin for add in crashed]
-        self._rises = Totals((add.begin, add.amount) for add in crashed if add.amount > 0)
-        self._falls = Totals((add.begin, add.amount) for add in crashed if add.amount < 0)
+        self._rises = PrefixSums((add.begin, add.amount) for add in crashed if add.amount > 0)
+        self._falls = PrefixSums((add.begin, add.amount) for add in crashed if add.amount < 0)
         self._root = _Node(0, problem.initial, -1, (), ())
         self._move_horizon(self._root)
         self._farthest = self._root
@@ -108,7 +108,7 @@ class Search:
     def farthest(self) -> int:
         return self._farthest.placed
 
-    def misfit(self) -> Observation:
+    def misfit(self) -> ObservedSum:
         """Return an observation that could not follow the longest prefix."""
         return self._observations[self._candidates(self._farthest)[0]]
 
@@ -171,7 +171,7 @@ class Search:
     @cached_property
     def _slacks(self) -> list[int]:
         """For each observation, the most that crashed adds can have contributed to its sum."""
-        ended = Totals((add.end, add.amount) for add in self.problem.changes())
+        ended = PrefixSums((add.end, add.amount) for add in self.problem.changes())
         return [
             self._direction
             * (observation.before - self.problem.initial - ended.before(observation.begin))
@@ -219,7 +219,7 @@ class Search:
         yield None
 
     def _batches(
-        self, node: _Node, observation: Observation, crashed_max: int
+        self, node: _Node, observation: ObservedSum, crashed_max: int
     ) -> Iterator[tuple[int, ...] | None]:
         pending = [self._adds[add] for add in node.pending]
         sums = list(accumulate([add.amount for add in pending], initial=node.total))

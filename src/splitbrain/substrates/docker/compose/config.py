@@ -21,7 +21,7 @@ _MOUNT_KEYS: Final = frozenset(
 
 
 @dataclass(frozen=True)
-class Mount:
+class ServiceMount:
     """A volume or a bind mount. An anonymous volume has no source.
 
     Attributes:
@@ -36,7 +36,7 @@ class Mount:
 
 
 @dataclass(frozen=True)
-class Service:
+class ComposeService:
     """What a service's container does not show.
 
     Attributes:
@@ -53,7 +53,7 @@ class Service:
     depends_on: Mapping[str, str]
     aliases: Mapping[str, tuple[str, ...]]
     links: Mapping[str, str]
-    mounts: tuple[Mount, ...]
+    mounts: tuple[ServiceMount, ...]
 
 
 class Project:
@@ -111,7 +111,7 @@ class Project:
                     if not option.startswith("x-"):
                         yield f"{option} in the mount at {mount.target}, which cannot be copied"
 
-    def _resolve_mount(self, entry: str | Mapping[str, Any]) -> Mount:
+    def _resolve_mount(self, entry: str | Mapping[str, Any]) -> ServiceMount:
         """Identify a volume by its name in Docker, or by the directory that its driver binds."""
         mount = _mount(entry)
         if mount.kind != "volume" or not mount.source:
@@ -123,12 +123,12 @@ class Project:
             return replace(mount, kind="bind", source=str(self._directory / device))
         return replace(mount, source=definition.get("name") or mount.source)
 
-    def _service(self, name: str, entry: Mapping[str, Any]) -> Service:
+    def _service(self, name: str, entry: Mapping[str, Any]) -> ComposeService:
         own = (name, *(entry[key] for key in ("container_name", "hostname") if key in entry))
         ports = (*entry.get("ports", ()), *entry.get("expose", ()))
         links = (link.partition(":") for link in entry.get("links", ()))
         mounts = map(self._resolve_mount, entry.get("volumes", ()))
-        return Service(
+        return ComposeService(
             image="" if self._builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
@@ -190,7 +190,7 @@ def tcp_port(entry: str | int | Mapping[str, Any]) -> int | None:
     return int(first_port) if protocol in ("", "tcp") else None
 
 
-def _mount(entry: str | Mapping[str, Any]) -> Mount:
+def _mount(entry: str | Mapping[str, Any]) -> ServiceMount:
     if isinstance(entry, str):  # Compose 1 keeps the short syntax
         source, target, *modes = entry.split(":") if ":" in entry else ("", entry)
         options = ",".join(modes).split(",")
@@ -202,7 +202,7 @@ def _mount(entry: str | Mapping[str, Any]) -> Mount:
             "volume": {"nocopy": "nocopy" in options},
         }
     source, target = (entry.get(key, "").replace("$$", "$") for key in ("source", "target"))
-    return Mount(
+    return ServiceMount(
         entry["type"],
         source,
         os.path.normpath(target),

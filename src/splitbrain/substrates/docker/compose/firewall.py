@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.substrates.docker.compose import packet_log
-from splitbrain.substrates.docker.compose.namespace import Namespace
+from splitbrain.substrates.docker.compose.namespace import NetworkNamespace
 from splitbrain.substrates.docker.compose.router import Router
 
 _LOG: Final = f"-j NFLOG --nflog-group {packet_log.GROUP}"
@@ -22,7 +22,7 @@ _UNUSED: Final = ipaddress.IPv4Network("198.18.0.0/16")
 """Is reserved for tests of networks (RFC 2544)."""
 
 
-class Firewall:
+class ServiceFirewall:
     """The configuration of that container.
 
     Args:
@@ -35,7 +35,7 @@ class Firewall:
 
     def __init__(self, router: Router, directory: Path, extra_hosts: Iterable[str]) -> None:
         self._router = router
-        self.namespace = Namespace(directory)
+        self.namespace = NetworkNamespace(directory)
         self.hosts: dict[str, str] = {}
         self.names: set[str] = set()
         for number, entry in enumerate(extra_hosts, 1):

@@ -43,7 +43,7 @@ while True:
 COMMAND: Final = ("python3", "-ISc", _PROGRAM)
 
 
-class Namespace:
+class NetworkNamespace:
     """The files through which this machine controls such a container.
 
     Args:

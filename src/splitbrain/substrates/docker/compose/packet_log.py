@@ -32,7 +32,7 @@ _READS_MAX: Final = 1000
 """More than the socket's buffer holds. The limit keeps a flood from blocking the event loop."""
 
 
-class Packet(NamedTuple):
+class LoggedPacket(NamedTuple):
     """The destination of a packet. A query to Docker's DNS server has a name as its host."""
 
     protocol: str
@@ -40,7 +40,7 @@ class Packet(NamedTuple):
     port: int = 0
 
 
-LOST: Final = Packet("", "")
+LOST: Final = LoggedPacket("", "")
 """Stands for the packets that did not fit into the socket's buffer."""
 
 
@@ -62,12 +62,12 @@ class PacketLog:
 
     def __init__(self, source: socket.socket) -> None:
         self._socket = source
-        self._packets = set[Packet]()
+        self._packets = set[LoggedPacket]()
         source.setblocking(False)
         self._read()
         asyncio.get_running_loop().add_reader(source, self._read)
 
-    def take(self) -> set[Packet]:
+    def take(self) -> set[LoggedPacket]:
         """Return the packets since the previous call."""
         self._read()
         packets, self._packets = self._packets, set()
@@ -113,7 +113,7 @@ def _payloads(data: bytes) -> Iterator[bytes]:
             attributes = attributes[_aligned(length) :]
 
 
-def _packet(data: bytes) -> Packet:
+def _packet(data: bytes) -> LoggedPacket:
     """Read the protocol number and the destination from an IPv4 or IPv6 header."""
     version = data[0] >> 4
     if version == 4:
@@ -124,9 +124,9 @@ def _packet(data: bytes) -> Packet:
     protocol = _PROTOCOLS.get(number, f"IP protocol {number}")
     host = str(ipaddress.ip_address(address))
     if host == RESOLVER:
-        return Packet("DNS", _queried_name(rest[_UDP_AND_DNS_HEADERS:]))
+        return LoggedPacket("DNS", _queried_name(rest[_UDP_AND_DNS_HEADERS:]))
     port = int.from_bytes(rest[2:4], "big") if protocol in ("TCP", "UDP") else 0
-    return Packet(protocol, host, port)
+    return LoggedPacket(protocol, host, port)
 
 
 def _queried_name(question: bytes) -> str:

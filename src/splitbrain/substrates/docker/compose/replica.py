@@ -17,9 +17,9 @@ from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import CannotError, HostError, NodeFailed
 from splitbrain.substrates.addresses import free_subnets, gateway_of, routes
 from splitbrain.substrates.docker.compose import namespace
-from splitbrain.substrates.docker.compose.config import Mount, Project
+from splitbrain.substrates.docker.compose.config import Project, ServiceMount
 from splitbrain.substrates.docker.compose.container import Container
-from splitbrain.substrates.docker.compose.firewall import Firewall, joining
+from splitbrain.substrates.docker.compose.firewall import ServiceFirewall, joining
 from splitbrain.substrates.docker.compose.packet_log import PacketLog
 from splitbrain.substrates.docker.compose.router import Router
 from splitbrain.substrates.docker.compose.volumes import Volumes
@@ -36,7 +36,7 @@ _BUILD_S: Final = 3600.0
 _NAMESPACE_POLLS: Final = 1200
 
 
-class Replica:
+class ProjectReplica:
     """One copy of a project. Call ``build``, then ``open``, and always ``close``.
 
     Args:
@@ -65,7 +65,7 @@ class Replica:
         self._image = ""
         self.templates: dict[str, Any] = {}
         self.containers: dict[str, Container] = {}
-        self.firewalls: dict[str, Firewall] = {}
+        self.firewalls: dict[str, ServiceFirewall] = {}
         self.packet_logs: dict[str, PacketLog] = {}
         self.volumes = Volumes(self._engine, run.label)
 
@@ -145,7 +145,7 @@ class Replica:
         template = self.templates[self._nodes[node]]
         directory = Path(self._directory) / str(self.router.nodes.index(node))
         extra_hosts = template["HostConfig"].get("ExtraHosts") or ()
-        firewall = Firewall(self.router, directory, extra_hosts)
+        firewall = ServiceFirewall(self.router, directory, extra_hosts)
         self.firewalls[node] = firewall
         uses_proxy = any(caller == node for caller, _ in proxied)
         names = self._hosts(node, proxied)
@@ -181,7 +181,7 @@ class Replica:
             "NetworkingConfig": {"EndpointsConfig": {self._name: endpoint}},
         }
 
-    def _mounts(self, node: str) -> list[Mount]:
+    def _mounts(self, node: str) -> list[ServiceMount]:
         """Return all mounts of a node. Its template adds secrets, configs and the image's volumes."""
         service = self._nodes[node]
         template = self.templates[service]
@@ -190,9 +190,9 @@ class Replica:
         for entry in template["Mounts"]:
             target = os.path.normpath(entry["Destination"])
             if entry["Type"] == "bind":
-                mounts[target] = Mount("bind", entry["Source"], target, not entry["RW"])
+                mounts[target] = ServiceMount("bind", entry["Source"], target, not entry["RW"])
             elif entry["Type"] != "tmpfs" and entry["Destination"] not in in_memory:
-                mounts.setdefault(target, Mount("volume", "", target))
+                mounts.setdefault(target, ServiceMount("volume", "", target))
         return list(mounts.values())
 
     def _config(self, node: str, mounts: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -246,7 +246,7 @@ class Replica:
                 self._run.journal.undone(act)
 
 
-async def _start_namespace(container: Container, files: namespace.Namespace) -> None:
+async def _start_namespace(container: Container, files: namespace.NetworkNamespace) -> None:
     await container.create()
     await container.restart()
     for _ in range(_NAMESPACE_POLLS):

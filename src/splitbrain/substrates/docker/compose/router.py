@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.errors import RequestError
-from splitbrain.substrates.docker.compose.namespace import Namespace
+from splitbrain.substrates.docker.compose.namespace import NetworkNamespace
 from splitbrain.substrates.proxy import LinkSpec, Redirection
 
 NODES_MAX: Final = 100
@@ -32,7 +32,7 @@ class Router:
             )
         self._subnet = ipaddress.IPv4Network(subnet)
         self.nodes = list(nodes)
-        self.namespace = Namespace(directory)
+        self.namespace = NetworkNamespace(directory)
         self.own_address = str(self._subnet[_ROUTER])
 
     def address(self, node: str) -> str:

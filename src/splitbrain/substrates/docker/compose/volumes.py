@@ -13,7 +13,7 @@ from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
 from splitbrain.errors import HostError
-from splitbrain.substrates.docker.compose.config import HARMLESS_DEVICES, Mount
+from splitbrain.substrates.docker.compose.config import HARMLESS_DEVICES, ServiceMount
 from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.engine import Engine, labels, object_name
 
@@ -57,12 +57,12 @@ find "$@" -type s -printf '%A@ %T@ %p\0' -exec touch -acd @0 {} +
 """
 
 
-class View(NamedTuple):
+class MountView(NamedTuple):
     """A node's mount, with its path in the keeper."""
 
     node: str
     path: PurePosixPath
-    mount: Mount
+    mount: ServiceMount
 
 
 class SocketFile(NamedTuple):
@@ -95,11 +95,11 @@ class Volumes:
         self._sources: list[str] = []
         self._current = 0
         """The state that was saved or restored last."""
-        self.views: list[View] = []
+        self.views: list[MountView] = []
         self.endpoints: list[str] = []
 
     async def replace(
-        self, mounts: Mapping[str, Sequence[Mount]]
+        self, mounts: Mapping[str, Sequence[ServiceMount]]
     ) -> dict[str, list[dict[str, Any]]]:
         """Return Docker's descriptions of the mounts that take the place of each node's."""
         all_mounts = [(node, mount) for node, own in mounts.items() for mount in own]
@@ -119,7 +119,7 @@ class Volumes:
                 path = _BINDS + sources[mount.source]
                 source = (await self._volume(_BINDS))["Mountpoint"] + sources[mount.source]
             if path:
-                self.views.append(View(node, PurePosixPath(path), mount))
+                self.views.append(MountView(node, PurePosixPath(path), mount))
             description = _mount(
                 mount.kind, source, mount.target, is_read_only=mount.is_read_only
             )

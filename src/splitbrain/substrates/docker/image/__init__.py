@@ -28,7 +28,7 @@ import msgspec
 import splitbrain
 from splitbrain.errors import HostError, RequestError
 from splitbrain.substrates.docker.image import base as bases
-from splitbrain.substrates.docker.image.base import OnStep, Progress, Step
+from splitbrain.substrates.docker.image.base import BuildStep, OnStep, Progress
 from splitbrain.substrates.docker.image.engine import connect, engine_errors
 from splitbrain.substrates.package_tree import tar_archive
 from splitbrain.substrates.wheels import (
@@ -383,7 +383,7 @@ class Built(msgspec.Struct, frozen=True):
     """
 
     image: ImageInfo
-    steps: tuple[Step, ...]
+    steps: tuple[BuildStep, ...]
     seconds: float
 
 
@@ -404,9 +404,9 @@ def timed_build(
         HostError: Docker is unreachable, no base image is available, or the build failed.
     """
     start_s = time.monotonic()
-    steps: list[Step] = []
+    steps: list[BuildStep] = []
 
-    def on_step(step: Step) -> None:
+    def on_step(step: BuildStep) -> None:
         if step.seconds is not None or step.name == "note":
             steps.append(step)
         if report is not None:

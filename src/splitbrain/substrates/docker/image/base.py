@@ -34,7 +34,7 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.docker.image.engine import engine_errors, reason
 
 
-class Step(msgspec.Struct, frozen=True):
+class BuildStep(msgspec.Struct, frozen=True):
     """One step of a build.
 
     Attributes:
@@ -48,7 +48,7 @@ class Step(msgspec.Struct, frozen=True):
     seconds: float | None = None
 
 
-OnStep = Callable[[Step], None]
+OnStep = Callable[[BuildStep], None]
 
 
 class Progress:
@@ -61,12 +61,12 @@ class Progress:
     def step(self, name: str, words: str) -> Iterator[None]:
         """Report the body of the ``with`` statement as one step."""
         start = time.monotonic()
-        self._on_step(Step(name, words))
+        self._on_step(BuildStep(name, words))
         yield
-        self._on_step(Step(name, words, time.monotonic() - start))
+        self._on_step(BuildStep(name, words, time.monotonic() - start))
 
     def note(self, words: str) -> None:
-        self._on_step(Step("note", words))
+        self._on_step(BuildStep("note", words))
 
 
 if TYPE_CHECKING:

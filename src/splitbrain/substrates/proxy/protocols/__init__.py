@@ -2,6 +2,6 @@
 
 ``base`` defines their interface, and ``detection`` chooses one for each connection. ``postgres``,
 ``mysql``, ``mongodb``, ``redis``, ``amqp``, ``http`` and ``http2`` read a ``stream`` in each
-direction. ``shapes`` and ``sql`` remove the values from requests, and ``transactions`` names commits
-after their writes. ``http_errors`` and ``http2_errors`` answer held calls with errors.
+direction. ``signatures`` and ``sql`` remove the values from requests, and ``transactions`` names
+commits after their writes. ``http_errors`` and ``http2_errors`` answer held calls with errors.
 """

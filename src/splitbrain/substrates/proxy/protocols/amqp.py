@@ -8,11 +8,16 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
-from splitbrain.substrates.proxy.protocols.amqp_frames import Method, MethodReader
-from splitbrain.substrates.proxy.protocols.base import Call, Outcome
-from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
-from splitbrain.substrates.proxy.protocols.shapes import group, mask_key, shorten, vocabulary
-from splitbrain.substrates.proxy.protocols.stream import Reading, Stream
+from splitbrain.substrates.proxy.protocols.amqp_frames import AmqpMethod, MethodReader
+from splitbrain.substrates.proxy.protocols.base import Outcome, ParsedCall
+from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
+from splitbrain.substrates.proxy.protocols.signatures import (
+    group,
+    mask_key,
+    shorten,
+    vocabulary,
+)
+from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading
 
 T = TypeVar("T")
 
@@ -48,8 +53,8 @@ class _Delivery(NamedTuple):
 class _Request:
     """A synchronous method that awaits its response."""
 
-    method: Method
-    call: Call
+    method: AmqpMethod
+    call: ParsedCall
     queue: str
 
 
@@ -57,10 +62,10 @@ class Amqp:
     def __init__(self) -> None:
         self._channels: dict[int, _Channel] = {}
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         return [call for channel in self._channels.values() for call in channel.unanswered()]
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         yield from client.skip(len(PROTOCOL_HEADERS[0]))
         reader = MethodReader(client)
         while True:
@@ -71,7 +76,7 @@ class Amqp:
             elif call := channel.request(method):
                 client.mark(call)
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         reader = MethodReader(server)
         while True:
             method = yield from reader.read()
@@ -102,19 +107,19 @@ class _Channel:
         self.is_closed = False
         self._requests: deque[_Request] = deque()
         self._published: int | None = None  # counts only if the broker confirms messages
-        self._unconfirmed: OrderedDict[int, Call] = OrderedDict()
+        self._unconfirmed: OrderedDict[int, ParsedCall] = OrderedDict()
         self._returnable: dict[bytes, OrderedDict[int, None]] = {}  # unconfirmed, by content
         self._consumers: dict[bytes, _Consumer] = {}
         self._unsettled: OrderedDict[int, _Delivery] = OrderedDict()
         self._last_queue = "?"
         self._is_transactional = False
         self._uncommitted: dict[str, None] = {}
-        self._uncommitted_values = Excerpt()
+        self._uncommitted_values = ByteExcerpt()
 
-    def unanswered(self) -> list[Call]:
+    def unanswered(self) -> list[ParsedCall]:
         return [*self._unconfirmed.values(), *(request.call for request in self._requests)]
 
-    def close(self, method: Method) -> list[Call]:
+    def close(self, method: AmqpMethod) -> list[ParsedCall]:
         """Fail all unanswered calls. They may have been executed nevertheless."""
         calls = self.unanswered()
         for call in calls:
@@ -128,7 +133,7 @@ class _Channel:
 
     # --- the client's methods ---------------------------------------------------------------------
 
-    def request(self, method: Method) -> Call | None:
+    def request(self, method: AmqpMethod) -> ParsedCall | None:
         if method.name == "confirm.select":
             if self._published is None:
                 self._published = 0
@@ -152,7 +157,7 @@ class _Channel:
             self._consumers[method.strings["consumer_tag"]] = consumer
         return call
 
-    def _queue_of(self, method: Method) -> str:
+    def _queue_of(self, method: AmqpMethod) -> str:
         """Return the masked name of the queue to which a method applies, if there is one."""
         name = method.strings.get("queue")
         if method.name == "queue.declare":
@@ -164,12 +169,12 @@ class _Channel:
             return self._consumer_of(method).queue
         return ""
 
-    def _consumer_of(self, method: Method) -> _Consumer:
+    def _consumer_of(self, method: AmqpMethod) -> _Consumer:
         return self._consumers.get(method.strings["consumer_tag"], _Consumer("?", False))
 
-    def _publish(self, method: Method) -> Call:
-        call = Call(
-            "amqp", _call_name("publish", *_route(method)), content=_routed_message(method)
+    def _publish(self, method: AmqpMethod) -> ParsedCall:
+        call = ParsedCall(
+            "amqp", _signature("publish", *_route(method)), content=_routed_message(method)
         )
         if self._published is None or self.is_closed:
             return self._one_way(call)
@@ -180,35 +185,37 @@ class _Channel:
             numbers[self._published] = None
         return call
 
-    def _settle(self, method: Method) -> Call:
+    def _settle(self, method: AmqpMethod) -> ParsedCall:
         """Name an acknowledgement or a rejection after the deliveries that it refers to."""
         deliveries = _take(self._unsettled, method).values()
         queues = sorted({delivery.queue for delivery in deliveries})
-        call_name = _call_name(method.name, ", ".join(queues) or "?")
-        content = Excerpt(method.values + b"".join(delivery.message for delivery in deliveries))
-        return self._one_way(Call("amqp", call_name, content=content.value()))
+        signature = _signature(method.name, ", ".join(queues) or "?")
+        content = ByteExcerpt(
+            method.values + b"".join(delivery.message for delivery in deliveries)
+        )
+        return self._one_way(ParsedCall("amqp", signature, content=content.value()))
 
-    def _one_way(self, call: Call) -> Call:
+    def _one_way(self, call: ParsedCall) -> ParsedCall:
         call.has_reply = False
         if self._is_transactional:
             call.writes = call.may_write = False
             self._uncommitted_values.add(call.content or b"")
             if len(self._uncommitted) < _TRANSACTION_WRITES_MAX:
-                self._uncommitted[call.shape] = None
+                self._uncommitted[call.signature] = None
         return call
 
-    def _end_transaction(self) -> Call:
+    def _end_transaction(self) -> ParsedCall:
         """Start the next transaction, and return the call that would commit the present one."""
         writes = bool(self._uncommitted)
         content = self._uncommitted_values.value()
-        call_name = group("tx.commit", self._uncommitted)
+        signature = group("tx.commit", self._uncommitted)
         self._uncommitted = {}
-        self._uncommitted_values = Excerpt()
-        return Call("amqp", call_name, writes, may_write=writes, content=content)
+        self._uncommitted_values = ByteExcerpt()
+        return ParsedCall("amqp", signature, writes, may_write=writes, content=content)
 
     # --- the broker's methods ---------------------------------------------------------------------
 
-    def reply(self, method: Method) -> list[Call]:
+    def reply(self, method: AmqpMethod) -> list[ParsedCall]:
         """Return the calls that a method answers, or the call that it is by itself."""
         if method.name in ("channel.close", "channel.closeok"):
             return self.close(method)
@@ -222,13 +229,13 @@ class _Channel:
             return [self._deliver(method)]
         if self._requests and method.name in self._requests[0].method.responses:
             return [self._respond(self._requests.popleft(), method)]
-        call = Call("amqp", _call_name(method.name), writes=False, content=method.values)
+        call = ParsedCall("amqp", _signature(method.name), writes=False, content=method.values)
         if method.name == "basic.cancel":
-            call.shape = _call_name("cancelled", self._consumer_of(method).queue)
+            call.signature = _signature("cancelled", self._consumer_of(method).queue)
             call.may_write = False
         return [_answer(call, "data", "")]
 
-    def _confirm(self, method: Method) -> list[Call]:
+    def _confirm(self, method: AmqpMethod) -> list[ParsedCall]:
         confirmed = _take(self._unconfirmed, method)
         for number, call in confirmed.items():
             self._forget_returnable(number, call)
@@ -238,7 +245,7 @@ class _Channel:
                 _answer(call, "error", "nack")
         return list(confirmed.values())
 
-    def _return(self, method: Method) -> Call:
+    def _return(self, method: AmqpMethod) -> ParsedCall:
         """Handle an unroutable message. Its confirmation follows, and changes nothing."""
         content = _routed_message(method)
         if numbers := self._returnable.get(content):
@@ -246,36 +253,38 @@ class _Channel:
             call = self._unconfirmed.pop(number)
             self._forget_returnable(number, call)
         else:
-            call_name = _call_name("return", *_route(method))
-            call = Call("amqp", call_name, may_write=False, content=content)
+            signature = _signature("return", *_route(method))
+            call = ParsedCall("amqp", signature, may_write=False, content=content)
         call.writes = False
         return _answer(call, "error", str(method.numbers["reply_code"]))
 
-    def _forget_returnable(self, number: int, call: Call) -> None:
+    def _forget_returnable(self, number: int, call: ParsedCall) -> None:
         content = call.content or b""
         if numbers := self._returnable.get(content):
             numbers.pop(number, None)
             if not numbers:
                 del self._returnable[content]
 
-    def _deliver(self, method: Method) -> Call:
+    def _deliver(self, method: AmqpMethod) -> ParsedCall:
         consumer = self._consumer_of(method)
         content = _routed_message(method)
         removes = not consumer.acknowledges
-        call_name = _call_name("deliver", consumer.queue)
-        call = Call("amqp", call_name, removes, may_write=removes, content=content)
+        signature = _signature("deliver", consumer.queue)
+        call = ParsedCall("amqp", signature, removes, may_write=removes, content=content)
         return self._receive(call, method, consumer)
 
-    def _receive(self, call: Call, method: Method, consumer: _Consumer) -> Call:
+    def _receive(self, call: ParsedCall, method: AmqpMethod, consumer: _Consumer) -> ParsedCall:
         message = _routed_message(method)
         if consumer.acknowledges:
-            delivery = _Delivery(consumer.queue, Excerpt(message, _UNSETTLED_BYTES_MAX).value())
+            delivery = _Delivery(
+                consumer.queue, ByteExcerpt(message, _UNSETTLED_BYTES_MAX).value()
+            )
             self._unsettled[method.numbers["delivery_tag"]] = delivery
         return _answer(
             call, "data", "redelivered" if method.has("redelivered") else "", message
         )
 
-    def _respond(self, request: _Request, response: Method) -> Call:
+    def _respond(self, request: _Request, response: AmqpMethod) -> ParsedCall:
         call = request.call
         consumer = _Consumer(request.queue, not request.method.has("no_ack"))
         if response.name == "basic.getok":
@@ -290,13 +299,13 @@ class _Channel:
         return _answer(call, "data", "ok", response.values)
 
 
-def _call(method: Method, queue: str) -> Call:
+def _call(method: AmqpMethod, queue: str) -> ParsedCall:
     """Describe a method that neither carries a message nor ends a transaction."""
     names = [
         method.strings.get(key) for key in ("destination", "source", "exchange", "routing_key")
     ]
-    call_name = _call_name(method.name, queue, *(_mask(name) for name in names if name))
-    call = Call("amqp", call_name, content=method.values)
+    signature = _signature(method.name, queue, *(_mask(name) for name in names if name))
+    call = ParsedCall("amqp", signature, content=method.values)
     if method.name == "basic.get":
         call.writes = call.may_write = method.has("no_ack")
     elif method.name == "basic.consume":
@@ -310,14 +319,14 @@ def _call(method: Method, queue: str) -> Call:
     return call
 
 
-def _answer(call: Call, outcome: Outcome, status: str, result: bytes = b"") -> Call:
+def _answer(call: ParsedCall, outcome: Outcome, status: str, result: bytes = b"") -> ParsedCall:
     call.outcome = outcome
     call.status = status
     call.result = result
     return call
 
 
-def _take(items: OrderedDict[int, T], method: Method) -> dict[int, T]:
+def _take(items: OrderedDict[int, T], method: AmqpMethod) -> dict[int, T]:
     """Remove the items that a method's delivery tag covers. With ``multiple``, 0 covers all."""
     tag = method.numbers["delivery_tag"]
     if not method.has("multiple"):
@@ -329,18 +338,18 @@ def _take(items: OrderedDict[int, T], method: Method) -> dict[int, T]:
     return taken
 
 
-def _route(method: Method) -> list[str]:
+def _route(method: AmqpMethod) -> list[str]:
     names = method.strings["exchange"], method.strings["routing_key"]
     return [_mask(name) for name in names if name]
 
 
-def _routed_message(method: Method) -> bytes:
+def _routed_message(method: AmqpMethod) -> bytes:
     return b"\0".join(
         (method.strings["exchange"], method.strings["routing_key"], method.message)
     )
 
 
-def _call_name(name: str, *subjects: str) -> str:
+def _signature(name: str, *subjects: str) -> str:
     return shorten(" ".join(filter(None, (name.removeprefix("basic."), *subjects))))
 
 

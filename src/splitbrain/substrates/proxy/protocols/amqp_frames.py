@@ -12,11 +12,11 @@ from typing import cast
 
 from pamqp import base, commands, decode
 
-from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
+from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
 from splitbrain.substrates.proxy.protocols.stream import (
     TEXT_BYTES_MAX,
+    ByteStream,
     Reading,
-    Stream,
     Unreadable,
 )
 
@@ -40,7 +40,7 @@ _PROPERTIES = _layout(commands.Basic.Properties)
 
 
 @dataclass(slots=True)
-class Method:
+class AmqpMethod:
     """A method on a channel.
 
     Attributes:
@@ -68,19 +68,19 @@ class Method:
 class _Assembly:
     """A method whose message is incomplete. Its size is unknown until the header arrives."""
 
-    method: Method
-    message: Excerpt = field(default_factory=Excerpt)
+    method: AmqpMethod
+    message: ByteExcerpt = field(default_factory=ByteExcerpt)
     missing_bytes: int | None = None
 
 
 class MethodReader:
     """Reads one direction of a connection, in which the frames of several channels interleave."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
         self._incomplete: dict[int, _Assembly] = {}
 
-    def read(self) -> Reading[Method]:
+    def read(self) -> Reading[AmqpMethod]:
         """Return the next complete method. A call is then marked before its last frame."""
         while True:
             self._stream.release()
@@ -91,7 +91,7 @@ class MethodReader:
             if method:
                 return method
 
-    def _read_payload(self, kind: int, channel: int, size: int) -> Reading[Method | None]:
+    def _read_payload(self, kind: int, channel: int, size: int) -> Reading[AmqpMethod | None]:
         if kind == _HEARTBEAT and size == 0:
             return None
         if kind == _METHOD and size <= _FRAME_BYTES_MAX:
@@ -122,16 +122,16 @@ class MethodReader:
         return assembly.method
 
 
-def _decode_method(channel: int, payload: bytes) -> Method:
+def _decode_method(channel: int, payload: bytes) -> AmqpMethod:
     class_id, method_id = struct.unpack_from(">HH", payload)
     definition = _DEFINITIONS.get(class_id << 16 | method_id)
     if definition is None:
-        return Method(
-            channel, f"method {class_id}.{method_id}", values=Excerpt(payload).value()
+        return AmqpMethod(
+            channel, f"method {class_id}.{method_id}", values=ByteExcerpt(payload).value()
         )
     responses = tuple(name.lower() for name in definition.valid_responses)
-    method = Method(channel, definition.name.lower(), responses)
-    values = Excerpt()
+    method = AmqpMethod(channel, definition.name.lower(), responses)
+    values = ByteExcerpt()
     rest = payload[4:]
     bits, bits_used = b"", 0  # consecutive flags share a byte
     for name, kind in _ARGUMENTS[definition]:

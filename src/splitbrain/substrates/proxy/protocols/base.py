@@ -11,7 +11,7 @@ Side = Literal["request", "reply"]
 
 
 @dataclass(eq=False, slots=True)
-class Call:
+class ParsedCall:
     """One request and its reply.
 
     Only ``content`` and ``result`` contain values. They never leave the proxy, which reports digests.
@@ -19,14 +19,14 @@ class Call:
     Attributes:
         protocol: such as ``postgres`` or ``http``. Traffic that cannot be parsed is divided into
             exchanges of bytes, and has ``tls`` or ``bytes``.
-        shape: the call's name, which is the request without its values, such as ``POST /orders/?``.
+        signature: the request without its values, such as ``POST /orders/?``.
         writes: whether the call seems to have a lasting effect. The reply may correct this guess.
         outcome: the class of the reply, or "" until it arrives.
         status: a short description of the reply, such as ``200`` or ``UPDATE 1``.
         may_write: false only if the protocol rules out that the call has a lasting effect by itself,
             as for a plain read, or a statement that awaits its commit. The reply may rule it out.
         has_reply: false for a message that the server does not answer.
-        content: the request's values, which distinguish it from others of the same name. It omits
+        content: the request's values, which distinguish it from others of its signature. It omits
             what the protocol changes by itself, such as sequence numbers. None means that the
             values are unknown, or too long to keep.
         result: the reply's values, or a part of them.
@@ -36,7 +36,7 @@ class Call:
     """
 
     protocol: str
-    shape: str
+    signature: str
     writes: bool = True
     outcome: Outcome = ""
     status: str = ""
@@ -53,7 +53,7 @@ class Call:
 class Cancellation:
     """Marks the bytes after which a call will get no reply, although its connection continues."""
 
-    call: Call
+    call: ParsedCall
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class Timeout:
     expire: Callable[[], Sequence[Part]]
 
 
-Part = bytes | Call | Cancellation | Timeout
+Part = bytes | ParsedCall | Cancellation | Timeout
 Delivery = tuple[Side, bytes]
 """Bytes to send in the direction of requests or of replies. Empty bytes end that stream."""
 
@@ -76,13 +76,13 @@ Delivery = tuple[Side, bytes]
 class Responder(Protocol):
     """Answers held calls with errors. All bytes that have passed the marks go through ``edit``."""
 
-    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
         """Replace the request or reply at a mark with an error. Return None if it is too late."""
 
     def closing_notice(self) -> list[Delivery]:
         """Return what keeps the client from sending more calls before the connection is reset."""
 
-    def discards(self, call: Call, side: Side) -> bool:
+    def discards(self, call: ParsedCall, side: Side) -> bool:
         """Return whether an earlier error keeps the bytes after this mark from being delivered."""
 
     def edit(self, data: bytes, side: Side) -> list[Delivery]:
@@ -92,7 +92,7 @@ class Responder(Protocol):
 class Parser(Protocol):
     """Finds the calls in the bytes of one connection. It does no I/O, and never raises.
 
-    The methods return the bytes to forward, unchanged and in order, with a ``Call`` at each point
+    The methods return the bytes to forward, unchanged and in order, with a ``ParsedCall`` at each point
     where the proxy may hold or drop the rest of the stream. Each call is returned twice:
 
     - by ``from_client``, before the bytes without which the server does not execute it;

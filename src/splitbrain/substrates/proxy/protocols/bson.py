@@ -39,7 +39,7 @@ _RENDERED_BYTES_MAX = 4096
 _RENDERED_DEPTH_MAX = 8
 
 
-class Value(NamedTuple):
+class BsonValue(NamedTuple):
     """An encoded value. The methods return a neutral result if it has another type."""
 
     kind: int = 0
@@ -80,11 +80,11 @@ class Value(NamedTuple):
         return self.kind == _ARRAY and len(self.data) == _EMPTY_DOCUMENT_BYTES
 
 
-class Document(dict[str, Value]):
+class Document(dict[str, BsonValue]):
     """The fields in their order. A missing field has a value of no type."""
 
-    def __missing__(self, name: str) -> Value:
-        return Value()
+    def __missing__(self, name: str) -> BsonValue:
+        return BsonValue()
 
 
 def parse(data: bytes) -> Document:
@@ -99,18 +99,18 @@ def parse(data: bytes) -> Document:
         position = start + _size(kind, data, start)
         if name in document:
             raise ValueError("a field is repeated")
-        document[name] = Value(kind, data[start:position])
+        document[name] = BsonValue(kind, data[start:position])
     if position != end:
         raise ValueError("a field extends beyond its document")
     return document
 
 
-def sequence(data: bytes) -> Iterator[Value]:
+def sequence(data: bytes) -> Iterator[BsonValue]:
     """Divide concatenated documents."""
     start = 0
     while start < len(data):
         end = start + length_at(data, start)
-        yield Value(_DOCUMENT, data[start:end])
+        yield BsonValue(_DOCUMENT, data[start:end])
         start = end
 
 

@@ -21,9 +21,9 @@ from splitbrain.substrates.proxy.protocols.base import Part, Responder
 from splitbrain.substrates.proxy.protocols.exchanges import Exchanges
 from splitbrain.substrates.proxy.protocols.stream import (
     TEXT_BYTES_MAX,
+    ByteStream,
     Conversation,
     Reading,
-    Stream,
     Unreadable,
 )
 
@@ -34,17 +34,17 @@ class ConnectionParser:
     """A ``Parser`` for any connection. It falls back to exchanges at bytes that it cannot parse.
 
     Args:
-        has_old_shapes: whether HTTP/2, AMQP and MongoDB are divided into exchanges, in the way that
+        has_old_signatures: whether HTTP/2, AMQP and MongoDB are divided into exchanges, in the way that
             the repeat commands of version 0.1.0 count them.
     """
 
     def __init__(
-        self, clock: Callable[[], float] = time.monotonic, *, has_old_shapes: bool = False
+        self, clock: Callable[[], float] = time.monotonic, *, has_old_signatures: bool = False
     ) -> None:
         self._clock = clock
-        self._has_old_names = has_old_shapes
-        self._client = Stream()
-        self._server = Stream()
+        self._has_old_signatures = has_old_signatures
+        self._client = ByteStream()
+        self._server = ByteStream()
         self._conversation: Conversation | None = None
         self._exchanges: Exchanges | None = None
         self._client_started = False
@@ -67,7 +67,7 @@ class ConnectionParser:
         return [*output, *self._exchanges.from_server(rest)] if self._exchanges else output
 
     def _parse(
-        self, stream: Stream, reader: Reading[None], data: bytes
+        self, stream: ByteStream, reader: Reading[None], data: bytes
     ) -> tuple[list[Part], bytes]:
         """Return the parser's output, and the bytes that are left for the exchanges."""
         if self._exchanges:
@@ -90,7 +90,7 @@ class ConnectionParser:
 
     def _adopt(self, conversation: Conversation) -> None:
         was_unparsed = isinstance(conversation, http2.Http2 | amqp.Amqp | mongodb.MongoDB)
-        if self._has_old_names and was_unparsed:
+        if self._has_old_signatures and was_unparsed:
             self._clock = lambda: 0.0  # pauses did not begin an exchange
             raise Unreadable
         if self._conversation is None:
@@ -114,14 +114,14 @@ class ConnectionParser:
         yield from self._conversation.replies(self._server)
 
 
-def _begins_with_settings(server: Stream) -> Reading[bool]:
+def _begins_with_settings(server: ByteStream) -> Reading[bool]:
     """An HTTP/2 server need not wait for the client's preface."""
     if (yield from server.peek(1)) != b"\0":
         return False
     return http2_frames.is_settings((yield from server.peek(http2_frames.HEAD_BYTES)))
 
 
-def _detect(client: Stream) -> Reading[Conversation]:
+def _detect(client: ByteStream) -> Reading[Conversation]:
     """Choose among the protocols in which the client sends first."""
     first = yield from client.peek(1)
     if mongodb_messages.begins_with_request(client):

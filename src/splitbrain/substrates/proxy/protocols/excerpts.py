@@ -7,7 +7,7 @@ import hashlib
 _KEPT_BYTES_MAX = 4096
 
 
-class Excerpt:
+class ByteExcerpt:
     """The start of some bytes, and a hash of the rest. It does not depend on how they are divided."""
 
     def __init__(self, data: bytes = b"", limit: int = _KEPT_BYTES_MAX) -> None:

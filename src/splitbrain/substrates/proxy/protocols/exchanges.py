@@ -6,8 +6,8 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation, Part, Timeout
-from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall, Part, Timeout
+from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
 
 PAUSE_S = 0.1
 """A longer pause separates two messages. It exceeds the 40 ms of a delayed TCP acknowledgement."""
@@ -51,14 +51,14 @@ class Exchanges:
     """
 
     def __init__(
-        self, protocol: str, unanswered: Iterable[Call], clock: Callable[[], float]
+        self, protocol: str, unanswered: Iterable[ParsedCall], clock: Callable[[], float]
     ) -> None:
         self._protocol = protocol
         self._clock = clock
-        self._call_name = "TLS" if protocol == "tls" else "bytes"
+        self._signature = "TLS" if protocol == "tls" else "bytes"
         self._earlier = list(unanswered)
-        self._exchange: Call | None = None
-        self._sent = Excerpt()
+        self._exchange: ParsedCall | None = None
+        self._sent = ByteExcerpt()
         self._sent_bytes = 0
         self._request = _Burst()
         self._reply = _Burst()
@@ -107,10 +107,10 @@ class Exchanges:
         if not self._request.includes(now):
             if self._exchange:
                 marks.append(Cancellation(self._exchange))
-            self._exchange = Call(self._protocol, self._call_name)
+            self._exchange = ParsedCall(self._protocol, self._signature)
             self._flights += 1
             marks.append(self._exchange)
-            self._sent = Excerpt()
+            self._sent = ByteExcerpt()
             self._sent_bytes = 0
             self._request.start = now
         self._request.end = now
@@ -136,11 +136,13 @@ class Exchanges:
             self._reply.end = now
             return [data]
         self._reply = _Burst(now, now)
-        result = self._values(Excerpt(data), len(data))
+        result = self._values(ByteExcerpt(data), len(data))
         if not calls:
-            call_name = f"{self._call_name} pushed"
+            signature = f"{self._signature} pushed"
             calls = [
-                Call(self._protocol, call_name, writes=False, may_write=False, content=result)
+                ParsedCall(
+                    self._protocol, signature, writes=False, may_write=False, content=result
+                )
             ]
         for call in calls:
             if not call.outcome:
@@ -148,6 +150,6 @@ class Exchanges:
             call.result = result
         return [*calls, data]
 
-    def _values(self, excerpt: Excerpt, size: int) -> bytes:
+    def _values(self, excerpt: ByteExcerpt, size: int) -> bytes:
         """Equal messages differ when they are encrypted, but keep their size."""
         return b"%d" % size if self._protocol == "tls" else excerpt.value()

@@ -2,7 +2,7 @@
 
 If the client ends its side promptly after one message, the call ``/pkg.Service/Method`` is that
 request and the server's first message or status. Otherwise, the stream begins with a call whose
-name ends with ``open``, and which has no reply. Every other message is a call by itself, ending
+signature ends with ``open``, and which has no reply. Every other message is a call by itself, ending
 with ``send`` or ``receive``. The status that follows them is the call ``end``.
 """
 
@@ -11,12 +11,12 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 
-from splitbrain.substrates.proxy.protocols.base import Call, Outcome
-from splitbrain.substrates.proxy.protocols.http2_frames import DATA, Frame, Slot
+from splitbrain.substrates.proxy.protocols.base import Outcome, ParsedCall
+from splitbrain.substrates.proxy.protocols.http2_frames import DATA, Http2Frame, Slot
 from splitbrain.substrates.proxy.protocols.http2_streams import BODY_BYTES_MAX, Http2Stream
 from splitbrain.substrates.proxy.protocols.http_calls import Body, head_values
-from splitbrain.substrates.proxy.protocols.shapes import mask_path, shorten
-from splitbrain.substrates.proxy.protocols.stream import Wait
+from splitbrain.substrates.proxy.protocols.signatures import mask_path, shorten
+from splitbrain.substrates.proxy.protocols.stream import PostponedDecision
 
 _CONTENT_TYPE = re.compile(rb"application/grpc(?:$|[+;])")
 _METHOD = re.compile(r"/[\w.-]+/[\w.-]+", re.ASCII)
@@ -51,7 +51,7 @@ class _Message(Body):
     def __init__(self, slot: Slot) -> None:
         super().__init__(BODY_BYTES_MAX)
         self.slot = slot
-        self.wait: Wait | None = None
+        self.wait: PostponedDecision | None = None
         self._prefix = b""
         self._missing = 0
 
@@ -107,14 +107,14 @@ class _Messages:
 
 
 class GrpcStream(Http2Stream):
-    def __init__(self, request: Frame) -> None:
+    def __init__(self, request: Http2Frame) -> None:
         super().__init__()
         target = dict(request.headers).get(b":path", b"")
         path = target.decode("latin-1")
         if _METHOD.fullmatch(path):
-            self._name = path
+            self._method = path
         else:
-            self._name = mask_path(path) or "?"
+            self._method = mask_path(path) or "?"
         _, _, method = path.rpartition("/")
         self._writes = not _READ.match(method)
         self._head = head_values(target, request.headers)
@@ -122,20 +122,20 @@ class GrpcStream(Http2Stream):
         self._requests = _Messages()
         self._replies = _Messages()
         self._first_request: _Message | None = None
-        self._first_request_wait: Wait | None = None
+        self._first_request_wait: PostponedDecision | None = None
         self._first_reply: _Message | None = None
         self._client_ended = False
         self._reply_head: Slot | None = None
-        self._stream_head_wait: Wait | None = None
-        self._reply_waits: list[Wait] = []
+        self._stream_head_wait: PostponedDecision | None = None
+        self._reply_waits: list[PostponedDecision] = []
         self._status = _NO_STATUS
         self._is_unary = False
 
-    def _new_call(self, suffix: str = "") -> Call:
-        call_name = self._name + suffix
-        return Call(
+    def _new_call(self, suffix: str = "") -> ParsedCall:
+        signature = self._method + suffix
+        return ParsedCall(
             "grpc",
-            shorten(call_name, "/" + call_name.rpartition(".")[2]),
+            shorten(signature, "/" + signature.rpartition(".")[2]),
             writes=self._writes,
             accepts_error=True,
             stream_id=self._stream_id,
@@ -256,7 +256,7 @@ class GrpcStream(Http2Stream):
         call = self._new_server_call(" receive", message.content(b""))
         self._mark_on_stream(call, message, message.slot)
 
-    def _mark_on_stream(self, call: Call, message: _Message | None, slot: Slot) -> None:
+    def _mark_on_stream(self, call: ParsedCall, message: _Message | None, slot: Slot) -> None:
         """The first reply to a stream of requests is marked before its headers, if possible."""
         wait, self._stream_head_wait = self._stream_head_wait, None
         if wait and self._reply_head and not self._reply_head.is_forwarded:
@@ -265,13 +265,13 @@ class GrpcStream(Http2Stream):
         if wait:
             wait.finish()
 
-    def _new_server_call(self, suffix: str, values: bytes | None) -> Call:
+    def _new_server_call(self, suffix: str, values: bytes | None) -> ParsedCall:
         call = self._new_call(suffix)
         call.writes = False
         call.content = None if values is None else self._head + values
         return call
 
-    def _mark_reply(self, call: Call, message: _Message | None, slot: Slot) -> None:
+    def _mark_reply(self, call: ParsedCall, message: _Message | None, slot: Slot) -> None:
         call.status = self._status
         call.outcome = _outcome(self._status, message)
         call.result = self._status.encode() + b"\n" + (message.data if message else b"")

@@ -15,16 +15,16 @@ from functools import partial
 import h11
 
 from splitbrain.substrates.proxy.protocols import http2, http_calls
-from splitbrain.substrates.proxy.protocols.base import Call, Responder
+from splitbrain.substrates.proxy.protocols.base import ParsedCall, Responder
 from splitbrain.substrates.proxy.protocols.http_calls import READS, WAIT_S, Body
 from splitbrain.substrates.proxy.protocols.http_errors import HttpResponder
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
     TEXT_BYTES_MAX,
+    ByteStream,
+    PostponedDecision,
     Reading,
-    Stream,
     Unreadable,
-    Wait,
 )
 
 METHODS = READS | {
@@ -45,7 +45,7 @@ def is_request_line(line: bytes) -> bool:
 
 class Http:
     def __init__(self) -> None:
-        self._pending: deque[tuple[str, Call]] = deque()
+        self._pending: deque[tuple[str, ParsedCall]] = deque()
         self._last_reply_end: int | None = 0  # None while a response is being read
         self._responder = HttpResponder(self._reply_position)
         self._upgraded: http2.Http2 | None = None
@@ -56,12 +56,12 @@ class Http:
             return self._upgraded.responder
         return self._responder
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         if self._upgraded:
             return self._upgraded.unanswered()
         return (call for _, call in self._pending)
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         while True:
             client.release()
             first = yield from client.peek(1)
@@ -72,7 +72,7 @@ class Http:
             else:
                 yield from self._read_request(client)
 
-    def _read_request(self, client: Stream) -> Reading[None]:
+    def _read_request(self, client: ByteStream) -> Reading[None]:
         client.hold(HELD_BYTES_MAX)
         if not is_request_line((yield from client.peek_line())):
             raise Unreadable
@@ -95,7 +95,7 @@ class Http:
         yield from _read_body(client, headers, body, wait, read_chunk)
         wait.finish()
 
-    def _mark_request(self, client: Stream, request: h11.Request, body: Body) -> None:
+    def _mark_request(self, client: ByteStream, request: h11.Request, body: Body) -> None:
         method = request.method.decode()
         call = http_calls.new_call(method, request.target)
         call.content = body.content(http_calls.head_values(request.target, request.headers))
@@ -103,7 +103,7 @@ class Http:
         client.mark(call)
         client.release()
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         while True:
             server.release()
             self._last_reply_end = server.position
@@ -127,7 +127,7 @@ class Http:
                 yield from self._read_response(server, status, headers)
 
     def _read_response(
-        self, server: Stream, status: int, headers: dict[bytes, bytes]
+        self, server: ByteStream, status: int, headers: dict[bytes, bytes]
     ) -> Reading[None]:
         # No call is pending if, for example, an idle connection gets status 408.
         method, call = self._pending.popleft() if self._pending else ("", None)
@@ -149,14 +149,14 @@ class Http:
                 yield from _read_until_closed(server, body, wait)
         wait.finish()
 
-    def _reply_position(self, call: Call) -> int | None:
+    def _reply_position(self, call: ParsedCall) -> int | None:
         """Return where the response to a call would begin, once all earlier ones are complete."""
         if self._pending and self._pending[0][1] is call:
             return self._last_reply_end
         return None
 
 
-def _read_head(stream: Stream, connection: h11.Connection) -> Reading[object]:
+def _read_head(stream: ByteStream, connection: h11.Connection) -> Reading[object]:
     head = bytearray()
     while line := (yield from stream.line()):
         head += line + b"\r\n"
@@ -167,10 +167,10 @@ def _read_head(stream: Stream, connection: h11.Connection) -> Reading[object]:
 
 
 def _read_body(
-    stream: Stream,
+    stream: ByteStream,
     headers: dict[bytes, bytes],
     body: Body,
-    wait: Wait,
+    wait: PostponedDecision,
     read_chunk: Callable[[int], Reading[None]],
 ) -> Reading[None]:
     """Read as much as the head delimits. Finish the wait early if the body is long or may be late."""
@@ -188,7 +188,7 @@ def _read_body(
     body.is_complete = True
 
 
-def _read_chunk_size(stream: Stream) -> Reading[int]:
+def _read_chunk_size(stream: ByteStream) -> Reading[int]:
     line = yield from stream.line()
     digits, _, _extensions = line.partition(b";")
     size = int(digits, 16)
@@ -197,7 +197,7 @@ def _read_chunk_size(stream: Stream) -> Reading[int]:
     return size
 
 
-def _read_streamed_chunk(client: Stream, request: h11.Request, size: int) -> Reading[None]:
+def _read_streamed_chunk(client: ByteStream, request: h11.Request, size: int) -> Reading[None]:
     chunk = Body(_BODY_BYTES_MAX)
 
     def mark() -> None:
@@ -213,14 +213,18 @@ def _read_streamed_chunk(client: Stream, request: h11.Request, size: int) -> Rea
     wait.finish()
 
 
-def _read_until_closed(stream: Stream, body: Body, wait: Wait) -> Reading[None]:
+def _read_until_closed(
+    stream: ByteStream, body: Body, wait: PostponedDecision
+) -> Reading[None]:
     while not wait.is_over:
         yield from stream.peek(1)
         yield from _read_part(stream, len(stream.available(_BODY_BYTES_MAX)), body, wait)
     yield from stream.skip(1 << 62)  # everything that follows
 
 
-def _read_part(stream: Stream, size: int, body: Body, wait: Wait) -> Reading[None]:
+def _read_part(
+    stream: ByteStream, size: int, body: Body, wait: PostponedDecision
+) -> Reading[None]:
     body.expect(size)
     if body.is_too_long:
         wait.finish()

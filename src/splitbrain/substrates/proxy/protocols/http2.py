@@ -10,12 +10,17 @@ import re
 from collections.abc import Callable, Iterable
 
 from splitbrain.substrates.proxy.protocols import http2_frames as frames
-from splitbrain.substrates.proxy.protocols.base import Call
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.grpc_streams import GrpcStream, is_grpc
 from splitbrain.substrates.proxy.protocols.http2_errors import Http2Responder
-from splitbrain.substrates.proxy.protocols.http2_frames import Frame, FrameReader, Outbox, Slot
+from splitbrain.substrates.proxy.protocols.http2_frames import (
+    FrameReader,
+    Http2Frame,
+    Outbox,
+    Slot,
+)
 from splitbrain.substrates.proxy.protocols.http2_streams import Http2Stream, PlainStream
-from splitbrain.substrates.proxy.protocols.stream import Reading, Stream, Unreadable
+from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading, Unreadable
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 _METHOD = re.compile(rb"(?!CONNECT$)[A-Z-]{1,24}")
@@ -28,7 +33,7 @@ class Http2:
         self.responder = Http2Responder(self._forget)
 
     @classmethod
-    def upgrade(cls, method: str, call: Call) -> Http2:
+    def upgrade(cls, method: str, call: ParsedCall) -> Http2:
         """Continue an HTTP/1 connection, whose last request becomes stream 1."""
         connection = cls()
         stream = PlainStream(method)
@@ -38,7 +43,7 @@ class Http2:
         connection.responder.on_opened(1)
         return connection
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         """Hand over the pending calls, so that a wait that is finished later does not mark them."""
         calls = []
         for stream in self._streams.values():
@@ -47,16 +52,16 @@ class Http2:
                 stream.pending = None
         return calls
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         if (yield from client.read(len(PREFACE))) != PREFACE:
             raise Unreadable
         yield from _read_frames(client, self._on_client_frame)
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         head = yield from server.read(frames.HEAD_BYTES)
         if not frames.is_settings(head):
             raise Unreadable
-        yield from server.skip(Frame(head).length)
+        yield from server.skip(Http2Frame(head).length)
         yield from _read_frames(server, self._on_server_frame)
 
     def _on_client_frame(self, slot: Slot) -> None:
@@ -96,7 +101,7 @@ class Http2:
         self._streams.pop(stream_id, None)
 
 
-def _read_frames(stream: Stream, handle: Callable[[Slot], None]) -> Reading[None]:
+def _read_frames(stream: ByteStream, handle: Callable[[Slot], None]) -> Reading[None]:
     reader = FrameReader(stream)
     outbox = Outbox(stream)
     while True:
@@ -106,7 +111,7 @@ def _read_frames(stream: Stream, handle: Callable[[Slot], None]) -> Reading[None
         outbox.add(frame, handle)
 
 
-def _new_stream(request: Frame) -> Http2Stream:
+def _new_stream(request: Http2Frame) -> Http2Stream:
     headers = dict(request.headers)
     if is_grpc(headers):
         return GrpcStream(request)

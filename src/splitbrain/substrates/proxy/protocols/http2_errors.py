@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from splitbrain.substrates.proxy.protocols import http2_frames as frames
-from splitbrain.substrates.proxy.protocols.base import Call, Delivery, Side
+from splitbrain.substrates.proxy.protocols.base import Delivery, ParsedCall, Side
 from splitbrain.substrates.proxy.protocols.http2_frames import (
-    Frame,
+    Http2Frame,
     encode_frame,
     encode_headers,
 )
@@ -44,7 +44,7 @@ class Http2Responder:
         self._last_stream_id = stream_id
         self._has_response[stream_id] = False
 
-    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
         stream_id = call.stream_id
         server_has_stream = stream_id <= self._last_stream_id
         if server_has_stream and stream_id not in self._has_response:
@@ -79,11 +79,11 @@ class Http2Responder:
         goaway = encode_frame(frames.GOAWAY, 0, _ANY_STREAM + _NO_ERROR)
         return [] if "reply" in self._before_preface else [("reply", goaway)]
 
-    def discards(self, call: Call, side: Side) -> bool:
+    def discards(self, call: ParsedCall, side: Side) -> bool:
         return call.stream_id in self._failed
 
     def edit(self, data: bytes, side: Side) -> list[Delivery]:
-        if not isinstance(data, Frame):
+        if not isinstance(data, Http2Frame):
             return [(side, data)]
         if side in self._before_preface:
             # The first frame is part of the client's preface, or follows the server's.
@@ -99,7 +99,7 @@ class Http2Responder:
             ]
         return [(side, data)]
 
-    def _track(self, frame: Frame, side: Side) -> None:
+    def _track(self, frame: Http2Frame, side: Side) -> None:
         stream_id = frame.stream_id
         if frame.kind == frames.RST_STREAM or (side == "reply" and frame.ends_stream):
             self._has_response.pop(stream_id, None)
@@ -109,7 +109,7 @@ class Http2Responder:
             elif side == "reply" and stream_id in self._has_response:
                 self._has_response[stream_id] = True
 
-    def _discard(self, frame: Frame, side: Side) -> list[Delivery]:
+    def _discard(self, frame: Http2Frame, side: Side) -> list[Delivery]:
         output = []
         stream_id = frame.stream_id
         if frame.kind == frames.DATA and frame.length:
@@ -132,7 +132,7 @@ class Http2Responder:
         return [(side, data)]
 
 
-def _upload_continues(frame: Frame) -> bool:
+def _upload_continues(frame: Http2Frame) -> bool:
     """Return whether the client will finish its request without a response.
 
     Some clients, such as curl 7, lose a response that arrives during an upload.

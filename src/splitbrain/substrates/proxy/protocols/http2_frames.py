@@ -8,14 +8,14 @@ from typing import Final
 
 import hpack
 
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall
 from splitbrain.substrates.proxy.protocols.http_calls import WAIT_S, Headers
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
+    ByteStream,
+    PostponedDecision,
     Reading,
-    Stream,
     Unreadable,
-    Wait,
 )
 
 DATA: Final = 0
@@ -35,7 +35,7 @@ _PAYLOAD_BYTES_MAX = 1 << 14
 """The longest payload that every peer accepts."""
 
 
-class Frame(bytes):
+class Http2Frame(bytes):
     """The bytes of a whole frame. A HEADERS frame includes its CONTINUATION frames.
 
     Attributes:
@@ -80,7 +80,7 @@ class Frame(bytes):
 
 def is_settings(head: bytes) -> bool:
     """Return whether nine bytes begin the SETTINGS frame with which a server starts."""
-    frame = Frame(head)
+    frame = Http2Frame(head)
     is_initial = head[3:] == bytes([SETTINGS, 0, 0, 0, 0, 0])  # no flags, and stream 0
     return is_initial and frame.length % _SETTING_BYTES == 0
 
@@ -113,12 +113,12 @@ def encode_headers(stream_id: int, headers: Headers, *, ends_stream: bool) -> by
 class FrameReader:
     """Reads the frames of one direction, and follows the state of its HPACK table."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
         self._decoder = hpack.Decoder(max_header_list_size=HELD_BYTES_MAX)
         self._decoder.max_allowed_table_size = 1 << 32  # the receiver enforces its own limit
 
-    def peek(self) -> Reading[Frame]:
+    def peek(self) -> Reading[Http2Frame]:
         """Withhold the next frame until it is complete, and return it without consuming it."""
         self._stream.release()
         self._stream.hold(1 << 25)  # more than the longest frame
@@ -136,13 +136,13 @@ class FrameReader:
             block += last.payload
             if last.kind != CONTINUATION or size > HELD_BYTES_MAX:
                 raise Unreadable
-        frame = Frame(self._stream.available(size))
+        frame = Http2Frame(self._stream.available(size))
         frame.headers = list(self._decoder.decode(bytes(block), raw=True))
         return frame
 
-    def _peek_at(self, offset: int) -> Reading[Frame]:
+    def _peek_at(self, offset: int) -> Reading[Http2Frame]:
         length = int.from_bytes((yield from self._stream.peek(3, offset)))
-        return Frame((yield from self._stream.peek(HEAD_BYTES + length, offset)))
+        return Http2Frame((yield from self._stream.peek(HEAD_BYTES + length, offset)))
 
 
 class Slot:
@@ -152,14 +152,14 @@ class Slot:
         waits: the frame is withheld until all of these are over.
     """
 
-    def __init__(self, frame: Frame, outbox: Outbox) -> None:
+    def __init__(self, frame: Http2Frame, outbox: Outbox) -> None:
         self.frame = frame
-        self.marks: list[Call | Cancellation] = []
-        self.waits: list[Wait] = []
+        self.marks: list[ParsedCall | Cancellation] = []
+        self.waits: list[PostponedDecision] = []
         self.is_forwarded = False
         self._outbox = outbox
 
-    def withhold(self, on_finish: Callable[[], None] = lambda: None) -> Wait:
+    def withhold(self, on_finish: Callable[[], None] = lambda: None) -> PostponedDecision:
         """Withhold this frame and all later ones. ``on_finish`` can still add marks to them."""
         wait = self._outbox.wait(on_finish)
         self.waits.append(wait)
@@ -169,13 +169,13 @@ class Slot:
 class Outbox:
     """Forwards the frames of one direction in order, up to the first one that is withheld."""
 
-    def __init__(self, stream: Stream) -> None:
+    def __init__(self, stream: ByteStream) -> None:
         self._stream = stream
         self._slots: deque[Slot] = deque()
         self._bytes = 0
         self._is_busy = False
 
-    def add(self, frame: Frame, handle: Callable[[Slot], None]) -> None:
+    def add(self, frame: Http2Frame, handle: Callable[[Slot], None]) -> None:
         """Consume a frame, and let ``handle`` mark or withhold it."""
         self._stream.take(len(frame))
         slot = Slot(frame, self)
@@ -185,7 +185,7 @@ class Outbox:
         while self._bytes > HELD_BYTES_MAX:
             self._slots[0].waits[-1].finish()
 
-    def wait(self, on_finish: Callable[[], None]) -> Wait:
+    def wait(self, on_finish: Callable[[], None]) -> PostponedDecision:
         return self._stream.wait(WAIT_S, lambda: self._run(on_finish))
 
     def _run(self, action: Callable[[], None]) -> None:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from splitbrain.substrates.proxy.protocols import http_calls
-from splitbrain.substrates.proxy.protocols.base import Call, Cancellation
+from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall
 from splitbrain.substrates.proxy.protocols.http2_frames import DATA, HEADERS, Slot
 from splitbrain.substrates.proxy.protocols.http_calls import Body
-from splitbrain.substrates.proxy.protocols.stream import Wait
+from splitbrain.substrates.proxy.protocols.stream import PostponedDecision
 
 BODY_BYTES_MAX = 32_000
 """The longest body that is withheld. A longer one might exhaust the flow-control window."""
@@ -22,8 +22,8 @@ class Http2Stream:
     """
 
     def __init__(self) -> None:
-        self.pending: Call | None = None
-        self.opening: Wait | None = None
+        self.pending: ParsedCall | None = None
+        self.opening: PostponedDecision | None = None
         self.request_slot: Slot | None = None
 
     @property
@@ -65,7 +65,7 @@ class PlainStream(Http2Stream):
         self._method = method
         self._request = Body(BODY_BYTES_MAX)
         self._response = Body(BODY_BYTES_MAX)
-        self._responding: Wait | None = None
+        self._responding: PostponedDecision | None = None
         self._headers: dict[bytes, bytes] = {}
 
     def from_client(self, slot: Slot) -> None:
@@ -113,7 +113,7 @@ class PlainStream(Http2Stream):
         super().on_server_reset(slot)
 
 
-def _collect(slot: Slot, body: Body, wait: Wait) -> None:
+def _collect(slot: Slot, body: Body, wait: PostponedDecision) -> None:
     """Add a frame to a body, and finish the wait if the body is complete, long or may be late."""
     if wait.is_over:
         return

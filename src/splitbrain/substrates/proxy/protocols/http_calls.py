@@ -1,4 +1,4 @@
-"""The names, contents and outcomes of calls, for all versions of HTTP."""
+"""The signatures, contents and outcomes of calls, for all versions of HTTP."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import hashlib
 import re
 from collections.abc import Iterable
 
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.shapes import mask_path, shorten
-from splitbrain.substrates.proxy.protocols.stream import Wait
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.signatures import mask_path, shorten
+from splitbrain.substrates.proxy.protocols.stream import PostponedDecision
 
 Headers = Iterable[tuple[bytes, bytes]]
 
@@ -59,23 +59,23 @@ class Body:
         return head + self.data
 
 
-def new_call(method: str, target: bytes) -> Call:
+def new_call(method: str, target: bytes) -> ParsedCall:
     path = _PATH.match(target.decode("latin-1"))
-    call_name = f"{method} ?"
+    signature = f"{method} ?"
     if path and method != "CONNECT":
-        call_name = shorten(f"{method} {mask_path(path[1] or '/')}")
-    return Call("http", call_name, writes=method not in READS, accepts_error=True)
+        signature = shorten(f"{method} {mask_path(path[1] or '/')}")
+    return ParsedCall("http", signature, writes=method not in READS, accepts_error=True)
 
 
-def new_message(method: str, target: bytes, part: Body) -> Call:
+def new_message(method: str, target: bytes, part: Body) -> ParsedCall:
     """Return the call for a part of a streamed request."""
-    call_name = shorten(f"{new_call(method, target).shape} send")
-    return Call(
-        "http", call_name, has_reply=False, content=part.content(head_values(target, ()))
+    signature = shorten(f"{new_call(method, target).signature} send")
+    return ParsedCall(
+        "http", signature, has_reply=False, content=part.content(head_values(target, ()))
     )
 
 
-def is_stream(headers: dict[bytes, bytes], body: Body, wait: Wait) -> bool:
+def is_stream(headers: dict[bytes, bytes], body: Body, wait: PostponedDecision) -> bool:
     """Return whether an upload of unknown length has paused until its wait expired."""
     if b"content-length" in headers or body_may_be_late(headers):
         return False
@@ -99,7 +99,7 @@ def _abbreviate(value: bytes) -> bytes:
     return value[:_HEADER_BYTES_MAX] + b" " + hashlib.sha256(value).hexdigest().encode()
 
 
-def set_reply(call: Call, method: str, status: int, body: Body) -> None:
+def set_reply(call: ParsedCall, method: str, status: int, body: Body) -> None:
     call.status = str(status)
     call.result = b"%d\n" % status + body.data
     if status == 404 or (status == 204 and method == "GET"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from splitbrain.substrates.proxy.protocols.base import Call, Delivery, Side
+from splitbrain.substrates.proxy.protocols.base import Delivery, ParsedCall, Side
 
 _RESPONSE = (
     b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
@@ -21,17 +21,17 @@ class HttpResponder:
             would begin, or None while earlier responses are incomplete.
     """
 
-    def __init__(self, reply_position: Callable[[Call], int | None]) -> None:
+    def __init__(self, reply_position: Callable[[ParsedCall], int | None]) -> None:
         self._reply_position = reply_position
         self._reply_bytes = 0
-        self._failed: Call | None = None
+        self._failed: ParsedCall | None = None
         self._has_responded = False
 
     @property
     def has_failed(self) -> bool:
         return self._failed is not None
 
-    def fail(self, call: Call, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
         self._failed = call
         if side == "reply":
             return self._respond()
@@ -42,7 +42,7 @@ class HttpResponder:
     def closing_notice(self) -> list[Delivery]:
         return []
 
-    def discards(self, call: Call, side: Side) -> bool:
+    def discards(self, call: ParsedCall, side: Side) -> bool:
         return self._is_closed(side)
 
     def edit(self, data: bytes, side: Side) -> list[Delivery]:

@@ -9,11 +9,11 @@ from typing import Final
 
 from splitbrain.substrates.proxy.protocols import bson
 from splitbrain.substrates.proxy.protocols import mongodb_commands as commands
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
-from splitbrain.substrates.proxy.protocols.mongodb_messages import Message, read_message
-from splitbrain.substrates.proxy.protocols.shapes import group
-from splitbrain.substrates.proxy.protocols.stream import Reading, Stream
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
+from splitbrain.substrates.proxy.protocols.mongodb_messages import MongoMessage, read_message
+from splitbrain.substrates.proxy.protocols.signatures import group
+from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading
 
 _COMMIT = "commitTransaction"
 _WRITES_MAX = 100
@@ -25,25 +25,27 @@ class _Transaction:
     """The effects of one transaction.
 
     Attributes:
-        writes: the names of its writes, in order and without repetitions.
+        writes: the signatures of its writes, in order and without repetitions.
         changes: how many of the writes may have changed a document.
     """
 
     number: int | None
     writes: dict[str, None] = field(default_factory=dict)
     changes: int = 0
-    values: Excerpt = field(default_factory=Excerpt)
+    values: ByteExcerpt = field(default_factory=ByteExcerpt)
 
-    def add(self, call: Call) -> None:
+    def add(self, call: ParsedCall) -> None:
         if len(self.writes) < _WRITES_MAX:
-            self.writes[call.shape] = None
+            self.writes[call.signature] = None
         self.changes += 1
         self.values.add(call.content or b"")
 
-    def commit(self) -> Call:
-        call_name = group(_COMMIT, self.writes)
+    def commit(self) -> ParsedCall:
+        signature = group(_COMMIT, self.writes)
         writes = self.changes > 0
-        return Call("mongodb", call_name, writes, may_write=writes, content=self.values.value())
+        return ParsedCall(
+            "mongodb", signature, writes, may_write=writes, content=self.values.value()
+        )
 
 
 class _Sessions:
@@ -83,11 +85,11 @@ class _Request:
     """
 
     name: str
-    call: Call | None = None
+    call: ParsedCall | None = None
     writes_in: _Transaction | None = None
     is_acknowledged: bool = True
 
-    def finish(self, call: Call, reply: Message) -> None:
+    def finish(self, call: ParsedCall, reply: MongoMessage) -> None:
         has_nothing_to_commit = self.name == _COMMIT and not call.writes
         commands.set_result(call, self.name if self.is_acknowledged else "", reply.body)
         if has_nothing_to_commit and call.outcome == "data":
@@ -100,10 +102,10 @@ class MongoDB:
     def __init__(self) -> None:
         self._pending: dict[int, _Request] = {}
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         return (request.call for request in self._pending.values() if request.call)
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         while True:
             client.release()
             message = yield from read_message(client)
@@ -114,7 +116,7 @@ class MongoDB:
                 request.call.has_reply = not message.more_to_come
                 client.mark(request.call)
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         streaming: _Request | None = None  # of an exhaust cursor, or of a driver's monitor
         while True:
             server.release()
@@ -124,7 +126,7 @@ class MongoDB:
             elif reply.response_to in self._pending:
                 request = self._pending[reply.response_to]
             else:
-                request = _Request("", Call("mongodb", "reply", writes=False))
+                request = _Request("", ParsedCall("mongodb", "reply", writes=False))
             streaming = request if reply.more_to_come else None
             if request.call:
                 request.finish(request.call, reply)
@@ -132,7 +134,7 @@ class MongoDB:
             self._pending.pop(reply.response_to, None)
 
 
-def _request(message: Message) -> _Request:
+def _request(message: MongoMessage) -> _Request:
     name = commands.name_of(message)
     if name in commands.PLUMBING:
         return _Request(name)
@@ -148,10 +150,10 @@ def _request(message: Message) -> _Request:
     return _Request(name, call, transaction)
 
 
-def _next_batch(call: Call | None) -> Call | None:
+def _next_batch(call: ParsedCall | None) -> ParsedCall | None:
     """Return the call for a further reply, which the server sends without a request."""
     if call is None:
         return None
-    return Call(
-        "mongodb", call.shape, call.writes, may_write=call.may_write, content=call.content
+    return ParsedCall(
+        "mongodb", call.signature, call.writes, may_write=call.may_write, content=call.content
     )

@@ -6,10 +6,10 @@ import re
 from collections.abc import Collection
 
 from splitbrain.substrates.proxy.protocols import bson
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.excerpts import Excerpt
-from splitbrain.substrates.proxy.protocols.mongodb_messages import Message
-from splitbrain.substrates.proxy.protocols.shapes import (
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
+from splitbrain.substrates.proxy.protocols.mongodb_messages import MongoMessage
+from splitbrain.substrates.proxy.protocols.signatures import (
     NAME_BYTES_MAX,
     mask_key,
     shorten,
@@ -43,21 +43,21 @@ _RENDERED_DOCUMENTS_MAX = 100
 _CURSOR_STATE = ("id", "postBatchResumeToken", "atClusterTime")
 
 
-def name_of(message: Message) -> str:
+def name_of(message: MongoMessage) -> str:
     """Return the name of a command, or "" if it cannot be decoded."""
     return next(iter(message.body), "")
 
 
-def is_acknowledged(message: Message) -> bool:
+def is_acknowledged(message: MongoMessage) -> bool:
     return message.body["writeConcern"].fields()["w"].number() != 0
 
 
-def describe(message: Message) -> Call:
+def describe(message: MongoMessage) -> ParsedCall:
     """Return the call of a command, as it is outside a transaction."""
     name = name_of(message)
     if not name:
-        call_name = "compressed" if message.is_compressed else f"opcode {message.opcode}"
-        return Call("mongodb", call_name, content=Excerpt(message.data).value())
+        signature = "compressed" if message.is_compressed else f"opcode {message.opcode}"
+        return ParsedCall("mongodb", signature, content=ByteExcerpt(message.data).value())
     words = [name if _NAME.fullmatch(name) else "?"]
     if collections := _collections(name, message):
         words.append(", ".join(collections))
@@ -70,11 +70,11 @@ def describe(message: Message) -> Call:
     for documents in message.sequences.values():
         for index, document in enumerate(bson.sequence(documents)):
             content.add(document.render() if index < _RENDERED_DOCUMENTS_MAX else document.data)
-    call_name = shorten(" ".join(words))
-    return Call("mongodb", call_name, writes, may_write=writes, content=content.value())
+    signature = shorten(" ".join(words))
+    return ParsedCall("mongodb", signature, writes, may_write=writes, content=content.value())
 
 
-def _collections(name: str, message: Message) -> list[str]:
+def _collections(name: str, message: MongoMessage) -> list[str]:
     body = message.body
     names = []
     if name == "bulkWrite":
@@ -88,7 +88,7 @@ def _collections(name: str, message: Message) -> list[str]:
     return sorted({mask_key(collection[:NAME_BYTES_MAX]) for collection in names if collection})
 
 
-def set_result(call: Call, name: str, reply: bson.Document) -> None:
+def set_result(call: ParsedCall, name: str, reply: bson.Document) -> None:
     """Record the reply to the command ``name``. A reply that was not decoded counts as data."""
     call.outcome = "data"
     if not reply:
@@ -137,8 +137,8 @@ def _error(reply: bson.Document, cursor: bson.Document) -> bson.Document:
     return reply["writeErrors"].fields()["0"].fields() or reply["writeConcernError"].fields()
 
 
-def _values(document: bson.Document, omitted: Collection[str]) -> Excerpt:
-    values = Excerpt()
+def _values(document: bson.Document, omitted: Collection[str]) -> ByteExcerpt:
+    values = ByteExcerpt()
     for name, value in document.items():
         if name not in omitted:
             values.add(b"%b:%b," % (name.encode(), value.render()))

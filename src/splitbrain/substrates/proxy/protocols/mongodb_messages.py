@@ -7,7 +7,7 @@ import zlib
 from dataclasses import dataclass, field
 
 from splitbrain.substrates.proxy.protocols import bson
-from splitbrain.substrates.proxy.protocols.stream import Reading, Stream, Unreadable
+from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading, Unreadable
 
 HEADER = struct.Struct("<IIII")
 """The length, the ID, the ID of the message that is answered, and the opcode."""
@@ -21,7 +21,7 @@ _BODY_SECTION, _SEQUENCE_SECTION = 0, 1
 
 
 @dataclass(slots=True)
-class Message:
+class MongoMessage:
     """A request or a reply.
 
     Attributes:
@@ -44,7 +44,7 @@ class Message:
         return self.opcode == _COMPRESSED
 
 
-def begins_with_request(client: Stream) -> bool:
+def begins_with_request(client: ByteStream) -> bool:
     """Return whether the bytes so far include the header of a command.
 
     Almost any bytes can begin a header. Waiting for more would miss the short first request of
@@ -58,7 +58,7 @@ def begins_with_request(client: Stream) -> bool:
     return has_valid_length and response_to == 0 and opcode in (_QUERY, _COMPRESSED, _MSG)
 
 
-def read_message(stream: Stream) -> Reading[Message]:
+def read_message(stream: ByteStream) -> Reading[MongoMessage]:
     length, identifier, response_to, opcode = HEADER.unpack(
         (yield from stream.read(HEADER.size))
     )
@@ -66,7 +66,9 @@ def read_message(stream: Stream) -> Reading[Message]:
     if not is_known or not HEADER.size < length <= _MESSAGE_BYTES_MAX:
         raise Unreadable
     size = length - HEADER.size
-    message = Message(identifier, response_to, opcode, (yield from stream.read(size, size)))
+    message = MongoMessage(
+        identifier, response_to, opcode, (yield from stream.read(size, size))
+    )
     try:
         _decode(message)
     except (ValueError, struct.error, zlib.error):
@@ -74,7 +76,7 @@ def read_message(stream: Stream) -> Reading[Message]:
     return message
 
 
-def _decode(message: Message) -> None:
+def _decode(message: MongoMessage) -> None:
     if message.is_compressed:
         _decompress(message)
     if message.opcode == _MSG:
@@ -92,7 +94,7 @@ def _decode(message: Message) -> None:
         message.more_to_come = message.opcode in _ONE_WAY
 
 
-def _decompress(message: Message) -> None:
+def _decompress(message: MongoMessage) -> None:
     """Decompress a message, unless that requires a library such as snappy or zstd."""
     opcode, size, compressor = struct.unpack_from("<IIB", message.data)
     data = message.data[struct.calcsize("<IIB") :]
@@ -104,7 +106,7 @@ def _decompress(message: Message) -> None:
         message.opcode = opcode  # after an error, the message stays compressed
 
 
-def _decode_sections(message: Message) -> None:
+def _decode_sections(message: MongoMessage) -> None:
     data = message.data
     (flags,) = struct.unpack_from("<I", data)
     message.more_to_come = bool(flags & _MORE_TO_COME)

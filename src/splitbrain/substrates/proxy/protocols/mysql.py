@@ -10,19 +10,23 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from splitbrain.substrates.proxy.protocols import values
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, Statement, analyze, bind
-from splitbrain.substrates.proxy.protocols.sql_effects import Effect
-from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, SqlStatement, analyze, bind
+from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
+from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
     ROWS_BYTES_MAX,
     TEXT_BYTES_MAX,
+    ByteStream,
     Reading,
-    Stream,
     Unreadable,
 )
-from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepared, Session
+from splitbrain.substrates.proxy.protocols.transactions import (
+    Execution,
+    PreparedStatements,
+    TransactionTracker,
+)
 
 _PACKET_BYTES_MAX = 0xFFFFFF
 _OK, _LOCAL_FILE, _EOF, _ERROR = b"\0", b"\xfb", b"\xfe", b"\xff"
@@ -67,10 +71,10 @@ _WITH_REPLY = (*_WITH_RESULTS, *_WITH_ONE_PACKET, _FIELD_LIST, _CHANGE_USER, _PR
 _LAST_PREPARED = b"\xff\xff\xff\xff"
 """MariaDB's ID for a statement whose own ID is not yet known."""
 _COMMAND_STATEMENTS = {
-    _FETCH: Statement("call", "FETCH ?", effect=Effect.READS, content=b"FETCH"),
-    _REFRESH: Statement("housekeeping", "COM_REFRESH", may_commit=True),
-    _PROCESS_KILL: Statement("housekeeping", "COM_PROCESS_KILL"),
-    _DEBUG: Statement("housekeeping", "COM_DEBUG"),
+    _FETCH: SqlStatement("call", "FETCH ?", effect=SqlEffect.READS, content=b"FETCH"),
+    _REFRESH: SqlStatement("housekeeping", "COM_REFRESH", may_commit=True),
+    _PROCESS_KILL: SqlStatement("housekeeping", "COM_PROCESS_KILL"),
+    _DEBUG: SqlStatement("housekeeping", "COM_DEBUG"),
 }
 _FLOAT_FORMATS = {4: "<f", 5: "<d"}
 _TIME_TYPES = (7, 10, 11, 12)
@@ -93,7 +97,7 @@ class _PreparedStatement:
         has_long_data: whether a parameter of the next execution was sent in advance.
     """
 
-    statements: Sequence[Statement] = UNKNOWN
+    statements: Sequence[SqlStatement] = UNKNOWN
     types: list[int] = field(default_factory=list)
     has_long_data: bool = False
 
@@ -144,16 +148,16 @@ class _Fields:
 class MySQL:
     def __init__(self) -> None:
         self._capabilities = 0
-        self._dialect = Dialect("mysql", backslashes=True)
-        self._session = Session("mysql")
-        self._statements: Prepared[_PreparedStatement] = Prepared()
+        self._dialect = LexicalRules("mysql", backslashes=True)
+        self._session = TransactionTracker("mysql")
+        self._statements: PreparedStatements[_PreparedStatement] = PreparedStatements()
         self._pending: deque[_Request] = deque()
         self._file_requested = False
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         return (request.execution.call for request in self._pending if request.execution)
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         response = yield from _read_packet(client, 32)
         capabilities = _Fields(response).integer(4)
         client.release()
@@ -190,7 +194,7 @@ class MySQL:
             return None
         if command not in _WITH_REPLY:
             raise Unreadable
-        statements: Sequence[Statement] = ()
+        statements: Sequence[SqlStatement] = ()
         if command == _PREPARE:
             prepared = _PreparedStatement(analyze(fields.rest(), self._dialect, is_cut=is_cut))
             self._statements.put(_LAST_PREPARED, prepared)
@@ -227,7 +231,7 @@ class MySQL:
         except Unreadable:
             return None
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         self._capabilities = _offered_capabilities((yield from _read_packet(server, 1024)))
         yield from self._read_login(server)
         while True:
@@ -251,7 +255,9 @@ class MySQL:
         """Correct the session's state after a reply. An error has no status flags."""
         session = self._session
         if status is not None:
-            self._dialect = Dialect("mysql", backslashes=not status & _NO_BACKSLASH_ESCAPES)
+            self._dialect = LexicalRules(
+                "mysql", backslashes=not status & _NO_BACKSLASH_ESCAPES
+            )
             session.autocommit = bool(status & _AUTOCOMMIT)
         if self._pending:
             return
@@ -261,7 +267,7 @@ class MySQL:
         if not session.is_open or (execution and execution.error == "1213"):  # a deadlock
             session.end_transaction()
 
-    def _read_login(self, server: Stream) -> Reading[None]:
+    def _read_login(self, server: ByteStream) -> Reading[None]:
         while True:
             server.release()
             payload = yield from _read_packet(server, 32)
@@ -271,7 +277,7 @@ class MySQL:
             if payload[:1] in (_OK, _ERROR):
                 return
 
-    def _read_reply(self, server: Stream, request: _Request) -> Reading[int | None]:
+    def _read_reply(self, server: ByteStream, request: _Request) -> Reading[int | None]:
         """Read a whole reply, and return its last status flags."""
         command, execution = request.command, request.execution
         if command in _WITH_RESULTS:
@@ -298,7 +304,7 @@ class MySQL:
         return None
 
     def _read_preparation(
-        self, server: Stream, payload: bytes, prepared: _PreparedStatement
+        self, server: ByteStream, payload: bytes, prepared: _PreparedStatement
     ) -> Reading[None]:
         """Record a statement's ID, and skip the definitions of its columns and parameters."""
         fields = _Fields(payload, 1)
@@ -315,7 +321,7 @@ class MySQL:
             if ends_with_eof:
                 yield from _read_packet(server, 0)
 
-    def _read_result(self, server: Stream, request: _Request) -> Reading[int | None]:
+    def _read_result(self, server: ByteStream, request: _Request) -> Reading[int | None]:
         execution = request.execution
         while True:
             first = (yield from server.peek(5))[4:]  # the byte after the header
@@ -340,7 +346,7 @@ class MySQL:
         return (yield from self._read_result_set(server, request, _Fields(payload)))
 
     def _read_result_set(
-        self, server: Stream, request: _Request, header: _Fields
+        self, server: ByteStream, request: _Request, header: _Fields
     ) -> Reading[int | None]:
         columns = header.length()
         may_omit_metadata = self._capabilities & (_OPTIONAL_METADATA | _CACHE_METADATA)
@@ -354,7 +360,7 @@ class MySQL:
                 return _open_cursor(request.execution, status)
         return (yield from self._read_rows(server, request))
 
-    def _read_rows(self, server: Stream, request: _Request) -> Reading[int | None]:
+    def _read_rows(self, server: ByteStream, request: _Request) -> Reading[int | None]:
         execution = request.execution
         rows = 0
         while True:
@@ -386,7 +392,7 @@ class MySQL:
         return status
 
 
-def _read_packet(stream: Stream, keep: int) -> Reading[bytes]:
+def _read_packet(stream: ByteStream, keep: int) -> Reading[bytes]:
     """Consume a packet and its continuations, and return the start of its payload."""
     size = int.from_bytes((yield from stream.read(4))[:3], "little")
     payload = yield from stream.read(size, keep)

@@ -22,20 +22,24 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
 from splitbrain.substrates.proxy.protocols import values
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.shapes import NAME_BYTES_MAX, mask_key, shorten
-from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, Statement, analyze, bind
-from splitbrain.substrates.proxy.protocols.sql_effects import Effect
-from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.signatures import NAME_BYTES_MAX, mask_key, shorten
+from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, SqlStatement, analyze, bind
+from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
+from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
 from splitbrain.substrates.proxy.protocols.stream import (
     HELD_BYTES_MAX,
     ROWS_BYTES_MAX,
     TEXT_BYTES_MAX,
+    ByteStream,
     Reading,
-    Stream,
     Unreadable,
 )
-from splitbrain.substrates.proxy.protocols.transactions import Execution, Prepared, Session
+from splitbrain.substrates.proxy.protocols.transactions import (
+    Execution,
+    PreparedStatements,
+    TransactionTracker,
+)
 
 _CANCEL_REQUEST, _SSL_REQUEST, _GSS_REQUEST = 80877102, 80877103, 80877104
 _IDENTIFIER_BYTES = 63
@@ -44,10 +48,10 @@ _CLIENT_MESSAGES = b"BCDEFHPQSXcdfp"
 _SERVER_MESSAGES = b"123ACDEGHIKNRSTVZcdnstv"  # without W, which starts replication
 _TAG = re.compile(rb"([A-Z]+(?: [A-Z]+){0,4})(?: \d+)??(?: (\d{1,20}))?\0")
 _SQLSTATE = re.compile(rb"(?:^|\0)C([0-9A-Z]{5})\0")
-_FUNCTION_CALL = (Statement("call", "function call", ("function call",)),)
-_COMMIT = Statement("commit", effect=Effect.NONE, may_commit=True, content=b"COMMIT")
-_SYNC = Statement(
-    "housekeeping", "Sync", effect=Effect.NONE, may_commit=True, content=b"COMMIT"
+_FUNCTION_CALL = (SqlStatement("call", "function call", ("function call",)),)
+_COMMIT = SqlStatement("commit", effect=SqlEffect.NONE, may_commit=True, content=b"COMMIT")
+_SYNC = SqlStatement(
+    "housekeeping", "Sync", effect=SqlEffect.NONE, may_commit=True, content=b"COMMIT"
 )
 """Commits a transaction that has no apparent write to be named after."""
 _UNCERTAIN_ERRORS = ("08", "40003", "53", "57", "58", "XX", "error")
@@ -86,23 +90,23 @@ class _Request:
 
 class Postgres:
     def __init__(self) -> None:
-        self._dialect = Dialect("postgres", backslashes=False)
-        self._session = Session("postgres")
-        self._statements: Prepared[Sequence[Statement]] = Prepared()
-        self._portals: Prepared[Sequence[Statement]] = Prepared()
+        self._dialect = LexicalRules("postgres", backslashes=False)
+        self._session = TransactionTracker("postgres")
+        self._statements: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
+        self._portals: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
         self._encryption_requests: deque[int] = deque()
         self._pending: deque[_Request] = deque()
         self._unsynced: deque[_Request] = deque()  # Executes since the last Sync or Flush
         self._completed: list[Execution] = []  # calls whose replies wait for ReadyForQuery
-        self._notifications: list[Call] = []  # those that are withheld with a reply
+        self._notifications: list[ParsedCall] = []  # those that are withheld with a reply
         self._reply_precedes_commit = False
         self._copy_ended = False
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         executions = [*self._completed, *(request.execution for request in self._pending)]
         return (execution.call for execution in executions if execution)
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         while True:
             client.release()
             start = yield from client.peek(8)
@@ -170,7 +174,7 @@ class Postgres:
         self._copy_ended = False
         return request
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         while True:
             first = yield from server.peek(1)
             if self._encryption_requests and first != b"E":
@@ -185,7 +189,7 @@ class Postgres:
             yield from server.skip(5)
             body = yield from server.read(size, _KEPT_BYTES.get(kind, 0))
             if kind == b"S" and body.startswith(b"standard_conforming_strings\0"):
-                self._dialect = Dialect("postgres", backslashes=body.endswith(b"\0off\0"))
+                self._dialect = LexicalRules("postgres", backslashes=body.endswith(b"\0off\0"))
             elif kind == b"A" and is_held:
                 self._notifications.append(_notification(body))
             elif kind == b"A":
@@ -193,7 +197,7 @@ class Postgres:
             elif self._pending:
                 self._reply(server, kind, body)
 
-    def _hold_or_release(self, server: Stream, kind: bytes) -> bool:
+    def _hold_or_release(self, server: ByteStream, kind: bytes) -> bool:
         """Decide whether to withhold the message that is about to be read, and return that."""
         oldest = self._pending[0] if self._pending else None
         if not oldest or not oldest.may_hold or kind in b"Gd":
@@ -208,7 +212,7 @@ class Postgres:
             return False
         return True
 
-    def _reply(self, server: Stream, kind: bytes, body: bytes) -> None:
+    def _reply(self, server: ByteStream, kind: bytes, body: bytes) -> None:
         oldest = self._pending[0]
         if kind == b"Z":
             self._ready(server, body)
@@ -226,7 +230,7 @@ class Postgres:
             if oldest.kind == b"E":
                 self._complete(server, self._pending.popleft())
 
-    def _complete(self, server: Stream, request: _Request) -> None:
+    def _complete(self, server: ByteStream, request: _Request) -> None:
         if self._unsynced and self._unsynced[0] is request:
             self._unsynced.popleft()
             self._reply_precedes_commit = True
@@ -258,7 +262,7 @@ class Postgres:
                 request.may_hold = False
                 self._unsynced.append(request)
 
-    def _ready(self, server: Stream, status: bytes) -> None:
+    def _ready(self, server: ByteStream, status: bytes) -> None:
         is_idle = status == b"I"
         while self._pending:
             request = self._pending.popleft()
@@ -288,7 +292,7 @@ class Postgres:
                 self._session.end_transaction()
 
 
-def _peek_header(stream: Stream, kinds: bytes) -> Reading[tuple[bytes, int]]:
+def _peek_header(stream: ByteStream, kinds: bytes) -> Reading[tuple[bytes, int]]:
     """Return the next message's type and the size of its body."""
     header = yield from stream.peek(5)
     size = int.from_bytes(header[1:], signed=True) - 4
@@ -316,12 +320,12 @@ def _parameters(data: bytes) -> bytes | None:
     return values.join([b"", *parameters])
 
 
-def _notification(body: bytes) -> Call:
+def _notification(body: bytes) -> ParsedCall:
     content = body[4:]  # without the sender's process ID
     channel = mask_key(content.partition(b"\0")[0][:NAME_BYTES_MAX])
-    call_name = shorten(f"notification {channel}")
-    return Call(
-        "postgres", call_name, writes=False, outcome="data", may_write=False, content=content
+    signature = shorten(f"notification {channel}")
+    return ParsedCall(
+        "postgres", signature, writes=False, outcome="data", may_write=False, content=content
     )
 
 

@@ -9,15 +9,15 @@ from dataclasses import dataclass, field
 
 from splitbrain.substrates.proxy.protocols import redis_commands as commands
 from splitbrain.substrates.proxy.protocols import values
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.shapes import (
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.signatures import (
     NAME_BYTES_MAX,
     group,
     mask_key,
     shorten,
     vocabulary,
 )
-from splitbrain.substrates.proxy.protocols.stream import Reading, Stream, Unreadable
+from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading, Unreadable
 
 # The first bytes of RESP's types
 _ERRORS = b"-!"
@@ -52,7 +52,7 @@ class _Request:
     """
 
     name: str
-    call: Call | None = None
+    call: ParsedCall | None = None
     is_conditional: bool = False
     confirmations: int = 0
 
@@ -84,18 +84,21 @@ class _Transaction:
     """The commands after MULTI.
 
     Attributes:
-        names: the commands after which it is named, which omit administrative ones.
+        signatures: those of its commands, except for administrative ones.
         is_conditional: whether all of its writes are conditional.
     """
 
-    names: dict[str, None] = field(default_factory=dict)
+    signatures: dict[str, None] = field(default_factory=dict)
     may_write: bool = False
     is_conditional: bool = True
     content: bytes | None = b"MULTI"
 
-    def add(self, command: _Command, call_name: str) -> None:
-        if len(self.names) < _ARGUMENTS_MAX and command.name not in commands.ADMINISTRATION:
-            self.names[call_name] = None
+    def add(self, command: _Command, signature: str) -> None:
+        if (
+            len(self.signatures) < _ARGUMENTS_MAX
+            and command.name not in commands.ADMINISTRATION
+        ):
+            self.signatures[signature] = None
         if commands.may_write(command.name, command.arguments):
             self.may_write = True
             if not command.is_conditional():
@@ -133,10 +136,10 @@ class Redis:
         self._subscribed: dict[bool, bool] = {}
         """Whether a RESP2 client has subscriptions to shard channels (True) and to others (False)."""
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         return (request.call for request in self._pending if request.call)
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         while True:
             client.release()
             command = yield from _read_command(client)
@@ -173,12 +176,12 @@ class Redis:
             return _Request(name, confirmations=max(1, command.count))
         if commands.is_harmless(name, arguments):
             return _Request(name)
-        call_name = shorten(commands.describe(name, arguments))
+        signature = shorten(commands.describe(name, arguments))
         if self._queued is not None:
-            self._queued.add(command, call_name)
+            self._queued.add(command, signature)
             return _Request(_QUEUED)
         writes = commands.may_write(name, arguments)
-        call = Call("redis", call_name, writes, may_write=writes, content=command.content)
+        call = ParsedCall("redis", signature, writes, may_write=writes, content=command.content)
         return _Request(name, call, command.is_conditional())
 
     def _delimit_transaction(self, name: str) -> _Request:
@@ -189,12 +192,12 @@ class Redis:
             self._queued = _Transaction()
         if name != "EXEC" or queued is None:
             return _Request(name)
-        call_name = group("MULTI", queued.names)
+        signature = group("MULTI", queued.signatures)
         writes = queued.may_write
-        call = Call("redis", call_name, writes, may_write=writes, content=queued.content)
+        call = ParsedCall("redis", signature, writes, may_write=writes, content=queued.content)
         return _Request(name, call, queued.is_conditional)
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         while True:
             server.release()
             reply = yield from _read_reply(server)
@@ -242,22 +245,22 @@ class Redis:
         return True
 
 
-def _message(push: _Reply) -> Call | None:
+def _message(push: _Reply) -> ParsedCall | None:
     """Return the call for a push, unless it is a confirmation or the output of MONITOR."""
     if push.kind == b"+" or push.first.decode("latin-1").upper() in commands.SUBSCRIPTIONS:
         return None
-    call_name = "invalidate" if push.first == b"invalidate" else "push"
+    signature = "invalidate" if push.first == b"invalidate" else "push"
     if push.first in _MESSAGES and len(push.scalars) > 2:
         # A pmessage has its pattern before the channel.
         channel = push.scalars[2 if push.first == b"pmessage" else 1]
-        call_name = shorten(f"message {mask_key(channel[:NAME_BYTES_MAX])}")
+        signature = shorten(f"message {mask_key(channel[:NAME_BYTES_MAX])}")
     content = values.join(push.scalars) if push.size <= values.CONTENT_BYTES_MAX else None
-    return Call(
-        "redis", call_name, writes=False, outcome="data", may_write=False, content=content
+    return ParsedCall(
+        "redis", signature, writes=False, outcome="data", may_write=False, content=content
     )
 
 
-def _set_result(call: Call, request: _Request, reply: _Reply) -> None:
+def _set_result(call: ParsedCall, request: _Request, reply: _Reply) -> None:
     if reply.kind in _ERRORS:
         code = reply.first.partition(b" ")[0].decode("latin-1")
         call.outcome = "error"
@@ -283,7 +286,7 @@ def _set_result(call: Call, request: _Request, reply: _Reply) -> None:
     call.result = start[: values.RESULT_BYTES_MAX]
 
 
-def _read_command(client: Stream) -> Reading[_Command | None]:
+def _read_command(client: ByteStream) -> Reading[_Command | None]:
     line = yield from client.line()
     if not line.startswith(b"*"):
         return _inline_command(line)
@@ -322,7 +325,7 @@ def _command(words: list[bytes], count: int, content: bytes | None) -> _Command 
     return _Command(name, arguments, count - 1, content)
 
 
-def _read_reply(server: Stream) -> Reading[_Reply]:
+def _read_reply(server: ByteStream) -> Reading[_Reply]:
     """Read a reply. It is empty if it contains only nil, zero and empty collections."""
     reply = _Reply()
     remaining = 1

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 
-from splitbrain.substrates.proxy.protocols.shapes import mask_key, vocabulary
+from splitbrain.substrates.proxy.protocols.signatures import mask_key, vocabulary
 
 _SESSION_COMMANDS = vocabulary("""
     ASKING AUTH COMMAND DISCARD ECHO HELLO INFO MONITOR MULTI PING QUIT READONLY READWRITE RESET ROLE

@@ -1,4 +1,4 @@
-"""Determines the name of an SQL statement, whether it is a call, and what it seems to write.
+"""Determines the signature of an SQL statement, whether it is a call, and what it seems to write.
 
 The lists in this module are guesses, which only choose names and the order of attempts. A statement
 that resembles housekeeping is still a call, unless ``sql_effects`` shows that it has no effect.
@@ -12,11 +12,11 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from splitbrain.substrates.proxy.protocols import sql_effects, values
-from splitbrain.substrates.proxy.protocols.shapes import shorten, vocabulary
-from splitbrain.substrates.proxy.protocols.sql_effects import ROW_WRITES, Effect
+from splitbrain.substrates.proxy.protocols.signatures import shorten, vocabulary
+from splitbrain.substrates.proxy.protocols.sql_effects import ROW_WRITES, SqlEffect
 from splitbrain.substrates.proxy.protocols.sql_tokens import (
     UNREADABLE,
-    Dialect,
+    LexicalRules,
     Parsed,
     is_name,
     statements,
@@ -68,7 +68,7 @@ _ABBREVIATIONS = (
 
 
 @dataclass(frozen=True, slots=True)
-class Statement:
+class SqlStatement:
     """One statement. Only ``content`` contains values.
 
     Attributes:
@@ -85,30 +85,32 @@ class Statement:
     """
 
     kind: Kind
-    shape: str = ""
+    signature: str = ""
     writes: tuple[str, ...] = ()
     counts_rows: bool = False
     chains: bool = False
-    effect: Effect = Effect.ANY
+    effect: SqlEffect = SqlEffect.ANY
     may_commit: bool = False
     counts_changes: bool = False
     content: bytes | None = None
     placeholders: int = 0
 
 
-UNKNOWN = (Statement("call", "EXECUTE ?", ("EXECUTE",), may_commit=True),)
+UNKNOWN = (SqlStatement("call", "EXECUTE ?", ("EXECUTE",), may_commit=True),)
 """Stands for a prepared statement whose text was not seen."""
-_UNEXAMINED = Statement("housekeeping", "...", may_commit=True)
+_UNEXAMINED = SqlStatement("housekeeping", "...", may_commit=True)
 """Stands for the rest of a long text."""
 
 
-def analyze(text: bytes, dialect: Dialect, *, is_cut: bool = False) -> tuple[Statement, ...]:
+def analyze(
+    text: bytes, dialect: LexicalRules, *, is_cut: bool = False
+) -> tuple[SqlStatement, ...]:
     """Describe the statements in the first ``TEXT_BYTES_MAX`` bytes of a text.
 
     Args:
         is_cut: whether the text is only the beginning of what the server receives.
 
-    >>> analyze(b"insert into t values (1, 'a'), (2, NULL)", Dialect("mysql", True))[0].shape
+    >>> analyze(b"insert into t values (1, 'a'), (2, NULL)", LexicalRules("mysql", True))[0].signature
     'INSERT INTO t VALUES (?)'
     """
     parsed = statements(text[:TEXT_BYTES_MAX].decode(errors="surrogateescape"), dialect)
@@ -123,7 +125,7 @@ def analyze(text: bytes, dialect: Dialect, *, is_cut: bool = False) -> tuple[Sta
     return (*result, _UNEXAMINED) if is_cut or is_long else tuple(result)
 
 
-def bind(prepared: Sequence[Statement], parameters: bytes | None) -> Sequence[Statement]:
+def bind(prepared: Sequence[SqlStatement], parameters: bytes | None) -> Sequence[SqlStatement]:
     """Add the values of parameters to the contents of statements. None means unknown values."""
     if parameters == b"":
         return prepared
@@ -133,7 +135,7 @@ def bind(prepared: Sequence[Statement], parameters: bytes | None) -> Sequence[St
     ]
 
 
-def _statement(parsed: Parsed, dialect: Dialect) -> Statement:
+def _statement(parsed: Parsed, dialect: LexicalRules) -> SqlStatement:
     return replace(
         _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect),
         effect=sql_effects.effect(parsed.words, dialect.protocol),
@@ -144,33 +146,33 @@ def _statement(parsed: Parsed, dialect: Dialect) -> Statement:
     )
 
 
-def _guess(tokens: list[str]) -> Statement:
+def _guess(tokens: list[str]) -> SqlStatement:
     words = [token.upper() for token in tokens[:6]]
     verb = words[0]
     named = _mask_generated_names([verb, *tokens[1:]])
     text = _render(named)
-    call_name = shorten(text, _abbreviate(text))
+    signature = shorten(text, _abbreviate(text))
     if control := _transaction_control(words):
-        return Statement(control, call_name, chains="CHAIN" in words and "NO" not in words)
+        return SqlStatement(control, signature, chains="CHAIN" in words and "NO" not in words)
     second = words[1] if len(words) > 1 else ""
     if verb in _HOUSEKEEPING and second not in ("TRANSACTION", "STATEMENT"):
-        return Statement("housekeeping", call_name)
+        return SqlStatement("housekeeping", signature)
     if words[:2] == ["SET", "TRANSACTION"] or (verb in _QUERIES and _is_introspection(tokens)):
-        return Statement("housekeeping", call_name)
+        return SqlStatement("housekeeping", signature)
     writes = tuple(dict.fromkeys(_writes(named)))
-    return Statement(
-        "call", call_name, writes, counts_rows=verb in ROW_WRITES and len(writes) == 1
+    return SqlStatement(
+        "call", signature, writes, counts_rows=verb in ROW_WRITES and len(writes) == 1
     )
 
 
-def _name_comment(comment: str, dialect: Dialect) -> Statement:
+def _name_comment(comment: str, dialect: LexicalRules) -> SqlStatement:
     """Name a statement that consists of one of MySQL's executable comments."""
     inner = statements(comment.removesuffix("*/").lstrip("/*M").lstrip("!0123456789"), dialect)
     text = _render(inner[0].tokens) if inner else ""
-    return Statement("housekeeping", shorten(f"/*! {text} */"))
+    return SqlStatement("housekeeping", shorten(f"/*! {text} */"))
 
 
-def _content(parsed: Parsed, dialect: Dialect) -> bytes | None:
+def _content(parsed: Parsed, dialect: LexicalRules) -> bytes | None:
     words, source = parsed.words, parsed.source
     has_external_values = "EXECUTE" in words[:2] or words[0] == "LOAD" or "STDIN" in words
     if has_external_values:

@@ -11,12 +11,12 @@ import itertools
 import re
 from collections.abc import Iterator, Sequence
 
-from splitbrain.substrates.proxy.protocols.shapes import vocabulary
+from splitbrain.substrates.proxy.protocols.signatures import vocabulary
 from splitbrain.substrates.proxy.protocols.sql_functions import HARMLESS_FUNCTIONS
 from splitbrain.substrates.proxy.protocols.sql_tokens import UNREADABLE
 
 
-class Effect(enum.IntEnum):
+class SqlEffect(enum.IntEnum):
     NONE = 0
     """Uses only the session's state and the system catalog."""
     READS = 1
@@ -60,7 +60,7 @@ _CATALOG = {
 }
 
 
-def effect(words: Sequence[str], protocol: str) -> Effect:
+def effect(words: Sequence[str], protocol: str) -> SqlEffect:
     """Return the most that a statement can do, apart from committing earlier statements.
 
     >>> effect("SET @ID = PAY ( ? )".split(), "mysql").name
@@ -68,17 +68,21 @@ def effect(words: Sequence[str], protocol: str) -> Effect:
     """
     verb = words[0]
     if UNREADABLE in words or ";" in words or words[:2] == ["PREPARE", "TRANSACTION"]:
-        return Effect.ANY
+        return SqlEffect.ANY
     if verb in _CONTROL_VERBS:
         is_savepoint = verb == "ROLLBACK" and "TO" in words[1:3]
-        return Effect.NONE if is_savepoint or _CONTROL_WORDS.issuperset(words) else Effect.ANY
+        return (
+            SqlEffect.NONE
+            if is_savepoint or _CONTROL_WORDS.issuperset(words)
+            else SqlEffect.ANY
+        )
     if verb in _SESSION_VERBS[protocol]:
-        return Effect.NONE
+        return SqlEffect.NONE
     if verb in _QUERIES or verb in ROW_WRITES:
         return _query_effect(words, protocol)
     if verb in ("EXPLAIN", "DESC", "DESCRIBE"):
         executes = "ANALYZE" in words or "ANALYSE" in words or '"analyze' in words
-        return Effect.ANY if executes else _query_effect(words[1:], protocol)
+        return SqlEffect.ANY if executes else _query_effect(words[1:], protocol)
     return _postgres_effect(words) if protocol == "postgres" else _mysql_effect(words)
 
 
@@ -94,7 +98,7 @@ def may_commit(words: Sequence[str], protocol: str) -> bool:
     if verb in ("BEGIN", "START", "COMMIT", "LOCK", "UNLOCK"):
         return True
     is_query = verb in _QUERIES or verb in ROW_WRITES
-    return not is_query and effect(words, protocol) is Effect.ANY
+    return not is_query and effect(words, protocol) is SqlEffect.ANY
 
 
 def counts_changes(words: Sequence[str]) -> bool:
@@ -110,24 +114,24 @@ def counts_changes(words: Sequence[str]) -> bool:
     return words[writes[0]] != "INSERT" or is_conditional
 
 
-def _postgres_effect(words: Sequence[str]) -> Effect:
+def _postgres_effect(words: Sequence[str]) -> SqlEffect:
     verb = words[0]
     if verb in ("FETCH", "MOVE", "LOCK"):
-        return Effect.READS
+        return SqlEffect.READS
     if verb == "DECLARE":
         return _query_effect(words, "postgres")
     if verb == "COPY":
         pairs = set(itertools.pairwise(words))
         if ("FROM", "STDIN") in pairs:
-            return max(Effect.TRANSACTIONAL, _query_effect(words[2:], "postgres"))
+            return max(SqlEffect.TRANSACTIONAL, _query_effect(words[2:], "postgres"))
         if ("TO", "STDOUT") in pairs:
-            return max(Effect.READS, _query_effect(words[2:], "postgres"))
+            return max(SqlEffect.READS, _query_effect(words[2:], "postgres"))
     if verb in _POSTGRES_TRANSACTIONAL and "SELECT" not in words and "EXECUTE" not in words:
-        return Effect.TRANSACTIONAL
-    return Effect.ANY
+        return SqlEffect.TRANSACTIONAL
+    return SqlEffect.ANY
 
 
-def _mysql_effect(words: Sequence[str]) -> Effect:
+def _mysql_effect(words: Sequence[str]) -> SqlEffect:
     verb = words[0]
     if verb == "SET" and not _sets_globals(words):
         return _query_effect(words[1:], "mysql")
@@ -135,8 +139,8 @@ def _mysql_effect(words: Sequence[str]) -> Effect:
         start = words.index("WHERE") if "WHERE" in words else len(words)
         return _query_effect(words[start:], "mysql")
     if verb in _MYSQL_READS:
-        return max(Effect.READS, _query_effect(words, "mysql"))
-    return Effect.ANY
+        return max(SqlEffect.READS, _query_effect(words, "mysql"))
+    return SqlEffect.ANY
 
 
 def _assignments(words: Sequence[str]) -> list[list[str]]:
@@ -175,21 +179,21 @@ def _may_enable_autocommit(assignment: list[str]) -> bool:
     return is_mentioned and assignment[-2:] not in (["=", "0"], ["=", "OFF"], ["=", "FALSE"])
 
 
-def _query_effect(words: Sequence[str], protocol: str) -> Effect:
+def _query_effect(words: Sequence[str], protocol: str) -> SqlEffect:
     if not HARMLESS_FUNCTIONS[protocol].issuperset(_functions(words)):
-        return Effect.ANY
+        return SqlEffect.ANY
     for word, following in itertools.pairwise([*words, ""]):
         uses_sequence = (word, following) == ("NEXT", "VALUE") or word.endswith(".NEXTVAL")
         if uses_sequence or (word == "INTO" and following in ("OUTFILE", "DUMPFILE")):
-            return Effect.ANY
+            return SqlEffect.ANY
     creates_table = protocol == "postgres" and "INTO" in words
     if creates_table or list(_row_writes(words)):
-        return Effect.TRANSACTIONAL
+        return SqlEffect.TRANSACTIONAL
     recursive = {name for word, name in itertools.pairwise(words) if word == "RECURSIVE"}
     for table in set(_tables(words)) - recursive:
         if not _CATALOG[protocol].fullmatch(table.replace('"', "").lower()):
-            return Effect.READS
-    return Effect.NONE
+            return SqlEffect.READS
+    return SqlEffect.NONE
 
 
 def _row_writes(words: Sequence[str]) -> Iterator[int]:

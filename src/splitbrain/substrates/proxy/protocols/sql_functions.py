@@ -6,7 +6,7 @@ may precede a parenthesis, unless an application's function could have their nam
 
 from __future__ import annotations
 
-from splitbrain.substrates.proxy.protocols.shapes import vocabulary
+from splitbrain.substrates.proxy.protocols.signatures import vocabulary
 
 _COMMON = """
     abs acos ascii asin atan atan2 avg bit_and bit_length bit_or bit_xor cast ceil ceiling char

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from splitbrain.substrates.proxy.protocols.shapes import vocabulary
+from splitbrain.substrates.proxy.protocols.signatures import vocabulary
 
 KEYWORDS = vocabulary("""
     ALL ALTER AND ANY ARRAY AS ASC BEGIN BETWEEN BY CALL CASE COMMIT CONFLICT COPY CREATE CROSS
@@ -31,7 +31,7 @@ _GENERATED = re.compile(r"[0-9a-f]{8}(?:[-_][0-9a-f]{4}){3}[-_][0-9a-f]{12}|[^\W
 _COMMENT_DELIMITER = re.compile(r"/\*|\*/")
 
 
-class Dialect(NamedTuple):
+class LexicalRules(NamedTuple):
     """The lexical rules of a connection.
 
     Attributes:
@@ -48,7 +48,7 @@ class Parsed:
     """One statement in three forms, all without comments.
 
     Attributes:
-        tokens: the form that names a call. A value is one ``?``, including its sign and its cast,
+        tokens: the form for signatures. A value is one ``?``, including its sign and its cast,
             and the generated parts of names are masked.
         words: the form that omits nothing but values, which are ``?`` or ``0``. Unquoted words are
             in upper case, a quoted name starts with ``"``, and a qualified name is one word.
@@ -61,7 +61,7 @@ class Parsed:
 
 
 @functools.cache
-def _lexer(dialect: Dialect) -> re.Pattern[str]:
+def _lexer(dialect: LexicalRules) -> re.Pattern[str]:
     def quoted(quote: str, backslashes: bool) -> str:
         other = rf"[^{quote}\\]++|\\.?" if backslashes else rf"[^{quote}]++"
         return rf"{quote}(?:{other}|{quote}{quote})*+{quote}?"
@@ -88,7 +88,7 @@ def _lexer(dialect: Dialect) -> re.Pattern[str]:
     )
 
 
-def _scan(text: str, dialect: Dialect) -> Iterator[tuple[str, str]]:
+def _scan(text: str, dialect: LexicalRules) -> Iterator[tuple[str, str]]:
     """Return the kind and the text of each token."""
     lexer = _lexer(dialect)
     position = 0
@@ -163,7 +163,7 @@ def is_name(token: str) -> bool:
     return is_word and token not in KEYWORDS
 
 
-def statements(text: str, dialect: Dialect) -> list[Parsed]:
+def statements(text: str, dialect: LexicalRules) -> list[Parsed]:
     """Split a text into statements. One that is only an executable comment has no ``tokens``."""
     result = [Parsed()]
     depth = 0  # of the blocks in a routine's body, whose semicolons do not end the statement

@@ -2,8 +2,8 @@
 
 A parser is a pair of generators, which yield when they need more bytes. Reading does not delay
 forwarding: an incomplete message is forwarded as it arrives, because its receiver cannot act on it.
-A call is then marked before the bytes that complete the message. Only ``Stream.hold`` withholds bytes.
-If their sender might not continue before they arrive, ``Stream.wait`` limits the delay.
+A call is then marked before the bytes that complete the message. Only ``ByteStream.hold`` withholds
+bytes. If their sender might not continue before they arrive, ``ByteStream.wait`` limits the delay.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable
 from functools import partial
 from typing import Protocol, TypeVar
 
-from splitbrain.substrates.proxy.protocols.base import Call, Part, Timeout
+from splitbrain.substrates.proxy.protocols.base import ParsedCall, Part, Timeout
 
 T = TypeVar("T")
 Reading = Generator[None, None, T]
@@ -36,17 +36,17 @@ class Unreadable(Exception):
 class Conversation(Protocol):
     """The state of one protocol on one connection."""
 
-    def requests(self, client: Stream) -> Reading[None]:
+    def requests(self, client: ByteStream) -> Reading[None]:
         """Read the client's bytes, and mark each call."""
 
-    def replies(self, server: Stream) -> Reading[None]:
+    def replies(self, server: ByteStream) -> Reading[None]:
         """Read the server's bytes, and mark each call again."""
 
-    def unanswered(self) -> Iterable[Call]:
+    def unanswered(self) -> Iterable[ParsedCall]:
         """Return the calls that have been marked only once."""
 
 
-class Wait:
+class PostponedDecision:
     """A decision that a parser postpones until more bytes arrive, but only for a limited time."""
 
     def __init__(self, seconds: float, decide: Callable[[], None]) -> None:
@@ -64,7 +64,7 @@ class Wait:
             decide()
 
 
-class Stream:
+class ByteStream:
     """The bytes of one direction. All positions are offsets from the start of the connection."""
 
     def __init__(self) -> None:
@@ -77,8 +77,8 @@ class Stream:
         self._anchor = 0
         self._hold_bytes = 0
         self._output: list[Part] = []
-        self._new_waits: list[Wait] = []
-        self._timed_waits: dict[Wait, None] = {}
+        self._new_waits: list[PostponedDecision] = []
+        self._timed_waits: dict[PostponedDecision, None] = {}
 
     @property
     def position(self) -> int:
@@ -104,13 +104,13 @@ class Stream:
         output, self._output = self._output, []
         return output
 
-    def wait(self, seconds: float, decide: Callable[[], None]) -> Wait:
+    def wait(self, seconds: float, decide: Callable[[], None]) -> PostponedDecision:
         """Call ``decide`` when the wait is finished, the time is up, or parsing ends."""
-        wait = Wait(seconds, decide)
+        wait = PostponedDecision(seconds, decide)
         self._new_waits.append(wait)
         return wait
 
-    def _expire(self, wait: Wait) -> list[Part]:
+    def _expire(self, wait: PostponedDecision) -> list[Part]:
         self._timed_waits.pop(wait, None)
         wait.finish()
         return self.drain()
@@ -143,7 +143,7 @@ class Stream:
             self.release()
         self._hold_bytes = max(self._hold_bytes, limit)
 
-    def mark(self, call: Call) -> None:
+    def mark(self, call: ParsedCall) -> None:
         """Mark a call before the bytes that were read since ``release``, or are withheld."""
         self._forward(self._anchor)
         self._output.append(call)

@@ -1,8 +1,8 @@
 """Turns SQL statements into calls, and names each commit after its transaction's writes.
 
 A write in a transaction becomes permanent only with the commit, so the commit is the call that
-writes. Two accounts are kept. ``writes`` and ``changed`` are guesses, for names and for the order
-of attempts. ``possible_writes`` and ``Exposure`` decide ``Call.may_write``, and rule a write out
+writes. Two accounts are kept. ``writes`` and ``changed`` are guesses, for signatures and for the order
+of attempts. ``possible_writes`` and ``Exposure`` decide ``ParsedCall.may_write``, and rule a write out
 only with proof, because a sweep may skip a call that cannot write.
 """
 
@@ -13,17 +13,17 @@ from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
 from splitbrain.substrates.proxy.protocols import values
-from splitbrain.substrates.proxy.protocols.base import Call
-from splitbrain.substrates.proxy.protocols.shapes import group, shorten
-from splitbrain.substrates.proxy.protocols.sql import Statement
-from splitbrain.substrates.proxy.protocols.sql_effects import Effect
+from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.signatures import group, shorten
+from splitbrain.substrates.proxy.protocols.sql import SqlStatement
+from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
 
 _WRITES_MAX = 100
 _PREPARED_MAX = 20_000
 Value = TypeVar("Value")
 
 
-class Prepared(Generic[Value]):
+class PreparedStatements(Generic[Value]):
     """A connection's prepared statements or portals. The least recently used are forgotten."""
 
     def __init__(self) -> None:
@@ -45,7 +45,7 @@ class Prepared(Generic[Value]):
 
 
 @dataclass(slots=True)
-class Transaction:
+class TransactionEffects:
     """The effects of one transaction.
 
     Attributes:
@@ -64,10 +64,10 @@ class Transaction:
     possible_writes: int = 0
     content: bytes | None = b""
 
-    def add(self, statement: Statement) -> None:
+    def add(self, statement: SqlStatement) -> None:
         if len(self.writes) < _WRITES_MAX:
             self.writes.update(dict.fromkeys(statement.writes))
-        if statement.effect >= Effect.TRANSACTIONAL:
+        if statement.effect >= SqlEffect.TRANSACTIONAL:
             self.possible_writes += 1
             self.content = values.join([self.content, statement.content])
 
@@ -86,9 +86,9 @@ class Exposure:
     """
 
     is_unlimited: bool = False
-    changes: list[Transaction] = field(default_factory=list)
+    changes: list[TransactionEffects] = field(default_factory=list)
     counts_changes: bool = True
-    commits: list[Transaction] = field(default_factory=list)
+    commits: list[TransactionEffects] = field(default_factory=list)
     is_atomic: bool = True
     contents: list[bytes | None] = field(default_factory=list)
 
@@ -118,8 +118,8 @@ class Execution:
         first_row: the values of the reply's first row.
     """
 
-    call: Call
-    transaction: Transaction
+    call: ParsedCall
+    transaction: TransactionEffects
     exposure: Exposure
     writes: bool
     commits: bool
@@ -139,7 +139,7 @@ class Execution:
         if not self.error and not self.has_rows and self.exposure.counts_changes:
             self.exposure.rule_out_changes()
 
-    def finish(self, *, is_committed: bool, is_idle: bool) -> Call:
+    def finish(self, *, is_committed: bool, is_idle: bool) -> ParsedCall:
         """Set the call's result.
 
         Args:
@@ -170,7 +170,7 @@ class Execution:
         return call
 
 
-class Session:
+class TransactionTracker:
     """The transaction state of a connection, as it will be after the requests sent so far.
 
     Attributes:
@@ -185,33 +185,33 @@ class Session:
         self.is_open = False
         self.autocommit = True
         self.is_certain = True
-        self.transaction = Transaction()
+        self.transaction = TransactionEffects()
 
     def end_transaction(self) -> None:
         self.is_open = False
-        self.transaction = Transaction()
+        self.transaction = TransactionEffects()
         if not self.is_certain:  # it may continue, as after the END of a compound statement
-            self.transaction = Transaction(possible_writes=1, content=None)
+            self.transaction = TransactionEffects(possible_writes=1, content=None)
 
-    def execute(self, statements: Sequence[Statement]) -> Execution | None:
+    def execute(self, statements: Sequence[SqlStatement]) -> Execution | None:
         """Apply the statements of one request. Return None if they certainly have no effect."""
-        names: dict[str, None] = {}
+        signatures: dict[str, None] = {}
         housekeeping: dict[str, None] = {}
-        committed: Transaction | None = None
+        committed: TransactionEffects | None = None
         exposure = Exposure(
             is_atomic=not any(statement.may_commit for statement in statements[:-1])
         )
         for statement in statements:
-            if statement.kind == "call" or statement.effect > Effect.NONE:
+            if statement.kind == "call" or statement.effect > SqlEffect.NONE:
                 if not self.autocommit:
                     self.is_open = True
                 self.transaction.is_explicit = self.is_open
             if self._expose(statement, exposure):
-                housekeeping[statement.shape] = None
+                housekeeping[statement.signature] = None
             if statement.kind == "call":
-                names[statement.shape] = None
+                signatures[statement.signature] = None
             elif statement.kind == "commit" or self._commits_implicitly(statement):
-                names[group("COMMIT", self.transaction.writes)] = None
+                signatures[group("COMMIT", self.transaction.writes)] = None
                 committed = self.transaction
                 self.transaction.has_end = True
                 self.end_transaction()
@@ -220,15 +220,15 @@ class Session:
                 self.end_transaction()
             if statement.kind == "begin" or statement.chains:
                 self.is_open = True
-        if not names and not housekeeping:
+        if not signatures and not housekeeping:
             return None
         calls = [statement for statement in statements if statement.kind == "call"]
         may_write = exposure.may_write()
-        writes = any(statement.writes for statement in calls) if names else may_write
+        writes = any(statement.writes for statement in calls) if signatures else may_write
         is_lasting = bool(committed and committed.writes) or (writes and not self.is_open)
-        call = Call(
+        call = ParsedCall(
             self._protocol,
-            shorten("; ".join(names or housekeeping)),
+            shorten("; ".join(signatures or housekeeping)),
             writes=is_lasting and may_write,
             may_write=may_write,
             content=values.join(exposure.contents),
@@ -242,12 +242,12 @@ class Session:
             exposure,
             writes=writes,
             commits=committed is not None,
-            is_housekeeping=not names,
+            is_housekeeping=not signatures,
             only_commits=committed is not None and not calls,
-            counts_rows=bool(names) and are_writes_counted,
+            counts_rows=bool(signatures) and are_writes_counted,
         )
 
-    def _expose(self, statement: Statement, exposure: Exposure) -> bool:
+    def _expose(self, statement: SqlStatement, exposure: Exposure) -> bool:
         """Add a statement to its transaction and its request. Return whether it can matter."""
         transaction = self.transaction
         commits = statement.may_commit and transaction.possible_writes > 0
@@ -257,22 +257,22 @@ class Session:
                 exposure.contents.append(transaction.content)
         exposure.contents.append(statement.content)
         transaction.add(statement)
-        if statement.effect is Effect.ANY:
+        if statement.effect is SqlEffect.ANY:
             exposure.is_unlimited = True
-        if statement.effect is Effect.TRANSACTIONAL:
+        if statement.effect is SqlEffect.TRANSACTIONAL:
             exposure.changes.append(transaction)
             if not statement.counts_changes:
                 exposure.counts_changes = False
             if not self.is_open or not self.is_certain:
                 exposure.commits.append(transaction)
         is_understood = (
-            statement.kind in ("begin", "commit") and statement.effect is Effect.NONE
+            statement.kind in ("begin", "commit") and statement.effect is SqlEffect.NONE
         )
         if statement.may_commit and not is_understood:
             self.is_certain = False
-        return commits or statement.effect > Effect.NONE
+        return commits or statement.effect > SqlEffect.NONE
 
-    def _commits_implicitly(self, statement: Statement) -> bool:
+    def _commits_implicitly(self, statement: SqlStatement) -> bool:
         """Return whether this is a MySQL statement that is named like a commit."""
         is_boundary = statement.kind == "begin" or (
             statement.kind == "autocommit" and not self.autocommit

@@ -46,7 +46,7 @@ _STOP_S: Final = 5.0
 _STOP_POLL_S: Final = 0.01
 
 
-class Setting(NamedTuple):
+class NodeEnvironment(NamedTuple):
     """What the nodes of one run share.
 
     Attributes:
@@ -79,9 +79,11 @@ class PythonNode(NodeWithClock, ReportsPanics, ExpectsExits, ListsData, ErasesDa
     files: ProgramDisk
     host: Host
     directory: Path
-    setting: Setting
+    setting: NodeEnvironment
 
-    def attach(self, setting: Setting, host: Host, directory: Path, files: ProgramDisk) -> None:
+    def attach(
+        self, setting: NodeEnvironment, host: Host, directory: Path, files: ProgramDisk
+    ) -> None:
         self.setting, self.host, self.directory, self.files = setting, host, directory, files
         self.may_exit: Callable[[], bool] = lambda: False
         self.sources = Sources()

@@ -29,7 +29,7 @@ from splitbrain.substrates.sim.python.affinity import Affinity
 from splitbrain.substrates.sim.python.disk import ProgramDisk
 from splitbrain.substrates.sim.python.instrument import Coverage
 from splitbrain.substrates.sim.python.machine import Context, Machine, short_path
-from splitbrain.substrates.sim.python.node import PythonNode, Setting
+from splitbrain.substrates.sim.python.node import NodeEnvironment, PythonNode
 from splitbrain.substrates.sim.python.observers import Observers
 from splitbrain.substrates.sim.python.options import PythonOptions, stall_selection
 from splitbrain.substrates.sim.python.preloads import imports_of_run
@@ -94,7 +94,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
         )
         preloads = tuple((module,) for module in options.sim_preload if module != "none")
         image = Image(options.sim_hash_seed, _inherited_paths(), preloads, options.sim_version)
-        self._setting = Setting(
+        self._setting = NodeEnvironment(
             context,
             image,
             coverage,

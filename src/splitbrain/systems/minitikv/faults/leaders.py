@@ -14,7 +14,7 @@ from splitbrain.systems.minitikv.faults.base import HAND_OVER, AdminActionFault,
 from splitbrain.systems.minitikv.faults.cluster_view import Region
 
 
-class LeaderTransfer(RegionFault):
+class RegionLeaderTransfer(RegionFault):
     """Makes the leader of one region transfer its leadership to another peer.
 
     To confirm that the fault took effect, splitbrain checks that the replica that was chosen as the
@@ -62,7 +62,7 @@ class LeaderTransfer(RegionFault):
             await self._admin("transfer-leader", now.leader, region=region, to=new_leader)
 
 
-class ShuffleLeaders(LeaderTransfer):
+class ShuffleLeaders(RegionLeaderTransfer):
     """Makes the leader of every region hand its leadership to another, randomly chosen replica.
 
     To confirm that the fault took effect, splitbrain checks that at least one region has a new
@@ -229,5 +229,6 @@ class PdTransfer(AdminActionFault):
 
 
 NEMESES = {
-    fault.name: fault for fault in (LeaderTransfer, ShuffleLeaders, EvictLeader, PdTransfer)
+    fault.name: fault
+    for fault in (RegionLeaderTransfer, ShuffleLeaders, EvictLeader, PdTransfer)
 }

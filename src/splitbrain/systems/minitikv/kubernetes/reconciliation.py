@@ -42,7 +42,7 @@ from splitbrain.systems.minitikv.kubernetes.status import (
     conditions,
     status_of,
 )
-from splitbrain.systems.minitikv.reconcile.plan import Step, next_step
+from splitbrain.systems.minitikv.reconcile.plan import ReconcileStep, next_step
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.spec import (
     ClusterSpec,
@@ -246,7 +246,7 @@ class Reconciliation:
 
     async def _execute(
         self,
-        step: Step,
+        step: ReconcileStep,
         spec: ResourceSpec,
         observation: Observation,
         items: Objects,

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 from splitbrain.systems.minitikv.kubernetes.observed import Observation, PodState
 from splitbrain.systems.minitikv.reconcile import plan
-from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED, ReconcileStep
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 
 _STABLE_S = 10.0
 """Time for a Pod to catch up after it becomes ready, which happens as soon as its port is open."""
 
 
-def next_step(spec: ClusterSpec, observation: Observation) -> Step | None:
+def next_step(spec: ClusterSpec, observation: Observation) -> ReconcileStep | None:
     """Return the next step, or None if the cluster matches the spec or the operator must wait."""
     pods = _current_pods(observation)
     is_stable = _plan_status(spec, observation) == SETTLED and all(
@@ -30,7 +30,9 @@ def next_step(spec: ClusterSpec, observation: Observation) -> Step | None:
         and (is_stable or not pod.is_ready or not observation.is_bootstrapped)
     ]
     if candidates:
-        return Step(action="restart", node=candidates[0], reason="its resources have changed")
+        return ReconcileStep(
+            action="restart", node=candidates[0], reason="its resources have changed"
+        )
     return plan.next_step(spec, observation.state)
 
 

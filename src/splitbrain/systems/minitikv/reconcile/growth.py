@@ -102,7 +102,7 @@ class Growth(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     lines: tuple[ReportLine, ...]
-    steps: tuple[tuple[float, plan.Step], ...]
+    steps: tuple[tuple[float, plan.ReconcileStep], ...]
     stores: int
     stores_max: int
     full_s: float | None
@@ -152,7 +152,7 @@ async def _simulate(
         )
 
     loop = Reconciler(stores, spec, report, lambda: stores.time_s)
-    steps: list[tuple[float, plan.Step]] = []
+    steps: list[tuple[float, plan.ReconcileStep]] = []
     stores_max, full_s = 0, None
     for round_number in range(round(days * DAY_S / ROUND_S)):
         stores.run(first_bytes * growth(round_number * ROUND_S / (days * DAY_S)))
@@ -352,7 +352,7 @@ class _Stores:
         needed_cpus = self._spec.cpus * _FIRST_CPU_USE * used[store_id] / first_used
         return min(1.0, daytime * needed_cpus / self._cpus[store_id])
 
-    async def execute(self, step: plan.Step) -> None:
+    async def execute(self, step: plan.ReconcileStep) -> None:
         store_id = store_number(step.node)
         if step.action == "add-store":
             self._apply_change(PutStore(self._meta(store_id)))

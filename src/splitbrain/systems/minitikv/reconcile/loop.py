@@ -13,7 +13,7 @@ import msgspec
 
 from splitbrain.contracts.settings import duration_text
 from splitbrain.errors import CannotError
-from splitbrain.systems.minitikv.reconcile.plan import Step, next_step, status
+from splitbrain.systems.minitikv.reconcile.plan import ReconcileStep, next_step, status
 from splitbrain.systems.minitikv.reconcile.rules import Elasticity
 from splitbrain.systems.minitikv.reconcile.spec import ClusterSpec
 from splitbrain.systems.minitikv.reconcile.state import ClusterState, StoreState, Wish
@@ -30,7 +30,7 @@ class Platform(Protocol):
     async def observe(self) -> ClusterState:
         """Return the current state of the cluster."""
 
-    async def execute(self, step: Step) -> None:
+    async def execute(self, step: ReconcileStep) -> None:
         """Start a step. Its effect appears in later observations.
 
         Raises:
@@ -76,7 +76,7 @@ class Reconciler:
         """The status at the last observation; see ``plan.status``."""
         return status(self.spec, self.state)
 
-    async def round(self) -> Step | None:
+    async def round(self) -> ReconcileStep | None:
         """Observe the cluster once, and take the next step if there is one."""
         state = await self._platform.observe()
         wish = self._elasticity.evaluate(self.spec, state, self._now_s())
@@ -97,7 +97,7 @@ class Reconciler:
         self._report(str(step))
         return step
 
-    def _has_just_failed(self, step: Step) -> bool:
+    def _has_just_failed(self, step: ReconcileStep) -> bool:
         """Whether this step failed less than :data:`_RETRY_S` ago."""
         retry_s = self._failed_s + _RETRY_S
         return (step.action, step.node) == self._failed_step and self._now_s() < retry_s
@@ -133,7 +133,9 @@ _CHANGES: dict[str, dict[str, Any]] = {
 """How each action changes the state of its node."""
 
 
-def predict_steps(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000) -> list[Step]:
+def predict_steps(
+    spec: ClusterSpec, state: ClusterState, steps_max: int = 1000
+) -> list[ReconcileStep]:
     """Return the steps that would be taken if each one succeeds and nothing else happens.
 
     >>> from splitbrain.systems.minitikv.reconcile.spec import spec_of
@@ -143,14 +145,14 @@ def predict_steps(spec: ClusterSpec, state: ClusterState, steps_max: int = 1000)
     >>> [str(step) for step in predict_steps(spec_of({"stores": 4}), state)]
     ['add store n4: the cluster has 3 of 4 stores']
     """
-    steps: list[Step] = []
+    steps: list[ReconcileStep] = []
     while len(steps) < steps_max and (step := next_step(spec, state)) is not None:
         steps.append(step)
         state = state_after(step, state)
     return steps
 
 
-def state_after(step: Step, state: ClusterState) -> ClusterState:
+def state_after(step: ReconcileStep, state: ClusterState) -> ClusterState:
     """Return the state after a step has taken effect and all its data has been moved."""
     replace = msgspec.structs.replace
     if step.action == "add-store":

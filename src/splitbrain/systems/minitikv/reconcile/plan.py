@@ -52,7 +52,7 @@ _VERBS: dict[Action, str] = {
 }
 
 
-class Step(msgspec.Struct, frozen=True, kw_only=True):
+class ReconcileStep(msgspec.Struct, frozen=True, kw_only=True):
     """One idempotent step.
 
     Attributes:
@@ -79,10 +79,10 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
         return f"{_VERBS[self.action]} {self.node}{location}: {self.reason}"
 
 
-def next_step(spec: ClusterSpec, state: ClusterState) -> Step | None:
+def next_step(spec: ClusterSpec, state: ClusterState) -> ReconcileStep | None:
     """Return the next step, or None if the cluster matches the spec or must wait."""
     decision = _Decision(spec, state).make()
-    return decision if isinstance(decision, Step) else None
+    return decision if isinstance(decision, ReconcileStep) else None
 
 
 def status(spec: ClusterSpec, state: ClusterState) -> str:
@@ -126,26 +126,28 @@ class _Decision:
             and (has_other_replicas or not is_registered)
         )
 
-    def make(self) -> Step | str:
+    def make(self) -> ReconcileStep | str:
         decision = self._restart(overdue=False) or self._remove_store() or self._change_stores()
         # A node that keeps failing to start must not block the other steps.
         return (
-            decision if isinstance(decision, Step) else self._restart(overdue=True) or decision
+            decision
+            if isinstance(decision, ReconcileStep)
+            else self._restart(overdue=True) or decision
         )
 
-    def _change_stores(self) -> Step | str:
+    def _change_stores(self) -> ReconcileStep | str:
         if not self._state.reachable:
             return "waiting for the placement driver"
         for store in self._lost_stores:
             if not store.ended:
-                return Step(
+                return ReconcileStep(
                     action="stop-store", node=store.name, reason=self._silence_reason(store)
                 )
         if len(self._active_stores) < self._target_count:
             return self._add_store()
         return self._drain_lost_store() or self._raise_cpus() or self._drain_surplus_store()
 
-    def _restart(self, *, overdue: bool) -> Step | None:
+    def _restart(self, *, overdue: bool) -> ReconcileStep | None:
         recovery = self._spec.recovery
         nodes: list[DriverState | StoreState] = [*self._state.drivers, *self._state.stores]
         for node in nodes:
@@ -156,23 +158,23 @@ class _Decision:
             is_due = node.ended and node.silent_s >= recovery.restart_after_s
             if is_due and is_overdue == overdue and not is_lost:
                 reason = f"its process exited {duration_text(node.silent_s)} ago"
-                return Step(action="restart", node=node.name, reason=reason)
+                return ReconcileStep(action="restart", node=node.name, reason=reason)
         return None
 
-    def _remove_store(self) -> Step | None:
+    def _remove_store(self) -> ReconcileStep | None:
         for store in self._state.stores:
             if store.membership == "gone":
-                return Step(
+                return ReconcileStep(
                     action="remove-store", node=store.name, reason="it no longer holds any data"
                 )
             if store.membership == "joining" and store in self._lost_stores:
                 reason = f"it has not joined after {duration_text(store.silent_s)}"
-                return Step(action="remove-store", node=store.name, reason=reason)
+                return ReconcileStep(action="remove-store", node=store.name, reason=reason)
         return None
 
     # -- more stores -----------------------------------------------------------------------------
 
-    def _add_store(self) -> Step | str:
+    def _add_store(self) -> ReconcileStep | str:
         reason = (
             self._wish_reason
             or f"the cluster has {len(self._active_stores)} of {self._target_count} stores"
@@ -185,7 +187,7 @@ class _Decision:
         ]
         if leaving_stores:
             fullest = max(leaving_stores, key=lambda store: (store.regions, store.name))
-            return Step(action="keep-store", node=fullest.name, reason=reason)
+            return ReconcileStep(action="keep-store", node=fullest.name, reason=reason)
         if len(self._present_stores) >= self._spec.store_limit:
             inactive_stores = [s for s in self._present_stores if s not in self._active_stores]
             return f"waiting for {_names(inactive_stores)}"
@@ -196,17 +198,19 @@ class _Decision:
                 "cannot add a store until all nodes are restarted, because all store names "
                 "are used"
             )
-        return Step(action="add-store", node=spares[0].name, site=spares[0].site, reason=reason)
+        return ReconcileStep(
+            action="add-store", node=spares[0].name, site=spares[0].site, reason=reason
+        )
 
     # -- fewer stores ----------------------------------------------------------------------------
 
-    def _drain_lost_store(self) -> Step | str:
+    def _drain_lost_store(self) -> ReconcileStep | str:
         """Drain a lost store once enough others can take its replicas."""
         for store in self._lost_stores:
             if store.membership == "up":
                 if len(self._serving_stores) < self._spec.replicas:
                     return f"waiting until {self._spec.replicas} stores are serving"
-                return Step(
+                return ReconcileStep(
                     action="drain-store", node=store.name, reason=self._silence_reason(store)
                 )
         return ""
@@ -214,7 +218,7 @@ class _Decision:
     def _silence_reason(self, store: StoreState) -> str:
         return f"it has not responded for {duration_text(store.silent_s)} and is being replaced"
 
-    def _drain_surplus_store(self) -> Step | str:
+    def _drain_surplus_store(self) -> ReconcileStep | str:
         leaving_stores = [s for s in self._state.stores if s.membership == "leaving"]
         if leaving_stores:
             return f"waiting for the data of {_names(leaving_stores)} to move to other stores"
@@ -245,14 +249,16 @@ class _Decision:
             f"the cluster has {len(self._active_stores)} stores, but needs only "
             f"{self._target_count}"
         )
-        return Step(action="drain-store", node=store.name, reason=reason)
+        return ReconcileStep(action="drain-store", node=store.name, reason=reason)
 
-    def _raise_cpus(self) -> Step | str:
+    def _raise_cpus(self) -> ReconcileStep | str:
         for store in self._serving_stores:
             cpus, reason = self._state.wish.cpus.get(store.name, (0.0, ""))
             cpus = min(cpus, self._spec.cpu_limit)
             if store.cpus and cpus > store.cpus:
-                return Step(action="set-cpus", node=store.name, cpus=cpus, reason=reason)
+                return ReconcileStep(
+                    action="set-cpus", node=store.name, cpus=cpus, reason=reason
+                )
         return ""
 
 

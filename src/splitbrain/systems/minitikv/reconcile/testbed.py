@@ -13,7 +13,7 @@ from typing import Any
 
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.testbed import Node, Testbed
-from splitbrain.systems.minitikv.reconcile.plan import Step
+from splitbrain.systems.minitikv.reconcile.plan import ReconcileStep
 from splitbrain.systems.minitikv.reconcile.state import (
     ClusterState,
     DriverState,
@@ -137,7 +137,7 @@ class TestbedPlatform:
 
     # -- steps -----------------------------------------------------------------------------------
 
-    async def execute(self, step: Step) -> None:
+    async def execute(self, step: ReconcileStep) -> None:
         node = self._testbed.node(step.node)
         if step.action == "add-store":
             await self._running.admin("add-store", {"node": step.node})

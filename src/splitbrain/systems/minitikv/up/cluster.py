@@ -54,7 +54,7 @@ _READY_S = 60.0
 _STATUS_S = 0.5
 
 
-class Shape(msgspec.Struct, frozen=True, kw_only=True):
+class FixedLayout(msgspec.Struct, frozen=True, kw_only=True):
     """The layout of a fixed cluster. It is saved in ``up.json``, because the data depends on it."""
 
     mode: str = "txn"
@@ -115,7 +115,7 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
             path.write_bytes(msgspec.json.encode(self) + b"\n")
             return
         try:
-            stored = decode_record(path.read_bytes(), Shape)
+            stored = decode_record(path.read_bytes(), FixedLayout)
         except msgspec.MsgspecError as error:
             raise RequestError(
                 f"cannot read {path}: {error}. Remove the directory, or choose another --dir."
@@ -140,7 +140,7 @@ class Shape(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Form(Protocol):
-    """The layout of a cluster: either a fixed ``Shape``, or one that is declared in a file."""
+    """The layout of a cluster: either a fixed ``FixedLayout``, or one that is declared in a file."""
 
     @property
     def mode(self) -> str:

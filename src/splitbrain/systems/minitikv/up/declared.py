@@ -30,7 +30,7 @@ from splitbrain.errors import Definite, HostError, MalformedFile, RequestError, 
 from splitbrain.history.text import read_text
 from splitbrain.systems.minitikv.reconcile.growth import simulate
 from splitbrain.systems.minitikv.reconcile.loop import Reconciler, predict_steps
-from splitbrain.systems.minitikv.reconcile.plan import SETTLED, Step
+from splitbrain.systems.minitikv.reconcile.plan import SETTLED, ReconcileStep
 from splitbrain.systems.minitikv.reconcile.spec import (
     FIXED,
     ClusterSpec,
@@ -332,7 +332,7 @@ def _write(path: Path, value: msgspec.Struct) -> None:
 # -- --dry-run: the steps that a cluster would take --------------------------------------------
 
 
-def planned_steps(path: Path, directory: Path | None) -> list[Step]:
+def planned_steps(path: Path, directory: Path | None) -> list[ReconcileStep]:
     """Return the steps that ``up`` would take, based on the last observed state in the directory.
 
     Raises:

@@ -27,7 +27,7 @@ from splitbrain import (
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.sql_connection import Connection
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.oracle.replicas import transaction_count
 from splitbrain.systems.mysql.oracle.routing import Routed
@@ -133,7 +133,7 @@ class ReplicationGroup(Replication):
 
     has_replicas = True
 
-    def __init__(self, deployment: ReplicatedServers, login: Server) -> None:
+    def __init__(self, deployment: ReplicatedServers, login: MysqlServer) -> None:
         super().__init__(deployment)
         self._login = login
         self._statuses: dict[str, Status | None] = dict.fromkeys(self.spec.nodes)

@@ -19,7 +19,7 @@ from splitbrain.systems.common.options import FailoverOptions
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.sql_connection import Connection
-from splitbrain.systems.mysql.endpoints import Server
+from splitbrain.systems.mysql.endpoints import MysqlServer
 from splitbrain.systems.mysql.oracle.options import OracleOptions
 from splitbrain.systems.mysql.oracle.routing import Routed
 
@@ -75,7 +75,7 @@ class Replicas(Replication):
     def __init__(
         self,
         deployment: ReplicatedServers,
-        server: Callable[[str], Server],
+        server: Callable[[str], MysqlServer],
         *,
         semi_synchronous: bool,
     ) -> None:
@@ -162,7 +162,7 @@ class _Member(Member):
         self,
         node: str,
         connect: Callable[[], Awaitable[Connection]],
-        sources: Mapping[str, Server],
+        sources: Mapping[str, MysqlServer],
         members: Mapping[str, _Member],
         semi_synchronous: bool,
     ) -> None:
@@ -252,7 +252,7 @@ class _Member(Member):
         await self._ask(_CONFIGURE, self._login.user, self._login.password)
 
     @property
-    def _login(self) -> Server:
+    def _login(self) -> MysqlServer:
         return next(iter(self._sources.values()))
 
     async def read_status(self) -> ServerStatus:

@@ -1,4 +1,4 @@
-"""Shapes contain no values, and are the same in every run."""
+"""Signatures contain no values, and are the same in every run."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.substrates.proxy.protocols.shapes import mask_key, mask_path
+from splitbrain.substrates.proxy.protocols.signatures import mask_key, mask_path
 from splitbrain.substrates.proxy.protocols.sql import analyze
-from splitbrain.substrates.proxy.protocols.sql_effects import Effect
-from splitbrain.substrates.proxy.protocols.sql_tokens import Dialect
+from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
+from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
 
-POSTGRES, MYSQL = Dialect("postgres", False), Dialect("mysql", True)
+POSTGRES, MYSQL = LexicalRules("postgres", False), LexicalRules("mysql", True)
 COLUMNS = ", ".join(f'"shop_order"."column_{letter}"' for letter in "abcdefgh")
 
 
-def shape(text: str, dialect: Dialect = POSTGRES) -> str:
-    return analyze(text.encode(), dialect)[0].shape
+def signature(text: str, dialect: LexicalRules = POSTGRES) -> str:
+    return analyze(text.encode(), dialect)[0].signature
 
 
 @pytest.mark.parametrize(
@@ -69,16 +69,17 @@ def shape(text: str, dialect: Dialect = POSTGRES) -> str:
     ],
 )
 def test_literal_is_masked(dialect, literal):
-    assert shape(f"update t set a={literal}", dialect) == "UPDATE t SET a = ?"
+    assert signature(f"update t set a={literal}", dialect) == "UPDATE t SET a = ?"
 
 
 @given(st.text(), st.integers(1, 4))
-def test_shape_does_not_depend_on_values_or_their_number(value, count):
+def test_signature_does_not_depend_on_values_or_their_number(value, count):
     plain, escaped = value.replace("'", "''"), value.replace("\\", "\\\\").replace("'", "\\'")
     for dialect, literal in ((POSTGRES, plain), (MYSQL, escaped)):
         rows = ", ".join([f"(-1, '{literal}', now())"] * count)
         assert (
-            shape(f"INSERT INTO t VALUES {rows}", dialect) == "INSERT INTO t VALUES (?, now())"
+            signature(f"INSERT INTO t VALUES {rows}", dialect)
+            == "INSERT INTO t VALUES (?, now())"
         )
 
 
@@ -87,18 +88,18 @@ def test_shape_does_not_depend_on_values_or_their_number(value, count):
         st.sampled_from([*"()[],;.'\"`$\\-?*\n\0é1 ", "::", "/*", "SELECT ", "WHEN ", "a"])
     )
 )
-def test_any_text_has_a_printable_shape(parts):
+def test_any_text_has_a_printable_signature(parts):
     for dialect in (POSTGRES, MYSQL):
         for statement in analyze("".join(parts).encode(), dialect):
-            assert statement.shape.isprintable()
+            assert statement.signature.isprintable()
 
 
 def test_long_statements_stay_readable_and_distinct():
     query = f'SELECT {COLUMNS} FROM "shop_order" WHERE "shop_order"."id" IN (1, 2) LIMIT 21'
-    assert shape(query)[:-6] == "SELECT ... FROM shop_order WHERE id IN (?) LIMIT ? #"
-    assert shape(query) != shape(query.replace("column_h", "column_i"))
+    assert signature(query)[:-6] == "SELECT ... FROM shop_order WHERE id IN (?) LIMIT ? #"
+    assert signature(query) != signature(query.replace("column_h", "column_i"))
     bulk = "INSERT INTO t VALUES " + ", ".join(f"({number}, 'a')" for number in range(20_000))
-    assert shape(bulk) == "INSERT INTO t VALUES (?)"
+    assert signature(bulk) == "INSERT INTO t VALUES (?)"
 
 
 @pytest.mark.parametrize(
@@ -126,7 +127,7 @@ def test_long_statements_stay_readable_and_distinct():
 )
 def test_housekeeping_and_writes_are_recognized(text, writes):
     (statement,) = analyze(text.encode(), POSTGRES)
-    assert (None if statement.effect is Effect.NONE else statement.writes) == writes
+    assert (None if statement.effect is SqlEffect.NONE else statement.writes) == writes
 
 
 @pytest.mark.parametrize(
@@ -144,8 +145,8 @@ def test_key_is_masked(key, masked):
     assert mask_key(key) == masked
 
 
-def test_random_tokens_have_one_shape():
+def test_random_tokens_have_one_signature():
     rng = random.Random(1)
     tokens = [base64.urlsafe_b64encode(rng.randbytes(18)).decode() for _ in range(1000)]
-    shapes = [mask_path(f"/v2/resetPassword/{token}/a%20b") for token in tokens]
-    assert shapes.count("/v2/resetPassword/?/?") >= 995
+    signatures = [mask_path(f"/v2/resetPassword/{token}/a%20b") for token in tokens]
+    assert signatures.count("/v2/resetPassword/?/?") >= 995

@@ -1,7 +1,7 @@
-"""Removes values from keys and paths, and limits the length of the names of calls.
+"""Removes values from keys and paths, and limits the length of signatures.
 
-A fault finds its call by name, so a name must be the same in every attempt, although IDs and tokens
-are not. Any part that does not look like a word therefore becomes ``?``.
+A fault finds its call by its signature, which must be the same in every attempt, although IDs and
+tokens are not. Any part that does not look like a word therefore becomes ``?``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import hashlib
 import re
 from collections.abc import Iterable
 
-SHAPE_LENGTH_MAX = 100
+SIGNATURE_LENGTH_MAX = 100
 NAME_BYTES_MAX = 512
 """How much of a key or a path is examined."""
 
@@ -25,19 +25,19 @@ _VERSION = re.compile(r"v\d")
 
 def shorten(text: str, abbreviation: str = "") -> str:
     """Return ``text`` if it fits, or else the start of its abbreviation and a hash of the text."""
-    if len(text) <= SHAPE_LENGTH_MAX:
+    if len(text) <= SIGNATURE_LENGTH_MAX:
         return text
     digest = hashlib.sha256(text.encode()).hexdigest()[:6]
     text = abbreviation or text
     suffix = f" #{digest}"
-    room = SHAPE_LENGTH_MAX - len(suffix)
+    room = SIGNATURE_LENGTH_MAX - len(suffix)
     if len(text) > room:
         text = text[: room - len("...")] + "..."
     return text + suffix
 
 
 def group(name: str, members: Iterable[str]) -> str:
-    """Name a call after the operations that it commits.
+    """Return the signature of a call that commits these operations.
 
     >>> group("COMMIT", ["INSERT orders", "UPDATE stock"])
     'COMMIT[INSERT orders, UPDATE stock]'
