@@ -128,7 +128,7 @@ def test_unknown_names_are_rejected_with_suggestions(arguments: str, message: st
         ("--rate nan", "nan for --rate"),
         ("--rate inf", "inf for --rate"),
         ("--time-limit 0", "0 for --time-limit"),
-        ("--time-limit nan", "nan for --time-limit"),
+        ("--time-limit nan", "'--time-limit': nan is not a number"),
         ("--nemesis-interval 0", "0 for --nemesis-interval"),
         ("--nemesis kill,none", "'none' cannot be combined"),
         ("--test-count 0", "--test-count"),

@@ -166,6 +166,27 @@ def test_faults_flag_of_run_accepts_names(names: str, invoke: Invoke) -> None:
     assert result.stdout == invoke(*DRY_RUN, "--nemesis", names).stdout
 
 
+@pytest.mark.parametrize("flag", ["--nemesis", "--faults"])
+@pytest.mark.parametrize(
+    ("first", "second", "combined"),
+    [("kill", "pause,kill", "kill,pause"), ("kill", "none", "none"), ("none", "kill", "kill")],
+)
+def test_a_repeated_flag_adds_its_faults(flag, first, second, combined, invoke):
+    result = invoke(*DRY_RUN, flag, first, flag, second)
+    assert result.exit_code == 0, result.output
+    assert result.stdout == invoke(*DRY_RUN, "--nemesis", combined).stdout
+    context = sweep.command.make_context(
+        "sweep", [*SWEEP_TEST, flag, first, "--nemesis", second]
+    )
+    assert sweep._repeat_command(context, ()).endswith(f"--nemesis {combined}")
+
+
+def test_a_sweep_does_not_ignore_one_of_two_checks(invoke):
+    result = invoke("sweep", *SWEEP_TEST, "--check", "./audit")
+    assert result.exit_code == 2
+    assert "only one check" in result.stderr
+
+
 def test_file_takes_precedence_over_a_fault_name(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "kill").write_text('{"time_ns":1000000000,"f":"start-pause","targets":["n1"]}')
     spec = json.loads(invoke(*DRY_RUN, "--faults", "kill").stdout)

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+import os
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -116,6 +117,27 @@ def shown_default(setting: RunSetting) -> Any:
     return int(default) if isinstance(default, float) and default.is_integer() else default
 
 
+def join_faults(
+    _context: click.Context, _: click.Parameter, values: Sequence[str]
+) -> str | None:
+    """Combine the values of a repeated flag of faults, of which click would keep only the last.
+
+    A test would otherwise pass without faults that the user has named. ``none`` still overrides
+    the values before it, and so does a file that follows other files.
+    """
+    if not values:
+        return None
+    if all(map(os.path.isfile, values)):
+        return values[-1]
+    combined = "none"
+    for value in values:
+        if "none" in (combined, value):
+            combined = value
+        else:
+            combined = ",".join(dict.fromkeys(f"{combined},{value}".split(",")))
+    return combined
+
+
 def setting_option(setting: RunSetting) -> Callable[[Any], Any]:
     """Return the decorator that adds the flag for a test setting."""
     names = [setting.flag, setting.name, *(["-o"] if setting.name == "options" else [])]
@@ -132,13 +154,19 @@ def setting_option(setting: RunSetting) -> Callable[[Any], Any]:
         source = ctx.get_parameter_source(setting.name)
         return setting.default if source is click.core.ParameterSource.DEFAULT else value
 
+    default = shown_default(setting) or None
+    callback = restore_default if isinstance(setting.default, float) else None
+    names_faults = setting.name in ("nemesis", "faults")
+    if names_faults and default is not None:
+        default = (default,)
+
     return click.option(
         *names,
         type=kind,
-        multiple=setting.default in ((), {}),
-        default=shown_default(setting) or None,
+        multiple=names_faults or setting.default in ((), {}),
+        default=default,
         show_default=bool(setting.default),
-        callback=restore_default if isinstance(setting.default, float) else None,
+        callback=join_faults if names_faults else callback,
         metavar=setting.metavar or None,
         help=setting.help or None,
         shell_complete=_COMPLETERS.get(setting.name),

@@ -7,13 +7,14 @@ import shlex
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
 import msgspec
 
-from splitbrain.commands.flags import FILE, JSON, LOAD, MINUTES, SECONDS, STORE
+from splitbrain.commands.flags import FILE, JSON, LOAD, MINUTES, SECONDS, STORE, join_faults
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import exit_with, sweep_row
 from splitbrain.commands.sweep_display import SweepDisplay
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
 
 _COUNT = click.IntRange(min=1)
 _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
-_ALIASES = {"--nemesis": ("--faults", "faults")}  # another flag, and the name of the setting
 _NOT_REPEATED = (
     *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
@@ -133,9 +133,22 @@ class _ComposeFile(click.Path):
 
 def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
     for flag, kind, metavar, text in reversed(_SETTINGS):
-        flags = (flag, *_ALIASES.get(flag, ()))
-        function = click.option(*flags, type=kind, metavar=metavar, help=text)(function)
+        option = partial(click.option, flag, type=kind, metavar=metavar, help=text)
+        if flag == "--nemesis":  # its synonym, and the name of the setting
+            add_option = option("--faults", "faults", multiple=True, callback=join_faults)
+        else:
+            add_option = option()
+        function = add_option(function)
     return function
+
+
+def _only_check(
+    _context: click.Context, _: click.Parameter, checks: Sequence[str]
+) -> str | None:
+    """Reject a second check, because the sweep could pass without running the first."""
+    if len(set(checks)) > 1:
+        raise click.BadParameter("a sweep has only one check. Combine the commands in a script")
+    return checks[0] if checks else None
 
 
 @click.command(
@@ -170,6 +183,8 @@ def _settings(function: Callable[..., Any]) -> Callable[..., Any]:
 @click.option(
     "--check",
     required=True,
+    multiple=True,
+    callback=_only_check,
     metavar="COMMAND",
     help="A command that exits with 0 if the application's state is correct. Its variable "
     "SPLITBRAIN_ACT is ok, or unknown if the action failed after a fault.",
@@ -410,7 +425,8 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
         name = parameter.name or ""
         is_given = ctx.get_parameter_source(name) is click.core.ParameterSource.COMMANDLINE
         if is_given and name not in _NOT_REPEATED:
-            values = ctx.params[name] if parameter.multiple else [ctx.params[name]]
+            given = ctx.params[name]
+            values = given if isinstance(given, tuple) else [given]
             for value in values:
                 words += [parameter.opts[0], str(value)]
     for text in texts:
