@@ -138,7 +138,8 @@ def find_schedule(name: str | Sequence[Any], system: SystemUnderTest) -> Schedul
         raise RequestError(
             f"invalid value {name!r} for --faults: there is no such file, and {system.name} "
             "has no bundled schedule with that name (bundled schedules: "
-            f"{', '.join(similar_names) or 'none'}). For the names of faults, see 'splitbrain list faults'"
+            f"{', '.join(similar_names) or 'none'}). For the names of faults, see "
+            "'splitbrain list faults'"
         ) from error
 
 
