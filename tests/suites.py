@@ -38,6 +38,7 @@ SHARDS = (
     "processes",
     "containers",
     "databases",
+    "docs",
     "support",
     "published",
     "shipped",
@@ -83,6 +84,8 @@ def suite_of(item: pytest.Item) -> str:
         return "containers"
     if path.startswith("campaigns/test_bundled.py"):
         return "shipped-nightly" if "nightly.toml" in item.name else "shipped"
+    if path.startswith("docs/"):
+        return "docs"
     if path.startswith("databases/"):
         own_shards = {"test_support_table.py": "support", "test_published.py": "published"}
         return own_shards.get(item.path.name, "databases")

@@ -187,6 +187,10 @@ def test_a_sweep_does_not_ignore_one_of_two_checks(invoke):
     assert "only one check" in result.stderr
 
 
+def test_an_empty_compose_project_is_rejected(invoke):
+    assert "--compose is empty" in invoke(*DRY_RUN, "--compose", "").stderr
+
+
 def test_file_takes_precedence_over_a_fault_name(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "kill").write_text('{"time_ns":1000000000,"f":"start-pause","targets":["n1"]}')
     spec = json.loads(invoke(*DRY_RUN, "--faults", "kill").stdout)

@@ -28,6 +28,7 @@ from typing import Any
 import msgspec
 
 import splitbrain
+from splitbrain.contracts.durations import duration_as_number
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.services import services_of
@@ -147,10 +148,10 @@ def schedule_of_rows(rows: Sequence[Any]) -> Schedule:
     """Build a schedule from rows written in Python.
 
     Each row describes one fault. It has a start time, an end time and the fault's name, optionally
-    followed by nodes and parameters. Times are in seconds. The end time is None for a fault that
-    lasts until the end of the test or has no stop.
+    followed by nodes and parameters. Times are in seconds, or have units. The end time is None for a
+    fault that lasts until the end of the test or has no stop.
 
-    >>> rows = [(2, 4.5, "kill", "n1"), (3, None, "partition", {"shape": "isolate-leader"})]
+    >>> rows = [(2, "4500ms", "kill", "n1"), (3, None, "partition", {"shape": "isolate-leader"})]
     >>> [(each.time_ns // 10**8, each.f, each.id) for each in schedule_of_rows(rows).faults]
     [(20, 'start-kill', 'kill-1'), (30, 'start-partition', 'partition-2'), (45, 'stop-kill', 'kill-1')]
 
@@ -188,7 +189,7 @@ def _faults_of_row(row: Any, number: int) -> Iterator[ScheduledFault]:
     for verb, seconds in (("start", begin), ("stop", end)):
         if seconds is not None:
             yield ScheduledFault(
-                time_ns=round(seconds * 1e9),
+                time_ns=round(duration_as_number(seconds) * 1e9),
                 f=f"{verb}-{name}",
                 targets=tuple(targets),
                 parameters=parameters,

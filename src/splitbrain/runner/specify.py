@@ -243,6 +243,8 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
             ssh``, or the system does not support endpoints.
     """
     options: dict[str, str | bool] = {}
+    if values["compose"] == "":  # for example, from a shell variable that is not set
+        raise RequestError("--compose is empty. Pass the name of a running project, or omit it")
     if values["compose"]:
         options["compose"] = values["compose"]
     if values["containers"]:

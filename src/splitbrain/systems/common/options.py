@@ -78,6 +78,7 @@ def may_have_fault(spec: TestSpec, *faults: str) -> bool:
 
     Use it in ``explain``, for a setting that permits an anomaly only after a fault. The result is
     always true for existing servers, because they can fail without splitbrain's involvement.
+    Names are compared exactly, so pass a group such as ``network`` along with its member ``delay``.
 
     >>> spec = TestSpec(workload="register", nemesis=("kill",))
     >>> may_have_fault(spec, "kill", "pause"), may_have_fault(spec, "power")
