@@ -191,6 +191,15 @@ def test_an_empty_compose_project_is_rejected(invoke):
     assert "--compose is empty" in invoke(*DRY_RUN, "--compose", "").stderr
 
 
+@pytest.mark.parametrize("second", ["b.jsonl", "kill"])
+def test_a_schedule_is_not_discarded_by_a_second_value(second, invoke, tmp_path):
+    for name in ("a.jsonl", "b.jsonl"):
+        (tmp_path / name).write_text('{"time_ns":1,"f":"start-pause","targets":["n1"]}')
+    result = invoke(*DRY_RUN, "--faults", "a.jsonl", "--faults", second)
+    assert result.exit_code == 2
+    assert "must be the only value" in result.stderr
+
+
 def test_file_takes_precedence_over_a_fault_name(invoke: Invoke, tmp_path: Path) -> None:
     (tmp_path / "kill").write_text('{"time_ns":1000000000,"f":"start-pause","targets":["n1"]}')
     spec = json.loads(invoke(*DRY_RUN, "--faults", "kill").stdout)

@@ -118,17 +118,21 @@ def shown_default(setting: RunSetting) -> Any:
 
 
 def join_faults(
-    _context: click.Context, _: click.Parameter, values: Sequence[str]
+    _context: click.Context, parameter: click.Parameter, values: Sequence[str]
 ) -> str | None:
     """Combine the values of a repeated flag of faults, of which click would keep only the last.
 
     A test would otherwise pass without faults that the user has named. ``none`` still overrides
-    the values before it, and so does a file that follows other files.
+    the values before it. Schedules cannot be combined.
     """
     if not values:
         return None
-    if all(map(os.path.isfile, values)):
-        return values[-1]
+    takes_files = parameter.opts == ["--faults"]
+    if takes_files and len(set(values)) > 1 and any(map(os.path.isfile, values)):
+        raise click.BadParameter(
+            "a schedule file must be the only value. Put all scheduled faults in one file, and "
+            "pass the names of random faults to --nemesis"
+        )
     combined = "none"
     for value in values:
         if "none" in (combined, value):
