@@ -45,9 +45,7 @@ def run(code: str, command: str = FAULT_COMMAND) -> tuple[int, str, StoredRun]:
     ("code", "command", "verdict"),
     [
         pytest.param(SYSTEM, 0, "VALID: .*linearizable", marks=pytest.mark.processes),
-        pytest.param(
-            SYSTEM, 1, "INVALID: (stale read|lost write)", marks=pytest.mark.processes
-        ),
+        pytest.param(SYSTEM, 1, "INVALID: lost (data|write)", marks=pytest.mark.processes),
         (WORKLOAD, 2, "VALID: .*unique"),
         (CHECKER, 3, r"INVALID: slow response.*\n.* of key \d+ took 1\.\d+ s"),
         (CHECKER, 4, "VALID: "),
