@@ -7,7 +7,7 @@ STAMP := $(VENV)/.installed-dev
 WORKERS := 3
 PYTEST = $(BIN)/pytest -n $(WORKERS) --dist worksteal
 PYTEST_OPTIONS :=
-SHARDS := properties bugs simulation processes campaigns installation containers databases docs support published shipped shipped-nightly
+SHARDS := properties bugs simulation processes campaigns installation containers kubernetes databases docs support published shipped shipped-nightly
 
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -39,6 +39,7 @@ SHARDS = (
     "campaigns",
     "installation",
     "containers",
+    "kubernetes",
     "databases",
     "docs",
     "support",
@@ -82,6 +83,8 @@ def suite_of(item: pytest.Item) -> str:
         starts_servers = "processes" in markers and not path.startswith(QUICK_PROCESSES)
         is_slow = starts_servers or path.startswith(END_TO_END)
         return "integration" if is_slow or markers & INTEGRATION_MARKERS else "test"
+    if path.startswith("substrates/kubernetes/"):
+        return "kubernetes"
     if markers & {"docker", "ssh"}:
         return "containers"
     if path.startswith("campaigns/test_bundled.py"):
