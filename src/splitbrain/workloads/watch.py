@@ -190,6 +190,7 @@ def watch(spec: TestSpec) -> Workload:
             atomic=checker.guarantee == "atomic",
             catch_up_s=catch_up_s,
             renews_sessions=not is_older_simulation,
+            awaits_resumption=not spec.is_simulated,  # simulated seeds keep their histories
         ),
         checkers={"watch": checker},
         functions=functions,

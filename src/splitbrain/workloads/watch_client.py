@@ -29,7 +29,9 @@ _PREFIX: Final = "watch-"
 _KEY: Final = re.compile(rf"{_PREFIX}(\d+)$")
 """Matches the end of a key, which may also have the prefix of the run."""
 _POLL_S: Final = 0.5
-"""The longest time that one operation waits for responses."""
+"""How long one operation collects responses."""
+_RESUME_S: Final = 3.0
+"""How long ``resume`` may wait for its first response. Sharded MongoDB takes about a second."""
 _LINGER_S: Final = 0.005
 """An operation that has received a response ends after this much silence."""
 _RETRY_S: Final = 0.1
@@ -140,6 +142,7 @@ class WatchClient(SessionClient):
         catch_up_s: the time limit of the ``catch-up`` operation.
         renews_sessions: whether to replace a session after interrupting its watch. It might
             otherwise take the response to an abandoned request for that of the next one.
+        awaits_resumption: whether ``resume`` waits longer than a poll for its first response.
     """
 
     def __init__(
@@ -149,11 +152,13 @@ class WatchClient(SessionClient):
         atomic: bool,
         catch_up_s: float,
         renews_sessions: bool = True,
+        awaits_resumption: bool = True,
     ) -> None:
         super().__init__(opener)
         self._atomic = atomic
         self._catch_up_s = catch_up_s
         self._renews_sessions = renews_sessions
+        self._resume_s = _RESUME_S if awaits_resumption else _POLL_S
         self._shared = _Shared()
         self._node = ""
         self._stream: _Stream | None = None
@@ -186,7 +191,10 @@ class WatchClient(SessionClient):
         if op.f == "watch":
             self._move_to(None if op.value == "now" else self._shared.start(op.value))
         ext = None if self._stream is None else {BUFFERED: True}
-        entries = await (self._catch_up() if op.f == "catch-up" else self._poll())
+        if op.f == "catch-up":
+            entries = await self._catch_up()
+        else:
+            entries = await self._poll(self._resume_s if op.f == "resume" else _POLL_S)
         return msgspec.structs.replace(op, type="ok", value=entries, ext=ext)
 
     async def close(self) -> None:
@@ -242,7 +250,7 @@ class WatchClient(SessionClient):
         with contextlib.suppress(Exception):
             await asyncio.wait_for(close_session(session), _CLOSE_S)
 
-    async def _poll(self) -> _Entries:
+    async def _poll(self, first_response_s: float = _POLL_S) -> _Entries:
         """Return the next responses of the watch, after resuming it if necessary.
 
         Raises:
@@ -250,7 +258,8 @@ class WatchClient(SessionClient):
         """
         stream = self._stream = self._stream or await self._connect()
         clock = asyncio.get_running_loop().time
-        deadline = clock() + _POLL_S
+        started = clock()
+        deadline = started + first_response_s
         entries: _Entries = []
         while (left_s := deadline - clock()) > 0:
             batch = await stream.next(min(left_s, _LINGER_S) if entries else left_s)
@@ -263,6 +272,7 @@ class WatchClient(SessionClient):
                 entries.append({"start": {k: v for k, v in start.items() if v is not None}})
                 stream.start = None
             entries.append(self._receive(batch))
+            deadline = started + _POLL_S
         if entries:  # the next operation reports any error
             return entries
         if stream.error is None:
