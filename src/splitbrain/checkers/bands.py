@@ -22,6 +22,9 @@ MARKED: Final = "marked"
 NO_TRIGGER: Final = "no-moment"
 """The mask of a fault whose trigger point was never reached."""
 
+REJECTED: Final = "disruption-budget"
+"""The mask of an eviction that Kubernetes did not permit."""
+
 IDLENESS: Final = "idleness"
 """The mask of a fault during which there was no activity that it could have affected."""
 

@@ -179,7 +179,7 @@ def setting_option(setting: RunSetting) -> Callable[[Any], Any]:
 
 EXISTING_NODES_FLAGS = (
     "--endpoints", "--client-program", "--compose", "--container", "--node", "--hosts",
-    "--yes-i-own-these-hosts",
+    "--yes-i-own-these-hosts", "--context", "--namespace", "--selector", "--statefulset",
 )  # fmt: skip
 """The test settings that select an existing cluster or existing hosts."""
 

@@ -25,6 +25,7 @@ from splitbrain.commands.flags import (
     shown_default,
 )
 from splitbrain.commands.help import Command
+from splitbrain.commands.kubernetes_context import confirmed_context
 from splitbrain.commands.output import (
     LiveScreen,
     exit_with,
@@ -167,6 +168,7 @@ def command(
     from splitbrain.substrates.docker.options import reject_compose_path
 
     reject_compose_path(arguments["compose"])
+    arguments["context"] = confirmed_context(arguments)
     catalogs = Catalogs()
     settings = {
         name: value

@@ -15,6 +15,7 @@ import msgspec
 from splitbrain.commands import completers
 from splitbrain.commands.flags import EXISTING_NODES_FLAGS, JSON, LOAD, STORE, setting_option
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
+from splitbrain.commands.kubernetes_context import confirmed_context
 from splitbrain.commands.output import (
     LiveLine,
     combined_row,
@@ -92,7 +93,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     "--dry-run",
     is_flag=True,
     help="Print the commands that the test would execute, without running it. If there are "
-    "no such commands, as with --on sim, print the test's settings as JSON instead.",
+    "no such commands, as with --on sim, print the test's settings as JSON instead. With "
+    "--on kubernetes, print the pods, the permissions and the RBAC.",
 )
 @STORE
 @LOAD
@@ -115,6 +117,10 @@ def command(
     from splitbrain.runner.request import Request
 
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
+    settings["context"] = confirmed_context(settings, is_dry_run=dry_run)
+    source = click.get_current_context().get_parameter_source("time_limit")
+    if source is click.core.ParameterSource.DEFAULT:
+        del settings["time_limit"]  # the default depends on the test
     request = Request(settings, dry_run=dry_run, spec=stored)
     test = request.test(request.spec.seed)
     if not (as_json or dry_run):

@@ -25,6 +25,9 @@ Call = Callable[[], Awaitable[Op]]
 ROUTE: Final = ContextVar[Route | None]("route", default=None)
 """The route of the current worker, or None if connections are direct."""
 
+RELAY: Final = ContextVar[Route | None]("relay", default=None)
+"""The route that all connections of a run take into a Kubernetes cluster, after any proxy."""
+
 SERVER_ADDRESS: Final = re.compile(
     r"(?:^|(?<=//)|(?<=[@,]))(?P<host>\[[0-9A-Fa-f:.]+\]|[\w.-]+):(?P<port>\d{1,5})(?=$|[,/?;])"
 )
@@ -74,8 +77,9 @@ class ClientProxy(Protocol):
 
 async def proxied_host(host: str, port: int) -> tuple[str, int]:
     """Return the host and port at which the current client must connect to a server."""
-    route = ROUTE.get()
-    return (host, port) if route is None else await route(host.strip("[]"), port)
+    for route in filter(None, (RELAY.get(), ROUTE.get())):
+        host, port = await route(host.strip("[]"), port)
+    return host, port
 
 
 async def proxied(address: str) -> str:
@@ -84,12 +88,13 @@ async def proxied(address: str) -> str:
     splitbrain already applies this function to the address that it passes to your client. Call it
     from an ``async def`` method of your client for any other server that the client discovers, such
     as a new primary, so that ``lost-reply``, ``late-request`` and ``client-pause`` also affect that
-    connection. In a run without these faults, the address is returned unchanged.
+    connection. On Kubernetes, every connection needs this function to reach the cluster. In any
+    other run without these faults, the address is returned unchanged.
 
     Args:
         address: ``host:port``, a comma-separated list of such pairs, or a URL that contains them.
     """
-    if ROUTE.get() is None:
+    if ROUTE.get() is None and RELAY.get() is None:
         return address
     for match in reversed(list(SERVER_ADDRESS.finditer(address))):
         host, port = await proxied_host(match["host"], int(match["port"]))

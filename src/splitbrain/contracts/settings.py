@@ -92,7 +92,8 @@ _ROWS = (
         "on",
         NonEmptyStr,
         "Where the nodes run: sim (deterministic simulation), local (processes), "
-        "netns (processes in network namespaces), docker (containers) or ssh (remote hosts).",
+        "netns (processes in network namespaces), docker (containers), ssh (remote hosts) or "
+        "kubernetes (existing pods).",
         _SPEC.substrate,
         metavar="SUBSTRATE",
     ),
@@ -155,12 +156,37 @@ _ROWS = (
         scope="run",
     ),
     RunSetting(
+        "context",
+        NonEmptyStr,
+        "With --on kubernetes, the context in your kubeconfig, or in-cluster inside a pod. "
+        "Default: the current context, which you must confirm on a terminal.",
+        metavar="NAME",
+    ),
+    RunSetting(
+        "namespace",
+        NonEmptyStr,
+        "With --on kubernetes, the namespace of the database's pods. Default: none.",
+        metavar="NAME",
+    ),
+    RunSetting(
+        "selector",
+        NonEmptyStr,
+        "With --on kubernetes, use the pods with these labels as nodes, such as app=postgres. "
+        "Default: none.",
+        metavar="LABELS",
+    ),
+    RunSetting(
+        "statefulset",
+        NonEmptyStr,
+        "With --on kubernetes, use the pods of this StatefulSet as nodes. Default: none.",
+        metavar="NAME",
+    ),
+    RunSetting(
         "endpoints",
         NonEmptyStr,
         "Test an existing cluster at these addresses, such as HOST:PORT for TiKV or "
         "postgresql://USER@HOST/DB. Default: start a new cluster.",
         metavar="ADDRESS,...",
-        scope="python",
     ),
     RunSetting(
         "client_program",
@@ -190,7 +216,8 @@ _ROWS = (
         "time_limit",
         Seconds,
         "How long each run performs operations and injects faults, in seconds or as a "
-        "duration such as 30m or 8h. Must be greater than 0.",
+        "duration such as 30m or 8h. Must be greater than 0. On Kubernetes, the default is raised "
+        "so that each fault occurs.",
         _SPEC.time_limit_s,
         metavar="SECONDS",
         field="time_limit_s",

@@ -24,8 +24,16 @@ class RunOptions(Options, owner="run"):
         "and is usually twice its election timeout.",
         between=(0.001, NUMBER_MAX),
     )
+    election_seconds: float | None = option(
+        None,
+        "Roughly how long an existing cluster takes to detect a failed node. Faults are timed in "
+        "multiples of this. The default depends on the system. Requires --endpoints.",
+        between=(0.1, 30),
+    )
     ready_seconds: float = option(
-        60, "Seconds to wait for the system to become ready.", between=(0.001, NUMBER_MAX)
+        60,
+        "Seconds to wait for the system to become ready. The default for pods is 120.",
+        between=(0.001, NUMBER_MAX),
     )
     recovery_seconds: float = option(
         30,

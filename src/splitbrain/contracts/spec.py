@@ -144,6 +144,11 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.options.get("endpoints") is not None
 
     @property
+    def controls_servers(self) -> bool:
+        """Whether faults can strike the servers. With ``--endpoints``, that requires Kubernetes."""
+        return not self.has_endpoints or self.traits.has_pods
+
+    @property
     def traits(self) -> Traits:
         # Like the rest of the interface for substrates, this is not public.
         return traits_of(self.substrate)

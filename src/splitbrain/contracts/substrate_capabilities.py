@@ -115,6 +115,22 @@ class Rehearses(Protocol):
         """Create a testbed that passes each command to ``say`` instead of running it."""
 
 
+class DescribesPlan(Protocol):
+    """A substrate that has its own output for ``--dry-run``, instead of a list of commands."""
+
+    @abstractmethod
+    def plan_lines(self, spec: TestSpec) -> Sequence[str]:
+        """Describe what the test would touch, without changing anything."""
+
+
+class LimitsFaults(Protocol):
+    """A substrate that rules out some bundled faults by name, whatever their kind."""
+
+    @abstractmethod
+    def why_not(self, spec: TestSpec, fault: str) -> str:
+        """Return why the test cannot have the fault, or "" if it can."""
+
+
 DoctorRow = tuple[str, str, str]
 """A feature, "yes" or "no", and a note."""
 
@@ -164,6 +180,30 @@ class DiagnosesLinks(Protocol):
         """Return the likely reason why the nodes cannot reach each other, or "" if it is unknown."""
 
 
+class HasPods(Protocol):
+    """A testbed whose nodes are pods, which Kubernetes restarts and replaces."""
+
+    @abstractmethod
+    async def route(self, host: str, port: int) -> tuple[str, int]:
+        """Return the address on this machine that leads to a server in the cluster."""
+
+    @abstractmethod
+    def is_ready(self, node: str) -> bool:
+        """Whether Kubernetes reports the node's pod as ready."""
+
+    @abstractmethod
+    async def await_pods(self, is_over: Callable[[], bool], *, is_last: bool) -> None:
+        """Give all pods time to become ready. The last call records those that are not."""
+
+    @abstractmethod
+    def pod_events(self) -> Sequence[tuple[str | None, Mapping[str, Any]]]:
+        """Return the node and the value of each new event; see ``checkers.pod_events``."""
+
+    @abstractmethod
+    def require_connection(self) -> None:
+        """Raise HostError if the pods are no longer observed, or faults may have ended early."""
+
+
 class TracksOutsideFiles(Protocol):
     """A testbed that sees every file that a program writes."""
 
@@ -211,6 +251,20 @@ class FindsUnusedLinks(Protocol):
         """Return those of the links that no program uses."""
 
 
+API_SERVER = "API server"
+"""The name of Kubernetes' API server at the receiving end of a link. No node can have this name."""
+
+
+class CutsApiServer(Protocol):
+    """A ``Net`` that can cut and probe the link ``(node, API_SERVER)``, in both directions at once.
+
+    Attributes:
+        api_server_joins_majority: whether a partition cuts that link by default.
+    """
+
+    api_server_joins_majority: bool
+
+
 class ReadsProgramClocks(Protocol):
     """A ``ClockFaults`` that can observe the clocks that it changes from outside a program."""
 
@@ -238,6 +292,14 @@ class ExpectsExits(Protocol):
     """
 
     may_exit: Callable[[], bool]
+
+
+class ReplacesPods(Protocol):
+    """A node whose pod can be removed. ``restart`` then waits for the replacement."""
+
+    @abstractmethod
+    async def remove_pod(self, *, evict: bool) -> str:
+        """Remove the pod, and wait until it is gone. Return why that was rejected, or ""."""
 
 
 class ListsData(Protocol):

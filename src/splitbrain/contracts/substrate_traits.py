@@ -38,6 +38,8 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
         node_settings: the settings or options that select existing nodes. A substrate that has any
             implements ``FindsNodes``.
         attaches_to_servers: whether those existing nodes already run their servers.
+        has_pods: whether the nodes are the pods behind ``--endpoints``. Faults can then strike
+            those servers, Kubernetes restarts them, and the testbed implements ``HasPods``.
     """
 
     is_simulated: bool = False
@@ -52,6 +54,7 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     takes_endpoints: bool = False
     node_settings: tuple[str, ...] = ()
     attaches_to_servers: bool = False
+    has_pods: bool = False
 
 
 TRAITS: Final[Mapping[str, Traits]] = {
@@ -79,6 +82,12 @@ TRAITS: Final[Mapping[str, Traits]] = {
         attaches_to_servers=True,
     ),
     "ssh": Traits(selects_binaries=True, node_settings=("hosts", "hosts_file")),
+    "kubernetes": Traits(
+        takes_endpoints=True,
+        node_settings=("selector", "statefulset"),
+        attaches_to_servers=True,
+        has_pods=True,
+    ),
 }
 _DEFAULTS: Final = Traits()
 

@@ -122,9 +122,9 @@ class SystemUnderTest:
     def faults(self, spec: TestSpec) -> FaultModel:
         """Return the fault model. If it is always the same, assign ``faults = FaultModel(...)``.
 
-        A system without a ``program`` promises nothing by default.
+        A system without a ``program`` promises nothing by default, except on Kubernetes.
         """
-        return FaultModel() if has_program(self) else FaultModel(())
+        return FaultModel() if has_program(self) or spec.traits.has_pods else FaultModel(())
 
     def consistency(self, spec: TestSpec) -> str:
         """Return the consistency model that the system guarantees with this test's options.
@@ -187,6 +187,11 @@ def draw_options(
     return draw_variation(system.variations, spec, choices, system.consistency)
 
 
+def election_s_of(system: SystemUnderTest, spec: TestSpec) -> float:
+    """Return the unit in which faults are timed. Only the user may know it for existing servers."""
+    return RunOptions.of(spec).election_seconds or system.timeouts(spec).election_s
+
+
 def op_timeout_of(system: SystemUnderTest, spec: TestSpec) -> float:
     """Return the clients' timeout for one operation, in seconds.
 
@@ -204,5 +209,5 @@ def longest_op_timeout_s(system: SystemUnderTest, spec: TestSpec) -> float:
     A system can raise this timeout but not lower it. Even with a short timeout per request, a
     client may need two election timeouts to find a new leader.
     """
-    least_s = RunOptions.of(spec).op_timeout or 2 * system.timeouts(spec).election_s
+    least_s = RunOptions.of(spec).op_timeout or 2 * election_s_of(system, spec)
     return max(least_s, op_timeout_of(system, spec))

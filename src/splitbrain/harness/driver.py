@@ -35,12 +35,14 @@ from splitbrain.checkers.first_write import CRASHES, may_write
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
 from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.checkers.pod_events import POD_EVENT
 from splitbrain.checkers.saturation import SATURATION
 from splitbrain.contracts.director import ClientLoad, Director
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.contracts.substrate_capabilities import (
+    HasPods,
     ReportsPanics,
     TracksOutsideFiles,
     provides,
@@ -216,6 +218,7 @@ class _Driver:
         self._loop = asyncio.get_running_loop()
         self._now = setup.testbed.time_ns
         self._is_real_time = not self._spec.is_simulated
+        self._pods = setup.testbed if provides(setup.testbed, HasPods) else None
         self._meter = SaturationMeter()
         self._completions: deque[tuple[int, Op]] = deque()
         self._waker: asyncio.Future[None] | None = None
@@ -306,11 +309,18 @@ class _Driver:
         else:
             remaining = await self._main()
         await self._heal()
+        await self._await_pods(is_last=False)
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
+        await self._await_pods(is_last=True)
         # A fault that was not healed can keep a node out, for example by having removed it.
         if not (self._is_stopped or self._heal_failed):
             await self._find_stuck_nodes(restarts, recovered_by_ns)
+
+    async def _await_pods(self, *, is_last: bool) -> None:
+        if self._pods is not None:
+            await self._pods.await_pods(lambda: self._is_stopped, is_last=is_last)
+            self._pods.require_connection()
 
     async def _make_nemesis(self) -> None:
         setup = self.setup
@@ -526,6 +536,7 @@ class _Driver:
         await setup.close_clients()
         self._record_crashes(self.setup.testbed.crashes())
         self._record_violations()
+        self._record_pod_events()
         if failure is None:
             probes = await setup.probes()
             self._record_event("probes", probes)
@@ -797,6 +808,9 @@ class _Driver:
                 self._record_panics()
                 self._record_crashes(self.setup.testbed.crashes())
                 self._record_violations()
+                if self._pods is not None:
+                    self._record_pod_events()
+                    self._pods.require_connection()
                 now = self._now()
                 self._record_slow_connections(now)
                 for worker in self._workers.values():
@@ -874,6 +888,11 @@ class _Driver:
                     process=NEMESIS, type="info", f=NODE_PANIC, node=panic.node, value=value
                 )
                 self._interpreter.record_event(op, self._now())
+
+    def _record_pod_events(self) -> None:
+        for node, value in self._pods.pod_events() if self._pods is not None else ():
+            op = Op(process=NEMESIS, type="info", f=POD_EVENT, node=node, value=value)
+            self._interpreter.record_event(op, self._now())
 
     def _record_violations(self) -> None:
         """Record the new invariant violations of simulated nodes."""

@@ -12,16 +12,28 @@ from typing import Any
 import msgspec
 
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.clients import ClientProxy
+from splitbrain.contracts.clients import RELAY, ClientProxy
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
-from splitbrain.contracts.substrate_capabilities import DiagnosesLinks, Settles, provides
-from splitbrain.contracts.system import longest_op_timeout_s
+from splitbrain.contracts.substrate_capabilities import (
+    DiagnosesLinks,
+    HasPods,
+    Settles,
+    provides,
+)
+from splitbrain.contracts.system import election_s_of, longest_op_timeout_s
 from splitbrain.contracts.test import FaultPackage, Nemesis, Recorder, RunContext, Test
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.tasks import end_tasks
-from splitbrain.errors import CannotError, HarnessError, NodeFailed, SplitbrainError, mistake_in
+from splitbrain.errors import (
+    CannotError,
+    HarnessError,
+    HostError,
+    NodeFailed,
+    SplitbrainError,
+    mistake_in,
+)
 from splitbrain.harness.heal import heal_and_restart
 from splitbrain.harness.workers import (
     ClientWorker,
@@ -39,6 +51,8 @@ FAULT_LEADERS = "fault-leaders"
 """The kind of the event with the leaders just before a fault, and its key in a completion's ``ext``."""
 
 _NEMESIS_TIMEOUT_S = 120.0
+_POD_RESTART_S = 600.0
+"""A fault may also wait for each pod's grace period, back-off and readiness."""
 _STEP_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.25
 
@@ -145,10 +159,11 @@ class Setup:
         self._recorder = recorder
         spec = test.spec
         self._services = services_of(test.system, spec)
-        self._election_s = test.system.timeouts(spec).election_s
+        self._election_s = election_s_of(test.system, spec)
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
-        self.nemesis_limit_ns = round(_NEMESIS_TIMEOUT_S * 1e9)
+        pods_s = _POD_RESTART_S * len(spec.nodes) if spec.traits.has_pods else 0
+        self.nemesis_limit_ns = round((_NEMESIS_TIMEOUT_S + pods_s) * 1e9)
         self.recovery_s = RunOptions.of(spec).recovery_seconds
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._clients: list[ClientWorker] = []
@@ -164,6 +179,8 @@ class Setup:
         test, spec = self.test, self.test.spec
         self.testbed = await test.substrate.open(self.run)
         self._testbed_open = True
+        if provides(self.testbed, HasPods):
+            RELAY.set(self.testbed.route)  # for the run's task, and for all that it starts
         random = self.run.random.child("system")
         self.running = await test.start_system(
             test.system, spec, self.testbed, random, LoopPacer(self.testbed)
@@ -175,6 +192,12 @@ class Setup:
                 await _until_stop(self.running.ready(), stop)
         except TimeoutError as exc:
             raise await self._not_ready_error(ready_s) from exc
+        except HostError as exc:
+            if spec.traits.has_pods and (cause := await self._diagnose_links()):
+                raise HostError(
+                    f"{cause}. Check the port in --endpoints, and any NetworkPolicy"
+                ) from exc
+            raise
         await self._record_server()
         await self._record_settings()
         if capabilities_of(test.system).polls_leaders:
@@ -387,7 +410,7 @@ class Setup:
         if not self._testbed_open:
             return
         if self._nemesis_ready and not failed:
-            if cause := await self._diagnose_links():
+            if not self.test.spec.traits.has_pods and (cause := await self._diagnose_links()):
                 self._record(LINK_DIAGNOSIS, text=cause)
             await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         if self._client_proxy is not None:

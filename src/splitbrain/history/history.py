@@ -45,7 +45,15 @@ TYPE_CODES: Mapping[str, int] = {"invoke": 0, "ok": 1, "fail": 2, "info": 3}
 """The values of ``Columns.type``."""
 
 UNPAIRED_EVENTS = frozenset(
-    {"invariant-broken", "node-crash", "node-panic", "phase", "probes", "sequence-step"}
+    {
+        "invariant-broken",
+        "node-crash",
+        "node-panic",
+        "phase",
+        "pod-event",
+        "probes",
+        "sequence-step",
+    }
 )
 """Nemesis events that have no completion."""
 

@@ -23,7 +23,7 @@ from splitbrain.nemesis.faults import STANDARD
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
-from splitbrain.runner.faults import Faults, bundled_faults, system_faults
+from splitbrain.runner.faults import Faults, bundled_faults, system_faults, why_unavailable
 from splitbrain.runner.resolve import inside_model, promised_faults
 from splitbrain.substrates.local.testbed import LocalOptions
 
@@ -97,7 +97,7 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -
         for name, fault in nemeses.items()
         if (name in inside or not fault.kinds)
         and fault.kind not in DATA_FAULTS
-        and not fault.missing(spec, system)
+        and not why_unavailable(fault, spec, system)
         and (name != "restart" or system.faults(spec).restarts)
     }
     return {**faults, **promised_faults(spec, catalog, system)}
@@ -105,7 +105,7 @@ def possible_faults(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -
 
 def withstood_faults(spec: TestSpec, catalog: Catalog, system: SystemUnderTest) -> Faults:
     """Return ``possible_faults`` if splitbrain controls the servers, and the faults of clients."""
-    faults = {} if spec.has_endpoints else dict(possible_faults(spec, catalog, system))
+    faults = dict(possible_faults(spec, catalog, system)) if spec.controls_servers else {}
     if Fault.CLIENT_LINKS in system.faults(spec).kinds:
         generic = bundled_faults("").nemeses
         faults |= {

@@ -17,7 +17,7 @@ import msgspec
 
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import RunningComposite
-from splitbrain.contracts.substrate_capabilities import Rehearses, provides
+from splitbrain.contracts.substrate_capabilities import DescribesPlan, Rehearses, provides
 from splitbrain.contracts.test import RunContext, Test
 from splitbrain.env.random import Random
 from splitbrain.errors import SplitbrainError
@@ -39,6 +39,8 @@ def rehearse(test: Test) -> list[str] | None:
     Raises:
         SplitbrainError: something that the test needs, such as a container, does not exist.
     """
+    if provides(test.substrate, DescribesPlan):
+        return list(test.substrate.plan_lines(test.spec))
     if not provides(test.substrate, Rehearses):
         return None
     lines = [

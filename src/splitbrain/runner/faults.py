@@ -5,7 +5,7 @@ The faults of other systems are imported only if they are needed to explain an u
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
@@ -17,7 +17,10 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
+from splitbrain.contracts.substrate_capabilities import LimitsFaults, provides
 from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.testbed import Substrate
+from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import (
     HarnessError,
     RequestError,
@@ -27,7 +30,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.nemesis.base import FaultInjector, FaultSet
-from splitbrain.nemesis.faults import ALL
+from splitbrain.nemesis.faults import ALL, pods
 from splitbrain.nemesis.faults.partition import (
     FOUR_NODE_SHAPES,
     ONE_WAY_SHAPES,
@@ -36,6 +39,7 @@ from splitbrain.nemesis.faults.partition import (
 )
 from splitbrain.nemesis.faults.routines import routine_faults
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.nemesis.stacks.unused import why_unused_shapes
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
 from splitbrain.runner.old_plugins import current_fault, uninitialized, why_missing
@@ -46,6 +50,7 @@ MIN_NODES: Mapping[str, int] = {**LEAST_NODES, **dict.fromkeys(FOUR_NODE_SHAPES,
 """The minimum number of nodes for each role or shape that has one."""
 
 _NEMESES = Table[type[FaultInjector]]("NEMESES", "nemesis.faults")
+_SUBSTRATES = Table[Callable[[], Substrate]]("SUBSTRATES", "substrates")
 _SYSTEM_FAULTS = Table[SystemFaults]("SYSTEM_FAULTS", "nemesis.faults")
 
 
@@ -192,6 +197,28 @@ def faults_of(spec: TestSpec, system: SystemUnderTest, plugins: Mapping[str, Any
     return FaultSet({**nemeses, **custom}, injectors, bundled.system)
 
 
+def why_unavailable(
+    fault: type[FaultInjector], spec: TestSpec, system: SystemUnderTest
+) -> str | None:
+    """Return why the test cannot use a fault, to follow its name, or None if it can."""
+    is_ours = is_bundled(getattr(fault, "inner", fault)) or issubclass(fault, RoutineFault)
+    if spec.traits.has_pods and is_ours and not fault.needs_client_proxy:
+        substrate = _SUBSTRATES[spec.substrate]()
+        if provides(substrate, LimitsFaults) and (
+            reason := substrate.why_not(spec, fault.name)
+        ):
+            return f"is not supported on {spec.substrate}: {reason}"
+    return why_missing(fault, spec, system)
+
+
+def promised_names(spec: TestSpec, system: SystemUnderTest) -> Sequence[str]:
+    """Return ``FaultModel.also``. Pods that withstand kills and restarts can also be replaced."""
+    model = system.faults(spec)
+    if spec.traits.has_pods and model.restarts and Fault.KILL in model.kinds:
+        return (*model.also, *pods.NEMESES)
+    return model.also
+
+
 def further_faults(
     spec: TestSpec, system: SystemUnderTest, plugins: Mapping[str, Any], *, is_plugin: bool
 ) -> Faults:
@@ -204,7 +231,7 @@ def further_faults(
     Raises:
         UnknownName: the system promises to withstand a fault that does not exist.
     """
-    names = system.faults(spec).also
+    names = promised_names(spec, system)
     if not names:
         return {}
     nemeses, bundled = faults_of(spec, system, plugins).nemeses, system_faults(system).nemeses
@@ -216,7 +243,7 @@ def further_faults(
         for name in names
         if name in nemeses
         and (is_plugin or name not in plugins)
-        and not why_missing(nemeses[name], spec, system)
+        and not why_unavailable(nemeses[name], spec, system)
     }
 
 
@@ -268,7 +295,7 @@ def reject_unsupported_faults(
     named = [(name, faults.nemeses[name]) for name in spec.nemesis]
     starts = [fault_name(each) for each in spec.schedule if each.f.startswith("start-")]
     for name, fault in (*named, *((name, faults.injectors[name]) for name in starts)):
-        if reason := why_missing(fault, spec, system):
+        if reason := why_unavailable(fault, spec, system):
             raise Unsupported(f"fault {name!r} {reason}")
     words = {word for words in _option_words(spec).values() for word in words or ()}
     for each in spec.schedule:

@@ -18,6 +18,7 @@ import msgspec
 
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS, NonEmptyStr, StrTuple
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
 from splitbrain.errors import RequestError, UnknownName
@@ -155,7 +156,7 @@ class Request:
         load = spec.load if spec else self._settings["load"]
         catalog = catalog or catalogs.load(load, catalogs.builtin())
         self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
-        self.spec = spec or make_spec(self._settings, self.catalog)
+        self.spec = spec or make_spec(settings, self.catalog)
 
     @classmethod
     def from_python(
@@ -179,6 +180,8 @@ class Request:
                 )
         catalog = catalogs.load(settings["load"], catalogs.builtin())
         catalog, has_objects = _with_objects(settings, catalog)
+        if traits_of(settings["on"]).has_pods and "time_limit" not in given:
+            del settings["time_limit"]  # the default depends on the test
         request = cls(settings, catalog=catalog)
         request._is_from_python, request._has_objects = True, has_objects
         return request

@@ -71,6 +71,7 @@ from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import (
     REPEATED_WITNESS_READS_VERSION,
@@ -108,6 +109,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
     _check_options(spec, catalog)
     _check_topology(spec)
+    _check_pods(spec)
     system = make_system(spec, catalog)
     reject_foreign_options(option_names, system, catalog)
     faults = requirements.faults_of(spec, system, catalog.families)
@@ -315,6 +317,28 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
             f"supported on {spec.substrate}; remove the option or use --on sim"
+        )
+
+
+def _check_pods(spec: TestSpec) -> None:
+    """Reject the options for pods on other substrates, and pods without suitable endpoints."""
+    if RunOptions.of(spec).election_seconds and not spec.has_endpoints:
+        raise RequestError("option election-seconds requires --endpoints; remove the option")
+    if not spec.traits.has_pods:
+        for name in KubernetesOptions.declarations():
+            if name in spec.builtin_options:
+                raise RequestError(f"option {name} requires --on kubernetes")
+        return
+    KubernetesOptions.of(spec).validate()
+    if not spec.has_endpoints:
+        raise RequestError(
+            "--on kubernetes tests a database that already runs. Add --system, and --endpoints "
+            "with its address in the namespace, such as postgresql://USER@SERVICE/DB"
+        )
+    if (count := len(Endpoint.addresses(spec))) > len(spec.nodes):
+        raise RequestError(
+            f"--endpoints has {count} addresses, but the number of pods is only "
+            f"{len(spec.nodes)}. Select all pods, or remove some addresses"
         )
 
 
@@ -582,7 +606,7 @@ def promised_faults(
     spec: TestSpec, catalog: Catalog, system: SystemUnderTest
 ) -> requirements.Faults:
     """Return the faults in ``FaultModel.also`` that this test and its substrate support."""
-    if not system.faults(spec).also:
+    if not requirements.promised_names(spec, system):
         return {}
     spec = msgspec.structs.replace(spec, vocabulary=make_workload(spec, catalog).vocabulary)
     available, _ = abilities_of(spec, system, make_substrate(spec, catalog), catalog)

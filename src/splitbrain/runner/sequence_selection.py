@@ -20,8 +20,7 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequences.definition import ALIASES, MAINTENANCE
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
 from splitbrain.runner.draws import withstood_faults
-from splitbrain.runner.faults import faults_of
-from splitbrain.runner.old_plugins import why_missing
+from splitbrain.runner.faults import faults_of, why_unavailable
 from splitbrain.runner.resolve import abilities_of
 from splitbrain.runner.sequences import (
     matching_faults,
@@ -137,7 +136,7 @@ class SequenceSupport:
                 return f"which {spec.system} withstands only on a minority of its nodes"
             if kind and kind in model and kind in self._reasons:
                 return f"which is not supported on {spec.substrate}: {self._reasons[kind]}"
-            if fault and (reason := why_missing(fault, spec, self._system)):
+            if fault and (reason := why_unavailable(fault, spec, self._system)):
                 return f"but {name} {reason}"
         return f"which {spec.system} does not claim to withstand"
 

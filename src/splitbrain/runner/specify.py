@@ -13,6 +13,7 @@ import msgspec
 
 from splitbrain.contracts.capabilities import client_nodes_of
 from splitbrain.contracts.durations import duration_as_number, unit_of_option
+from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import split_list, standard_options
 from splitbrain.contracts.services import Composite, services_of
@@ -21,7 +22,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.contracts.substrate_capabilities import FindsNodes, FindsPorts, provides
 from splitbrain.contracts.substrate_traits import traits_of
-from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.system import SystemUnderTest, election_s_of
 from splitbrain.env.platforms import is_linux
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.rotation import RotationOptions
@@ -33,9 +34,12 @@ from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
 from splitbrain.runner.trigger_points import reject_idle_triggers
 from splitbrain.substrates.docker.options import DockerOptions, reject_compose_path
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import choose_hosts
-from splitbrain.systems.endpoints import addresses_in
+
+_POD_SETTINGS = ("context", "namespace", "selector", "statefulset")
+_POD_RESTART_S = 20.0
 
 
 def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
@@ -61,6 +65,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     options = with_numeric_durations(catalog.stored_options(given_options), catalog)
     require_platform_for(values, catalog)
     options |= _location_options(values, catalog)
+    options |= _pod_options(values, options)
     flags = {
         "client-program": values["client_program"],
         "check": ",".join(values["checks"]),
@@ -102,6 +107,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
         values["nemesis"], values["faults"] = ",".join(given_names), None
     spec = _with_faults(spec, values, catalog, system)
+    if spec.traits.has_pods and "time_limit" not in settings:
+        spec = _with_time_for_each_fault(spec, system)
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
 
@@ -284,6 +291,25 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         )
     # No network faults are injected into an existing cluster, so proxies are not needed.
     return {**options, "endpoints": str(values["endpoints"]), "proxies": False}
+
+
+def _pod_options(values: Mapping[str, Any], given: Mapping[str, Scalar]) -> dict[str, str]:
+    """Return the options that select pods, or raise RequestError if they cannot apply."""
+    flags = {name: values[name] for name in _POD_SETTINGS if values[name] is not None}
+    if flags and not traits_of(values["on"]).has_pods:
+        raise RequestError(f"--{next(iter(flags))} requires --on kubernetes")
+    options = KubernetesOptions.named(**flags)
+    for flag, (name, value) in zip(flags, options.items(), strict=True):
+        if str(given.get(name, value)) != value:
+            raise RequestError(f"--{flag} conflicts with the option {name}; remove one of them")
+    return options
+
+
+def _with_time_for_each_fault(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
+    """Extend the default time limit, which is too short for the failovers of most operators."""
+    interval_s = spec.nemesis_interval_s or 5 * election_s_of(system, spec)
+    needed_s = len(spec.sequences or spec.nemesis) * (2 * interval_s + _POD_RESTART_S)
+    return msgspec.structs.replace(spec, time_limit_s=max(spec.time_limit_s, needed_s))
 
 
 def _existing_nodes(

@@ -12,6 +12,7 @@ never identified by process name. They are found as follows:
   journal shows that the run created any.
 - The journal lists attached containers, which are restored to their original state.
 - Remote hosts named in the journal are searched over SSH for the run's label.
+- Helper and relay pods carry a digest of the label. The journal lists the pods that had faults.
 - Any other process must have the run's label in its environment and must be outside the healing
   process's session. Its session leader must either have the label or have exited. This rule covers
   an intent that has no ``done`` record.
@@ -40,7 +41,7 @@ import msgspec
 
 from splitbrain.env.install_hints import missing_package
 from splitbrain.env.platforms import is_linux
-from splitbrain.errors import HostError, NewerStore
+from splitbrain.errors import CannotError, HostError, NewerStore
 from splitbrain.substrates.journal import Act, RunLink, read_acts, read_link, state_directory
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
@@ -233,6 +234,21 @@ def _clean_hosts(
     report.left.extend(left)
 
 
+def _clean_cluster(
+    label: str, pending: Sequence[Act], acts: Mapping[int, Act], report: _ReportBuilder
+) -> None:
+    """Delete the run's own pods, and remove the rules and pauses that they have left."""
+    from splitbrain.substrates.kubernetes.heal import clean_cluster
+
+    try:
+        removed, restored = clean_cluster(label, tuple(acts.values()))
+    except CannotError as error:
+        report.left.append(f"the pods of run {label}: {error}")
+    else:
+        report.removed.extend(removed)
+        report.returned.extend(restored)
+
+
 def _remove_directories(
     label: str, pending: Sequence[Act], acts: Mapping[int, Act], report: _ReportBuilder
 ) -> None:
@@ -253,6 +269,7 @@ _UNDO_STEPS = (
         _clean_engine,
     ),
     (("clear-host", "end-remote"), _clean_hosts),
+    (("delete-own-pods", "restore-pod"), _clean_cluster),
     (("remove-directory",), _remove_directories),
 )
 """The cleanup functions in execution order, each with the ``undo`` values that it handles.

@@ -34,6 +34,14 @@ SUPERVISOR = (
 )
 """The supervisor that runs on each SSH host. It requires only the standard library."""
 
+POD_PROGRAMS = (
+    *AGENT,
+    "substrates/kubernetes/remote/*.py",
+    "substrates/tools/procfs.py",
+    "substrates/tools/syscalls.py",
+)
+"""The programs of the helper and relay pods. They require only the standard library."""
+
 CLOCK_AGENT = (
     "env/skewed_clock.py",
     "substrates/clocks/*.py",

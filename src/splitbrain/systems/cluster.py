@@ -11,7 +11,6 @@ import logging
 import secrets
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
-from itertools import cycle
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from splitbrain.contracts.capabilities import capabilities_of, routines_of
@@ -28,10 +27,11 @@ from splitbrain.contracts.deployment import (
     new_deployment,
     raise_crash,
 )
+from splitbrain.contracts.endpoint_hosts import endpoints_by_node
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_capabilities import provides
+from splitbrain.contracts.substrate_capabilities import HasPods, provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Program, Testbed
 from splitbrain.errors import (
@@ -46,7 +46,6 @@ from splitbrain.errors import (
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.deployment_calls import DeploymentCalls
-from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.prefixed_objects import PrefixedObjects
 from splitbrain.systems.programs import program_on, start_programs
 from splitbrain.systems.read_back import verify_settings
@@ -100,7 +99,7 @@ class DeployedCluster(RunningSystem):
             spec=spec,
             timeout_s=op_timeout_of(system, spec),
             namespace=_namespace(kind, spec, testbed),
-            _endpoint_of=dict(zip(spec.nodes, cycle(Endpoint.addresses(spec)), strict=False)),
+            _endpoint_of=endpoints_by_node(spec),
         )
         self.deployment = self._create(testbed=testbed)
         self.openers = {
@@ -230,8 +229,10 @@ class DeployedCluster(RunningSystem):
 
     def _distinct_nodes(self) -> Iterable[str]:
         """Return one node for each server."""
-        addresses = Endpoint.addresses(self._spec)
-        return self._spec.nodes[: len(addresses)] if addresses else self._testbed.nodes
+        nodes: dict[str, str] = {}
+        for node, address in endpoints_by_node(self._spec).items():
+            nodes.setdefault(address, node)
+        return nodes.values() or self._testbed.nodes
 
     async def _session(self, vocabulary: str, node: str) -> Any:
         session = await self._calls.session(vocabulary, node)
@@ -255,6 +256,8 @@ class DeployedCluster(RunningSystem):
         return TrackedTransactions(session, prefix, self._written_keys)
 
     async def accepts_clients(self, node: str) -> bool:
+        if provides(self._testbed, HasPods):
+            return self._testbed.is_ready(node)
         return await self._calls.is_ready(node)
 
     async def primaries(self) -> Sequence[str]:

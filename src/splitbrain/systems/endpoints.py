@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 
 import msgspec
 
-from splitbrain.contracts.option import split_list
+from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
@@ -117,26 +117,6 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
                 f"cannot load the TLS files for --endpoints {self.address}: {files}: {reason}"
             ) from error
         return context
-
-
-def addresses_in(value: object) -> tuple[str, ...]:
-    """Split the value of ``--endpoints`` into addresses, and remove duplicates.
-
-    Commas separate addresses, but they also separate the hosts within one URL. After a URL, a new
-    address therefore starts only at the next URL.
-
-    >>> addresses_in("postgresql://a:1,b:2/db, postgresql://c/db")
-    ('postgresql://a:1,b:2/db', 'postgresql://c/db')
-    >>> addresses_in("a:1, b:2")
-    ('a:1', 'b:2')
-    """
-    addresses: list[str] = []
-    for word in split_list(value):
-        if addresses and "://" in addresses[-1] and "://" not in word:
-            addresses[-1] += f",{word}"
-        else:
-            addresses.append(word)
-    return tuple(dict.fromkeys(addresses))
 
 
 def _may_contain_password(addresses: Sequence[str]) -> bool:

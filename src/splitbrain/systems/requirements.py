@@ -252,19 +252,23 @@ def required_addresses(spec: TestSpec) -> tuple[str, ...]:
 
 
 def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
-    """Raise Unsupported if a client fault cannot replace an address that a custom client receives."""
-    if spec.client_faults:
-        fault = spec.client_faults[0]
+    """Raise Unsupported if a proxy or relay cannot replace an address that a custom client receives."""
+    if spec.client_faults or spec.traits.has_pods:
+        user = (
+            "--on kubernetes"
+            if spec.traits.has_pods
+            else f"the fault {spec.client_faults[0]!r}"
+        )
         for address in addresses:
             hosts = {match["host"] for match in SERVER_ADDRESS.finditer(address)}
             if not hosts:
                 raise Unsupported(
-                    f"the fault {fault!r} needs the host and port of each server, but {address} "
+                    f"{user} needs the host and port of each server, but {address} "
                     "in --endpoints does not contain them. Write them as HOST:PORT"
                 )
             if _VERIFIED_TLS.search(address) and not hosts <= {"localhost", "127.0.0.1"}:
                 raise Unsupported(
-                    f"the fault {fault!r} replaces the host in {address} with 127.0.0.1, which "
+                    f"{user} replaces the host in {address} with 127.0.0.1, which "
                     "the server's TLS certificate would not match. Pass the address as "
                     "HOST:PORT, and set the certificate's host name in your client"
                 )
@@ -283,7 +287,8 @@ def reject_faults(spec: TestSpec) -> None:
             "starts no nodes for an existing cluster and only runs clients on this machine. "
             f"Use --on {substrates_with(lambda traits: traits.takes_endpoints)}."
         )
-    if faults := [name for name in spec.fault_names if name not in spec.client_faults]:
+    faults = [name for name in spec.fault_names if name not in spec.client_faults]
+    if faults and not spec.controls_servers:
         raise Unsupported(
             f"cannot inject the fault {faults[0]!r}, because splitbrain does not control "
             "servers given with --endpoints. Use --nemesis none, and cause faults yourself "

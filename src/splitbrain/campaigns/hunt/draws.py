@@ -46,7 +46,12 @@ from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import SystemUnderTest, draw_options, op_timeout_of
+from splitbrain.contracts.system import (
+    SystemUnderTest,
+    draw_options,
+    election_s_of,
+    op_timeout_of,
+)
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.faults.partition import PartitionOptions
@@ -230,7 +235,7 @@ class Draws:
         interval_t = choices.choice("interval", _CRASH_LOOP_INTERVALS_T)
         interval_s = spec.nemesis_interval_s or round(
             max(
-                interval_t * system.timeouts(spec).election_s,
+                interval_t * election_s_of(system, spec),
                 self._values.restart_interval_min_s,
             ),
             3,
@@ -303,7 +308,7 @@ class Draws:
         if timeout_t is None:
             return {}
         timeout_s = max(
-            timeout_t * system.timeouts(spec).election_s, op_timeout_of(system, spec) / 2
+            timeout_t * election_s_of(system, spec), op_timeout_of(system, spec) / 2
         )
         return RunOptions.named(op_timeout=round(timeout_s, 3))
 
@@ -314,7 +319,7 @@ class Draws:
         values, settings = self._values, self._scope.settings
         interval_s, stretch = spec.nemesis_interval_s, 1
         if spec.nemesis:
-            election_s = system.timeouts(spec).election_s
+            election_s = election_s_of(system, spec)
             if not interval_s:
                 interval_s, stretch = self._interval(spec, election_s, choices, hints)
             rate_hz = choices.choice("rate", values.rates) / (

@@ -14,6 +14,7 @@ from splitbrain.checkers.bands import effect_of, fault_bands, phase_marks
 from splitbrain.checkers.plays import PlayRecord, plays
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.system import election_s_of
 from splitbrain.contracts.test import Test
 from splitbrain.harness.driver import Progress
 from splitbrain.harness.setup import LINK_DIAGNOSIS
@@ -76,7 +77,7 @@ class Observer:
     def observation(self, test: Test, run: StoredRun) -> Observation:
         """Summarize the finished run."""
         least_s, most_s = _STALL_RANGE_S
-        tolerated_s = min(most_s, max(least_s, test.system.timeouts(run.spec).election_s / 2))
+        tolerated_s = min(most_s, max(least_s, election_s_of(test.system, run.spec) / 2))
         if Fault.PAUSE in test.system.faults(run.spec).kinds:
             tolerated_s = _PAUSE_MAX_S
         observation = history_observation(run)

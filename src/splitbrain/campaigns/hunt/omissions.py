@@ -14,8 +14,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.runner.catalog import Catalog, make_substrate, make_system, make_workload
-from splitbrain.runner.faults import faults_of
-from splitbrain.runner.old_plugins import why_missing
+from splitbrain.runner.faults import faults_of, why_unavailable
 from splitbrain.runner.resolve import abilities_of
 
 UNNAMED_WORKLOAD = "not named as an argument"
@@ -51,7 +50,7 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
             return f"not in the fault model of {spec.system}"
         if kinds and kinds.isdisjoint(available):
             return reasons[min(kinds)]
-        missing = why_missing(fault, spec, system) or ""
+        missing = why_unavailable(fault, spec, system) or ""
         if issubclass(fault, RoutineFault) and "does not declare" in missing:
             return f"{spec.system} declares no such operation. See docs/reference/routine-operations.md"
         if spec.sequences:

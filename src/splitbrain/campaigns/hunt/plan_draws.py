@@ -36,7 +36,7 @@ from splitbrain.contracts.option import Options
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.system import SystemUnderTest, election_s_of
 from splitbrain.contracts.variation import values_for
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, UnknownName, Unsupported
@@ -280,7 +280,7 @@ class PlanDraws(Draws):
 
     def _on_each_service(self, fault: str, spec: TestSpec, system: SystemUnderTest) -> TestSpec:
         """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""
-        election_s = system.timeouts(spec).election_s
+        election_s = election_s_of(system, spec)
         interval_t = _SILENT_T if fault in SILENT else 1
         interval_s = spec.nemesis_interval_s or interval_t * election_s
         nemesis = tuple(dict.fromkeys((fault, *self._scope.named_faults)))
@@ -314,7 +314,7 @@ class PlanDraws(Draws):
     def _sequenced(
         self, goal: Sequences, spec: TestSpec, system: SystemUnderTest, hints: Hints
     ) -> TestSpec:
-        election_s = system.timeouts(spec).election_s
+        election_s = election_s_of(system, spec)
         options = SequenceOptions.named(
             sequence_rounds=goal.rounds,
             sequence_variant=goal.variant,
@@ -348,8 +348,7 @@ def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) 
         is_leaderless=sequence.leaderless,
         is_secondary=awaits_failover and not capabilities_of(system).has_leaders,
         # No other sequence loses writes as directly.
-        goes_first=sequence is divergent_log
-        and system.timeouts(spec).election_s >= SLOW_ELECTION_S,
+        goes_first=sequence is divergent_log and election_s_of(system, spec) >= SLOW_ELECTION_S,
     )
 
 

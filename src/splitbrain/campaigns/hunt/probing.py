@@ -19,7 +19,7 @@ from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.option import Options
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.contracts.system import SystemUnderTest, election_s_of
 from splitbrain.workloads.keys import KeyCount
 
 COMPOSED: Final = "composed-faults"
@@ -75,7 +75,7 @@ def with_probes(
         fixed: the settings and options that must not change.
     """
     timeout_t = choices.choice("probe timeout", _TIMEOUTS_T)
-    timeout_s = timeout_t * system.timeouts(spec).election_s
+    timeout_s = timeout_t * election_s_of(system, spec)
     if spec.vocabulary == "txn":  # a transaction takes several round trips
         timeout_s *= 2
     if not spec.is_simulated:

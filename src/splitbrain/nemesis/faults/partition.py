@@ -16,9 +16,17 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
+from msgspec.structs import replace
+
+from splitbrain.checkers.bands import reaches_no_majority
 from splitbrain.contracts.fault import Cut, Fault, Injection, Proof
 from splitbrain.contracts.option import Options, option
-from splitbrain.contracts.substrate_capabilities import FindsUnusedLinks, provides
+from splitbrain.contracts.substrate_capabilities import (
+    API_SERVER,
+    CutsApiServer,
+    FindsUnusedLinks,
+    provides,
+)
 from splitbrain.contracts.testbed import LinkCount, Net
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
@@ -56,6 +64,24 @@ def affects_only_minority(cut: Cut, nodes: Sequence[str]) -> bool:
         affected = max(nodes, key=degrees.__getitem__)
         links = [link for link in links if affected not in link]
     return not links
+
+
+def outside_majority(cut: Cut, nodes: Sequence[str], leader: str | None) -> list[str]:
+    """Return the nodes that reach no majority. If none does, one side without the leader wins.
+
+    >>> outside_majority(cut_between("a", "bc"), "abc", "b")
+    ['a']
+    >>> outside_majority(cut_between("ab", "cd"), "abcd", "c")
+    ['c', 'd']
+    """
+    outside = [node for node in nodes if reaches_no_majority(node, cut, nodes)]
+    if len(outside) < len(nodes):
+        return outside
+
+    def cut_off_from(node: str) -> list[str]:
+        return [other for other in nodes if (node, other) in cut or (other, node) in cut]
+
+    return cut_off_from(cut_off_from(leader or nodes[0])[0])
 
 
 def halves(nodes: Sequence[str], stream: Stream, leader: str | None) -> Cut:
@@ -261,6 +287,9 @@ class Partition(FaultInjector):
     after cutting it, and checks that only the first message arrives. When the fault ends, the links
     are restored and tested again.
 
+    On Kubernetes, the pods that reach no majority also lose the API server. The parameter
+    ``without_api_server`` lists other pods instead.
+
     splitbrain normally sends test messages to confirm a partition, which takes time. A schedule
     that needs precise timing can turn them off with the parameter ``{"proof": false}``. Without
     test messages, a partition can be confirmed only in a simulation, where splitbrain counts the
@@ -277,7 +306,7 @@ class Partition(FaultInjector):
     options_type = PartitionOptions
     harm = Harm.LINKS
     is_instant = True
-    optional_parameters = ("shape", "cut", "grudge", "proof")
+    optional_parameters = ("shape", "cut", "grudge", "proof", "without_api_server")
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a random shape, most often one that deposes the leader."""
@@ -316,6 +345,24 @@ class Partition(FaultInjector):
         leader = primaries[0] if primaries else None
         return SHAPES[shape](nodes, self.run.random.stream("partition", injection.id), leader)
 
+    def _api_server_links(
+        self, injection: Injection, cut: Cut, primaries: Sequence[str]
+    ) -> Cut:
+        """Choose the pods that lose the API server, and record them in the parameters."""
+        net, nodes = self.run.testbed.net, self.run.spec.nodes
+        given = injection.parameters.get("without_api_server")
+        if not provides(net, CutsApiServer):
+            if given:
+                raise HarnessError("the parameter without_api_server requires --on kubernetes")
+            return ()
+        if given is None and net.api_server_joins_majority:
+            given = outside_majority(cut, nodes, next(iter(primaries), None))
+        targets = (given,) if isinstance(given, str) else tuple(given or ())
+        roles = Injection(self.name, targets, id=injection.id)
+        names = resolve_roles(self.run, roles, primaries) if targets else ()
+        injection.parameters["without_api_server"] = list(names)
+        return tuple((name, API_SERVER) for name in names)
+
     async def start(self, injection: Injection) -> Sequence[Proof]:
         """Probe the links, cut them, and probe them again."""
         primaries = await self.context.query_leaders(injection)
@@ -323,16 +370,20 @@ class Partition(FaultInjector):
         injection.targets = ()
         injection.parameters.pop("grudge", None)
         injection.parameters["cut"] = [list(link) for link in cut]
+        api_links = self._api_server_links(injection, cut, primaries)
+        cut += api_links
         if injection.parameters.get("shape") == _NEXT_LEADER:
             for earlier in self.ledger.active_entries(self.name):
                 await self.ledger.end(self.name, earlier.id)
         net = self.run.testbed.net
         heal = partial(net.heal, injection.id)
         if not injection.parameters.get("proof", True):
+            api_reached = await net.reach(api_links) if api_links else {}
             entry = self.record(injection, links=cut, undo=heal)
             await net.cut(injection.id, cut)
             if urgent := self.context.urgent.get(injection.id):
                 injection.parameters |= {"leader": primaries[0]} if primaries else {}
+                urgent = replace(urgent, reached={**urgent.reached, **api_reached})
                 return await self._prove_concurrently(injection.id, cut, urgent)
             if net.counts_at_once:
                 entry.start_data = await net.counts()

@@ -64,6 +64,8 @@ _GRACE_S = 1.0
 """Extra time for checkers that monitor the budget themselves to return a partial result."""
 _BUDGET_EVENTS = 400_000
 """A run with more events gets proportionally more than ``check-seconds``."""
+_SERVICE_DELAY_S = 10.0
+"""A Service omits a pod until its next readiness probe, whose period is this by default."""
 _LAST_EVENTS = 100
 """The replica comparison occurs within this many events of the end of a run."""
 _INDEPENDENT_HINT = (
@@ -83,7 +85,9 @@ def worst_exit(codes: list[int]) -> int:
 def expectation(parts: Parts) -> Expectation:
     """Return the conditions that a run must meet to be valid."""
     from splitbrain.checkers.earned import Expectation
+    from splitbrain.contracts.endpoint_hosts import shares_endpoints
     from splitbrain.contracts.services import services_of
+    from splitbrain.contracts.system import election_s_of
     from splitbrain.nemesis.rotation import RotationOptions
     from splitbrain.nemesis.triggers.points import required_triggers
     from splitbrain.runner.faults import faults_of
@@ -123,7 +127,8 @@ def expectation(parts: Parts) -> Expectation:
         triggers=required_triggers(visible_spec),
         left_out=left_out_counts(spec.left_out),
         packages=packages,
-        recovery_s=3 * system.timeouts(spec).election_s,
+        recovery_s=3 * election_s_of(system, spec)
+        + (_SERVICE_DELAY_S if spec.traits.has_pods else 0),
         answered_share=options.answered_share,
         unproven_share=options.unproven_share,
         concurrency=spec.concurrency,
@@ -133,7 +138,7 @@ def expectation(parts: Parts) -> Expectation:
         services={each.name: each.nodes for each in services_of(system, spec)},
         protected=tuple(each.name for each in services_of(system, spec) if each.is_spared),
         may_cut_idle_links=bool(services_of(system, spec)) and not spec.traits.has_link_proxies,
-        bound=bool(system.driver.sticky),
+        bound=bool(system.driver.sticky) and not shares_endpoints(spec),
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),
     )
@@ -207,8 +212,7 @@ def evaluate_run(
         )
         result = msgspec.structs.replace(result, summary=summary)
     if result.verdict == UNKNOWN:
-        is_external = RunOptions.of(parts.spec).endpoints is not None
-        result = _note_no_anomaly(result, external=is_external)
+        result = _note_no_anomaly(result, external=not parts.spec.controls_servers)
     lost = acknowledged_lost(result)
     if lost is None:
         return result

@@ -17,6 +17,7 @@ the agent itself is killed, its guard process removes the rules.
 
 - ``__main__``   the protocol and its verbs
 - ``endpoint``   the UDP socket for heartbeats, probes and echoes
+- ``connect``    probes of TCP servers
 - ``firewall``   iptables rules that drop or queue packets
 - ``shaper``     the kernel's packet queue, and the release time of each queued packet
 - ``loop``       an event loop for files and timers

@@ -20,8 +20,10 @@ from .arguments import (
     integer,
     json_object,
     number,
+    servers,
     string,
 )
+from .connect import connect
 from .endpoint import Endpoint
 from .firewall import QUEUE, Firewall
 from .loop import Loop
@@ -110,6 +112,7 @@ class Traffic:
         state = self._firewall.state._replace(
             cut_from=addresses(arguments, "from"),
             cut_to=addresses(arguments, "to"),
+            cut_servers=servers(arguments, "servers"),
             exempt_ports=_ports(arguments, "spare"),
         )
         self._firewall.apply(state)
@@ -202,6 +205,7 @@ class Agent:
             "seen": self._await_probe,
             "echo": self._echo,
             "burst": self._burst,
+            "connect": self._connect,
             "cut": self._cut,
             "shape": self._shape,
             "exit": self._exit,
@@ -268,6 +272,10 @@ class Agent:
         count = integer(arguments, "count", 1, low=1, high=1000)
         self.endpoint.burst(string(arguments, "to"), count, wait_s, respond)
 
+    def _connect(self, arguments: Arguments, respond: Respond) -> None:
+        wait_s = number(arguments, "wait_s", 5, high=60)
+        connect(self.loop, servers(arguments, "servers"), wait_s, respond)
+
     def _cut(self, arguments: Arguments, respond: Respond) -> None:
         self.traffic.cut(arguments)
         respond({})
@@ -314,7 +322,7 @@ class StdioServer:
                 self._handle(line)
         if len(self._partial_line) > _LINE_BYTES_MAX:
             self._partial_line = b""
-            self._write(
+            self.write(
                 {"n": None, "error": f"the request is longer than {_LINE_BYTES_MAX} bytes"}
             )
 
@@ -337,7 +345,7 @@ class StdioServer:
                     f"unknown command {request['verb']!r} in a request to the network fault "
                     f"agent: expected one of {verbs}"
                 )
-            handler(request, lambda ok: self._write({"n": n, "ok": ok}))
+            handler(request, lambda ok: self.write({"n": n, "ok": ok}))
         except Rejected as rejection:
             self._reject(request, str(rejection))
         except ValueError as error:
@@ -352,9 +360,9 @@ class StdioServer:
     def _reject(self, request: Any, reason: str) -> None:
         fields = request if isinstance(request, dict) else {}
         verb = fields.get("verb")
-        self._write({"n": fields.get("n"), "error": f"{verb}: {reason}" if verb else reason})
+        self.write({"n": fields.get("n"), "error": f"{verb}: {reason}" if verb else reason})
 
-    def _write(self, message: Mapping[str, Any]) -> None:
+    def write(self, message: Mapping[str, Any]) -> None:
         was_waiting = bool(self._unsent)
         self._unsent += json.dumps(message, separators=(",", ":")).encode() + b"\n"
         if not was_waiting:
@@ -379,7 +387,7 @@ class StdioServer:
             self._loop.unwatch(self._stdout)
 
 
-def _stop_on_signals(loop: Loop) -> tuple[socket.socket, socket.socket]:
+def stop_on_signals(loop: Loop) -> tuple[socket.socket, socket.socket]:
     """Stop the loop on a signal. The returned sockets must stay open while the loop runs."""
     reader, writer = socket.socketpair()
     writer.setblocking(False)
@@ -417,7 +425,7 @@ def _try_bind(claim: socket.socket) -> bool:
 def main() -> None:
     """Serve until end of input, a signal or ``exit``, then remove all rules and queues."""
     loop = Loop()
-    sockets = _stop_on_signals(loop)
+    sockets = stop_on_signals(loop)
     claim = _claim()
     agent = Agent(loop, claim) if claim is not None else None
     try:

@@ -74,6 +74,20 @@ def addresses(arguments: Mapping[str, Any], name: str) -> tuple[str, ...]:
     return tuple(sorted({address(item, name) for item in value}))
 
 
+def servers(arguments: Mapping[str, Any], name: str) -> tuple[tuple[str, int], ...]:
+    """Return a list argument of TCP servers, sorted and without duplicates."""
+    value = _argument(arguments, name, [])
+    if not isinstance(value, list) or any(
+        not isinstance(v, list) or len(v) != 2 for v in value
+    ):
+        raise Rejected(f"{name} must be a list of [address, port] pairs, not {value!r}")
+    pairs = {
+        (address(ip, name), integer({name: port}, name, low=1, high=65_535))
+        for ip, port in value
+    }
+    return tuple(sorted(pairs))
+
+
 def json_object(
     arguments: Mapping[str, Any], name: str, default: Any = _REQUIRED
 ) -> Mapping[str, Any]:

@@ -19,8 +19,6 @@ Only IPv4 is supported. IPv6 traffic between nodes is not affected.
     -F SPLITBRAIN-IN
     -X SPLITBRAIN-IN
     COMMIT
-
-IPv4 only: packets between nodes that use IPv6 are not affected.
 """
 
 from __future__ import annotations
@@ -63,6 +61,7 @@ class State(NamedTuple):
         lose_from: the loss probability for each source, used if there is no queue.
         lose_to: the loss probability for each destination, used if there is no queue.
         exempt_ports: local TCP ports that are exempt from faults, such as the SSH server's.
+        cut_servers: TCP servers, as an address and a port, that are cut off in both directions.
     """
 
     cut_from: tuple[str, ...] = ()
@@ -72,6 +71,7 @@ class State(NamedTuple):
     lose_from: tuple[tuple[str, float], ...] = ()
     lose_to: tuple[tuple[str, float], ...] = ()
     exempt_ports: tuple[int, ...] = ()
+    cut_servers: tuple[tuple[str, int], ...] = ()
 
 
 def chains_of(state: State) -> Mapping[str, Sequence[str]]:
@@ -85,6 +85,9 @@ def chains_of(state: State) -> Mapping[str, Sequence[str]]:
         "SPLITBRAIN-SHAPE-OUT": [f"-d {ip}/32 {queue}" for ip in state.queue_to]
         + [f"-d {ip}/32 {_loss_rule(probability)}" for ip, probability in state.lose_to],
     }
+    for ip, port in state.cut_servers:
+        chains["SPLITBRAIN-IN"].append(f"-s {ip}/32 -p tcp --sport {port} -j DROP")
+        chains["SPLITBRAIN-OUT"].append(f"-d {ip}/32 -p tcp --dport {port} -j DROP")
     for name, rules in chains.items():
         if rules:
             port_option = "--dport" if CHAINS[name] == "INPUT" else "--sport"

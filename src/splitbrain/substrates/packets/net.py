@@ -82,18 +82,21 @@ class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         cut_from: sources whose packets are dropped.
         cut_to: destinations whose packets are dropped.
+        cut_servers: TCP servers that are cut off in both directions.
         shape_from: the shape for packets from each source.
         shape_to: the shape for packets to each destination.
     """
 
     cut_from: tuple[str, ...] = ()
     cut_to: tuple[str, ...] = ()
+    cut_servers: tuple[SocketAddress, ...] = ()
     shape_from: Mapping[str, Shape] = {}
     shape_to: Mapping[str, Shape] = {}
 
     def cut_arguments(self) -> dict[str, Any]:
         """Return the arguments for the agent's ``cut`` request."""
-        return {"from": list(self.cut_from), "to": list(self.cut_to)}
+        servers = {"servers": self.cut_servers} if self.cut_servers else {}
+        return {"from": list(self.cut_from), "to": list(self.cut_to), **servers}
 
     def shape_arguments(self) -> dict[str, Any]:
         """Return the arguments for the agent's ``shape`` request."""
@@ -269,8 +272,7 @@ class PacketNet(RealNet, FindsUnusedLinks):
                         (network, _UNUSED_IP) for network, _ in others.items() & ips.items()
                     )
                 self._ips[node] = ips
-            faults = agent_faults(self._ips, self._client_ips, self._faults.values())[node]
-            await self._apply_to_agent(node, agent, faults)
+            await self._apply_to_agent(node, agent, self._agent_faults()[node])
             await self._send_peers(node, agent)
             if moved:
                 await self._update_others(node)
@@ -324,8 +326,11 @@ class PacketNet(RealNet, FindsUnusedLinks):
                     "destination are the same node"
                 )
 
+    def _agent_faults(self) -> Mapping[str, AgentFaults]:
+        return agent_faults(self._ips, self._client_ips, self._faults.values())
+
     async def _apply(self) -> None:
-        faults = agent_faults(self._ips, self._client_ips, self._faults.values())
+        faults = self._agent_faults()
         await asyncio.gather(*(self._update_agent(node, faults[node]) for node in self._nodes))
 
     async def _update_agent(self, node: str, faults: AgentFaults) -> None:

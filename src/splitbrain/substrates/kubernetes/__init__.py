@@ -1,0 +1,13 @@
+"""The ``kubernetes`` substrate, whose nodes are pods that already run a database.
+
+- ``pods``, ``services``, ``exits``, ``permissions``, ``manifests``   pure rules
+- ``kubectl``, ``selection``, ``logs``      what is read from the API server
+- ``own_pods``, ``helper``, ``relay``       splitbrain's pods, which run the code in ``remote``
+- ``testbed``, ``node``, ``net``, ``attachment``   the nodes and links of a run
+"""
+
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
+from splitbrain.substrates.kubernetes.substrate import KubernetesSubstrate
+
+SUBSTRATES = {"kubernetes": KubernetesSubstrate}
+OPTIONS = KubernetesOptions.declarations()

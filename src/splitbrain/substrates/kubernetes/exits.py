@@ -1,0 +1,98 @@
+"""Decides whether a container that splitbrain did not kill has crashed.
+
+The kubelet stops a container whose liveness probe fails, as it may during any fault. Programs for
+Kubernetes also exit on purpose if they cannot reach a dependency, and rely on being restarted.
+"""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+import msgspec
+
+from splitbrain.substrates.kubernetes.pods import Container, Exit
+
+Judgment = Literal["crash", "restart", "unclear"]
+
+_FATAL_SIGNALS: Final = {
+    132: "SIGILL",
+    133: "SIGTRAP",
+    134: "SIGABRT",
+    135: "SIGBUS",
+    136: "SIGFPE",
+    139: "SIGSEGV",
+}
+STOP_CODES: Final = (0, 137, 143)
+"""The usual exit codes after SIGTERM or SIGKILL."""
+_STARTUP_S: Final = 10.0
+"""A container without a readiness probe is taken to be starting for this long."""
+
+
+class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
+    """What was known when a container exited.
+
+    Attributes:
+        is_database: whether the container is known to run the database, and is not a sidecar.
+        is_new: whether it was started during the test.
+        was_ready: whether it has ever been ready.
+        was_stopped: whether an event shows that the kubelet stopped it.
+        was_cut_off: whether its pod could recently not reach the API server.
+        had_faults: whether any fault was recently active.
+        has_panicked: whether it has just logged a panic or a failed assertion.
+    """
+
+    is_database: bool = True
+    is_new: bool = False
+    was_ready: bool = True
+    was_stopped: bool = False
+    was_cut_off: bool = False
+    had_faults: bool = False
+    has_panicked: bool = False
+
+
+def judge(container: Container, end: Exit, known: Circumstances) -> tuple[Judgment, str]:
+    """Return the judgment, and a description that can follow the container's name."""
+    judgment, text = _judge_database(container, end, known)
+    if judgment == "crash" and not known.is_database:
+        advice = "To name the database's container, add --option kubernetes.container=NAME"
+        return "unclear", f"{text}, but it may be a sidecar. {advice}"
+    return judgment, text
+
+
+def describe_code(code: int) -> str:
+    return f"signal {_FATAL_SIGNALS[code]}" if code in _FATAL_SIGNALS else f"exit code {code}"
+
+
+def _judge_database(
+    container: Container, end: Exit, known: Circumstances
+) -> tuple[Judgment, str]:
+    exited = f"ended with {describe_code(end.code)}"
+    may_be_stopped = not container.probes.isdisjoint(("liveness", "startup"))
+    if end.reason == "OOMKilled":
+        return (
+            "unclear",
+            "ran out of memory, either because of a bug or because its limit is too low",
+        )
+    if known.was_stopped:
+        return "restart", "was stopped by the kubelet"
+    if end.code in _FATAL_SIGNALS:
+        return "crash", exited
+    if known.was_cut_off:
+        return "restart", f"{exited} while it could not reach the API server"
+    if known.has_panicked:
+        return "crash", exited
+    if known.is_new and _was_starting(container, end, known):
+        return "restart", f"{exited} while it was starting"
+    if end.code in STOP_CODES:
+        if known.had_faults and (may_be_stopped or end.code == 0):
+            return "restart", f"{exited} after a fault"
+        return "unclear", f"{exited}, and may have been stopped from outside"
+    if may_be_stopped and known.had_faults:  # the kubelet drops events if a pod has many
+        return "unclear", f"{exited}, either by itself or because a probe failed"
+    return "crash", exited
+
+
+def _was_starting(container: Container, end: Exit, known: Circumstances) -> bool:
+    if container.probes.isdisjoint(("readiness", "startup")):
+        return end.lifetime_s < _STARTUP_S
+    return not known.was_ready

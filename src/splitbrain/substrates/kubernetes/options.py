@@ -1,0 +1,96 @@
+"""The options of ``--on kubernetes``."""
+
+from __future__ import annotations
+
+import re
+from typing import Final, Literal
+
+from splitbrain.contracts.option import Options, option
+from splitbrain.errors import RequestError
+
+IN_CLUSTER: Final = "in-cluster"
+"""The context that stands for the service account of the pod in which splitbrain runs."""
+_NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
+
+
+class KubernetesOptions(Options):
+    context: str = option("", "The context in the kubeconfig. Equivalent to --context.")
+    namespace: str = option("", "The namespace of the pods. Equivalent to --namespace.")
+    selector: str = option("", "The labels of the pods. Equivalent to --selector.")
+    statefulset: str = option("", "The StatefulSet of the pods. Equivalent to --statefulset.")
+    container: str = option(
+        "", "The container that runs the database. By default, faults strike all containers."
+    )
+    api_server: Literal["majority", "all"] = option(
+        "majority", "Which pods can still reach the API server during a partition."
+    )
+    back_off: Literal["replace", "wait"] = option(
+        "replace",
+        "What to do if the kubelet delays the restart of a killed container for more than 20 s. "
+        "With 'replace', a pod that has a persistent volume is deleted, which ends the delay.",
+    )
+    disposable: bool = option(
+        False, "Allow faults to delete pods that have no persistent volume, and so their data."
+    )
+    indirect: bool = option(
+        False,
+        "Allow --endpoints that do not lead directly to the selected pods, such as a pooler.",
+    )
+    readiness: bool = option(
+        True,
+        "Wait until all pods are ready, before the test and after faults. Turn this off if some "
+        "pods are never ready by design.",
+    )
+    clients: Literal["auto", "relay", "direct"] = option(
+        "auto",
+        "Whether clients connect through a relay pod. With 'auto', they do unless the context "
+        "is in-cluster.",
+    )
+    helper_image: str = option(
+        "docker.io/library/python:3.13-slim",
+        "The image of the helper and relay pods. It must contain python3, version 3.9 or later.",
+    )
+    helper_namespace: str = option("splitbrain", "The namespace of the helper and relay pods.")
+
+    @property
+    def uses_relay(self) -> bool:
+        if self.clients == "auto":
+            return self.context != IN_CLUSTER
+        return self.clients == "relay"
+
+    def validate(self) -> None:
+        """Raise RequestError unless the options select pods explicitly."""
+        if not self.namespace:
+            raise RequestError(
+                "--on kubernetes requires the pods' namespace. Add --namespace NAME"
+            )
+        if bool(self.selector.strip()) == bool(self.statefulset):
+            raise RequestError(
+                "--on kubernetes requires either --selector LABELS, such as app=postgres, or "
+                "--statefulset NAME"
+            )
+        names = {
+            "--namespace": self.namespace,
+            "--statefulset": self.statefulset,
+            "option kubernetes.helper-namespace": self.helper_namespace,
+        }
+        for flag, name in names.items():
+            if name and not _NAME.fullmatch(name):
+                raise RequestError(
+                    f"invalid value {name!r} for {flag}: expected lowercase letters, digits "
+                    "and hyphens"
+                )
+        if self.helper_namespace == self.namespace:
+            raise RequestError(
+                f"the helper pods need a namespace of their own, but {self.namespace} contains "
+                "the database. Choose another with --option kubernetes.helper-namespace=NAME"
+            )
+        if not self.context:
+            raise RequestError(
+                "--on kubernetes injects faults into running pods, so it requires the name of "
+                "the cluster's context. Add --context NAME (see 'kubectl config get-contexts'), "
+                f"or --context {IN_CLUSTER} inside a pod"
+            )
+
+
+KubernetesOptions._qualify("kubernetes")

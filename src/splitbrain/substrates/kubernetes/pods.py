@@ -1,0 +1,223 @@
+"""The facts about a pod that a test needs, and the faults that they rule out."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterable, Mapping
+from datetime import datetime
+from typing import Final
+
+import msgspec
+
+from splitbrain.substrates.kubernetes.kubectl import Object
+
+_PERSISTENT_VOLUMES: Final = {"persistentVolumeClaim", "hostPath", "nfs", "iscsi", "fc"}
+_ORDINARY_RUNTIMES: Final = ("", "runc", "crun", "nvidia")
+
+
+class Exit(msgspec.Struct, frozen=True, kw_only=True):
+    """The end of one container.
+
+    Attributes:
+        code: the exit code, or 128 plus the number of the signal.
+        reason: the kubelet's reason, such as ``OOMKilled``.
+    """
+
+    id: str
+    code: int
+    reason: str = ""
+    lifetime_s: float = 0.0
+
+
+class Container(msgspec.Struct, frozen=True, kw_only=True):
+    """A container in a pod's specification.
+
+    Attributes:
+        id: the ID of its latest instance, or "" if it has never been started.
+        waiting: why it has not been started, such as ``CrashLoopBackOff``.
+        probes: its kinds of probes: ``liveness``, ``readiness`` and ``startup``.
+        exits: the ends of its latest instances.
+    """
+
+    name: str
+    id: str = ""
+    is_running: bool = False
+    is_ready: bool = False
+    restarts: int = 0
+    waiting: str = ""
+    probes: frozenset[str] = frozenset()
+    exits: tuple[Exit, ...] = ()
+
+
+class Pod(msgspec.Struct, frozen=True, kw_only=True):
+    """A pod at one moment.
+
+    Attributes:
+        family: if a replacement gets a random name, the prefix of those names. Otherwise "".
+        machine: the Kubernetes node, or "" if the pod has not been scheduled.
+        controller: the kind and name of the object that replaces the pod, such as ``StatefulSet/a``.
+        volumes: the kind of each volume, by its name.
+        is_finished: whether its containers will never run again.
+    """
+
+    name: str
+    uid: str
+    family: str
+    machine: str
+    ips: tuple[str, ...]
+    controller: str
+    containers: tuple[Container, ...]
+    init_containers: tuple[Container, ...]
+    volumes: Mapping[str, str]
+    grace_s: float
+    is_ready: bool
+    is_terminating: bool
+    is_finished: bool
+    restarts_containers: bool
+    runtime: str
+    uses_host_network: bool
+    has_other_networks: bool
+
+    @classmethod
+    def of(cls, pod: Object) -> Pod:
+        metadata, spec, status = pod["metadata"], pod["spec"], pod.get("status", {})
+        owners = metadata.get("ownerReferences", ())
+        controller = next(
+            (f"{o['kind']}/{o['name']}" for o in owners if o.get("controller")), ""
+        )
+        conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
+        return cls(
+            name=metadata["name"],
+            uid=metadata["uid"],
+            family="" if controller.startswith("StatefulSet/") else _family(metadata),
+            machine=spec.get("nodeName", ""),
+            ips=tuple(each["ip"] for each in status.get("podIPs", ())),
+            controller=controller,
+            containers=_containers(spec["containers"], status.get("containerStatuses", ())),
+            init_containers=_containers(
+                spec.get("initContainers", ()), status.get("initContainerStatuses", ())
+            ),
+            volumes={
+                each["name"]: min(each.keys() - {"name"}) for each in spec.get("volumes", ())
+            },
+            grace_s=spec.get("terminationGracePeriodSeconds", 30),
+            is_ready=conditions.get("Ready") == "True",
+            is_terminating="deletionTimestamp" in metadata,
+            is_finished=status.get("phase") in ("Succeeded", "Failed"),
+            restarts_containers=spec.get("restartPolicy") != "Never",
+            runtime=spec.get("runtimeClassName", ""),
+            uses_host_network=spec.get("hostNetwork", False),
+            has_other_networks="k8s.v1.cni.cncf.io/networks" in metadata.get("annotations", {}),
+        )
+
+    def describe_state(self) -> str:
+        """Describe what a pod that is not ready is waiting for."""
+        if self.is_terminating:
+            return "is being deleted"
+        if not self.machine:
+            return "has not been scheduled"
+        for container in (*self.init_containers, *self.containers):
+            if container.waiting:
+                return f"is waiting for its container {container.name} ({container.waiting})"
+        return "is ready" if self.is_ready else "is not ready"
+
+    def why_no_signals(self) -> str:
+        """Return why a helper pod cannot find the pod's processes, or ""."""
+        if self.controller.startswith("Node/"):
+            return f"{self.name} is a static pod"
+        if self.runtime not in _ORDINARY_RUNTIMES:
+            return f"{self.name} uses the runtime class {self.runtime}, which may be a sandbox"
+        return ""
+
+    def why_no_kills(self) -> str:
+        if not self.restarts_containers:
+            return f"{self.name} has restartPolicy: Never, so it would stay down"
+        return self.why_no_signals()
+
+    def why_no_link_faults(self) -> str:
+        if self.uses_host_network:
+            return f"{self.name} uses hostNetwork, so its rules would affect its whole machine"
+        if any(":" in ip for ip in self.ips):
+            return f"{self.name} has an IPv6 address, and splitbrain blocks only IPv4 traffic"
+        if self.has_other_networks:
+            return f"{self.name} has an additional network, which would bypass a partition"
+        return self.why_no_signals()
+
+    def why_no_deletion(self, *, is_disposable: bool = False) -> str:
+        if not self.controller or self.controller.startswith("Node/"):
+            return f"{self.name} has no controller that would replace it"
+        for name, kind in self.volumes.items():
+            if kind == "ephemeral":
+                return f"deleting {self.name} would also delete its ephemeral volume {name}"
+        if _PERSISTENT_VOLUMES.isdisjoint(self.volumes.values()) and not is_disposable:
+            return (
+                f"{self.name} has no persistent volume, so deleting it would delete its data. To "
+                "allow that, add --option kubernetes.disposable=true"
+            )
+        return ""
+
+
+def _family(metadata: Object) -> str:
+    prefix: str = metadata.get("generateName", "")
+    if revision := metadata.get("labels", {}).get("pod-template-hash"):
+        return prefix.removesuffix(f"{revision}-")
+    return prefix
+
+
+def _containers(specs: Iterable[Object], statuses: Iterable[Object]) -> tuple[Container, ...]:
+    by_name = {status["name"]: status for status in statuses}
+    return tuple(_container(spec, by_name.get(spec["name"], {})) for spec in specs)
+
+
+def _container(spec: Object, status: Object) -> Container:
+    state = status.get("state", {})
+    ends = (each.get("terminated") for each in (status.get("lastState", {}), state))
+    waiting = state.get("waiting", {})
+    return Container(
+        name=spec["name"],
+        id=_container_id(status),
+        is_running="running" in state,
+        is_ready=status.get("ready", False),
+        restarts=status.get("restartCount", 0),
+        waiting=": ".join(filter(None, (waiting.get("reason"), waiting.get("message")))),
+        probes=frozenset(key.removesuffix("Probe") for key in spec if key.endswith("Probe")),
+        exits=tuple(_exit(end) for end in ends if end and _container_id(end)),
+    )
+
+
+def _container_id(status: Object) -> str:
+    return str(status.get("containerID", "")).rpartition("/")[2]
+
+
+def _exit(end: Object) -> Exit:
+    lifetime_s = 0.0
+    if end.get("startedAt") and end.get("finishedAt"):
+        started, finished = map(datetime.fromisoformat, (end["startedAt"], end["finishedAt"]))
+        lifetime_s = (finished - started).total_seconds()
+    return Exit(
+        id=_container_id(end),
+        code=end["exitCode"],
+        reason=end.get("reason", ""),
+        lifetime_s=lifetime_s,
+    )
+
+
+def by_node(pods: Iterable[Pod]) -> dict[str, Pod]:
+    """Name the node of each pod. Pods with random names are numbered like those of a StatefulSet.
+
+    Finished pods, such as those of jobs, are left out, and so are those that have a replacement.
+    """
+    nodes = {}
+    counts = Counter[str]()
+    for pod in sorted(pods, key=lambda pod: _natural_order(pod.name)):
+        if pod.family and not (pod.is_finished or pod.is_terminating):
+            nodes[f"{pod.family}{counts[pod.family]}"] = pod
+            counts[pod.family] += 1
+        elif not pod.family and (pod.is_terminating or not pod.is_finished):
+            nodes[pod.name] = pod
+    return nodes
+
+
+def _natural_order(name: str) -> str:
+    return re.sub(r"\d+", lambda digits: digits[0].zfill(10), name)

@@ -1,0 +1,102 @@
+"""The ``kubernetes`` substrate. Its methods import the rest of the package when they are called."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, final
+
+from splitbrain.contracts.fault import BETWEEN_NODES, Fault
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import (
+    DescribesPlan,
+    FindsNodes,
+    LimitsFaults,
+)
+from splitbrain.contracts.testbed import RunInfo, Testbed
+from splitbrain.env.platforms import platform_problem
+from splitbrain.env.tasks import run_loop
+from splitbrain.substrates.kubernetes.needs import (
+    LINK_FAULTS,
+    NO_CLIENT_LINKS,
+    NO_KUBECTL,
+    REPLACING_FAULTS,
+    SIGNAL_FAULTS,
+)
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.kubernetes.pods import Pod
+
+T = TypeVar("T")
+
+_LINK_KINDS: Final = BETWEEN_NODES - {Fault.STALE}
+_KINDS: Final = _LINK_KINDS | {Fault.KILL, Fault.PAUSE}
+_OTHER_FAULTS: Final = (
+    "splitbrain does not change the disks, clocks, limits or configuration of existing pods. Use "
+    "kill, pause, partition, network, delete, evict or restart"
+)
+
+
+@final
+class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
+    """Uses the pods of an existing database as nodes, and injects faults from helper pods."""
+
+    name = "kubernetes"
+    nodes_noun = "pods"
+
+    @property
+    def supports(self) -> frozenset[Fault]:
+        return frozenset(Fault) - self.missing.keys()
+
+    @property
+    def missing(self) -> Mapping[Fault, str]:
+        if problem := platform_problem("the substrate kubernetes"):
+            return dict.fromkeys(Fault, problem)
+        if shutil.which("kubectl") is None:
+            return dict.fromkeys(Fault, NO_KUBECTL)
+        reasons = {kind: _OTHER_FAULTS for kind in Fault if kind not in _KINDS}
+        return {**reasons, Fault.CLIENT_LINKS: NO_CLIENT_LINKS}
+
+    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
+        reasons = {}
+        for pod in _pods(spec):
+            of_pod = dict.fromkeys(_LINK_KINDS, pod.why_no_link_faults())
+            of_pod |= {Fault.KILL: pod.why_no_kills(), Fault.PAUSE: pod.why_no_signals()}
+            reasons |= {kind: reason for kind, reason in of_pod.items() if reason}
+        return reasons
+
+    def why_not(self, spec: TestSpec, fault: str) -> str:
+        if fault in LINK_FAULTS | SIGNAL_FAULTS:
+            return ""
+        if fault not in REPLACING_FAULTS:
+            return _OTHER_FAULTS
+        is_disposable = KubernetesOptions.of(spec).disposable
+        reasons = (pod.why_no_deletion(is_disposable=is_disposable) for pod in _pods(spec))
+        return next(filter(None, reasons), "")
+
+    def existing_nodes(self, options: Mapping[str, Any]) -> tuple[str, ...]:
+        from splitbrain.substrates.kubernetes.selection import select
+
+        return select(KubernetesOptions.of(options)).nodes
+
+    def plan_lines(self, spec: TestSpec) -> Sequence[str]:
+        from splitbrain.substrates.kubernetes.dry_run import plan_lines
+
+        return plan_lines(spec)
+
+    def run(self, main: Callable[[], Awaitable[T]]) -> T:
+        return run_loop(cast("Coroutine[Any, Any, T]", main()))
+
+    async def open(self, run: RunInfo) -> Testbed:
+        from splitbrain.substrates.kubernetes.testbed import PodTestbed
+
+        return await PodTestbed(run).open()
+
+
+def _pods(spec: TestSpec) -> Iterable[Pod]:
+    """Return the selected pods. The specs of ``doctor`` and ``list`` select none."""
+    from splitbrain.substrates.kubernetes.selection import select
+
+    options = KubernetesOptions.of(spec)
+    return select(options).pods.values() if options.namespace else ()
