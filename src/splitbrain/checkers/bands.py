@@ -25,6 +25,12 @@ NO_TRIGGER: Final = "no-moment"
 REJECTED: Final = "disruption-budget"
 """The mask of an eviction that Kubernetes did not permit."""
 
+ALL_REJECTED: Final = "a disruption budget rejected every eviction"
+"""The start of the summary of a run that could not evict any pod."""
+
+POD_GONE: Final = "the old pod is gone"
+"""What confirms the removal of a pod.  Stored histories contain this exact text."""
+
 IDLENESS: Final = "idleness"
 """The mask of a fault during which there was no activity that it could have affected."""
 
@@ -66,6 +72,16 @@ class Band(msgspec.Struct, frozen=True, kw_only=True):
     def missed(self) -> bool:
         """Whether the fault did nothing because its trigger point was never reached."""
         return any(proof.get("masked") == NO_TRIGGER for proof in proofs_of(self.value))
+
+    @property
+    def rejections(self) -> list[Mapping[str, Any]]:
+        """The proofs of the targets whose eviction a disruption budget rejected."""
+        return [proof for proof in proofs_of(self.value) if proof.get("masked") == REJECTED]
+
+    @property
+    def is_rejected(self) -> bool:
+        """Whether this is an eviction that did nothing because of a disruption budget."""
+        return bool(self.rejections) and effect_of(self) == "masked"
 
 
 _ONE_SHOT = """
@@ -159,6 +175,13 @@ def reaches_no_majority(node: str, cut: Iterable[Sequence[str]], nodes: Sequence
     return (len(reached) + 1) * 2 <= len(nodes)
 
 
+def removes_pod(fault: str, proofs: Iterable[Mapping[str, Any]]) -> bool:
+    """Whether a pod was deleted or evicted.  A plugin's own fault may have the same name."""
+    return fault in ("delete", "evict") and any(
+        proof.get("observed") == POD_GONE for proof in proofs
+    )
+
+
 def proofs_of(value: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     proofs = value.get("proof")
     listed = proofs if isinstance(proofs, list | tuple) else ()
@@ -171,7 +194,12 @@ def value_of(op: Op) -> Mapping[str, Any]:
 
 
 def fault_bands(history: History) -> tuple[Band, ...]:
-    """Return all fault intervals of a history, in the order of their starts.
+    """Return all fault intervals of a history, in the order of their starts."""
+    return tuple(band for band in attempted_bands(history) if not band.is_rejected)
+
+
+def attempted_bands(history: History) -> tuple[Band, ...]:
+    """Return the fault intervals together with the rejected evictions, which are not faults.
 
     ``heal-all`` ends every open interval except those of faults that the user marked.  An id may be
     reused, and a stop ends all open intervals with that id.
@@ -203,6 +231,8 @@ def fault_bands(history: History) -> tuple[Band, ...]:
             error = op.error and str((op.ext or {}).get("mistake") or op.error)
             struck_ns = (value.get("parameters") or {}).get("struck_ns")
             band = msgspec.structs.replace(bands[position], value=value, error=error)
+            if band.rejections:
+                band = _without_rejected_targets(band)
             if band.missed or struck_ns is not None:
                 begin_ns = op.time_ns if struck_ns is None else int(struck_ns)
                 band = msgspec.structs.replace(band, begin_ns=begin_ns)
@@ -211,6 +241,12 @@ def fault_bands(history: History) -> tuple[Band, ...]:
             for position in open_bands.pop(id_, ()):
                 bands[position] = _closed(bands[position], op, value)
     return tuple(bands)
+
+
+def _without_rejected_targets(band: Band) -> Band:
+    spared = [proof.get("target") for proof in band.rejections]
+    targets = [target for target in band.value.get("targets", ()) if target not in spared]
+    return msgspec.structs.replace(band, value={**band.value, "targets": targets})
 
 
 def _closed(band: Band, op: Op, value: Mapping[str, Any]) -> Band:

@@ -10,6 +10,7 @@ Its verdict is then unknown, with one of these reasons:
   was observed to have no effect, if operations succeeded that only a paused node can have served,
   and if every kill, or every power loss, came before the first acknowledged write.  A power loss
   also has no effect on a node that recovers its data from outside the data directory.
+  An eviction that a disruption budget rejects is not an injection.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
   A run with fault sequences must complete each of them instead, or one with ``--sequence all``.
 - ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
@@ -32,10 +33,11 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.bands import (
+    ALL_REJECTED,
     IDLENESS,
     Band,
+    attempted_bands,
     effect_of,
-    fault_bands,
     faults_by_service,
     inside,
     merge,
@@ -46,7 +48,14 @@ from splitbrain.checkers.bands import (
     value_of,
 )
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.first_write import CRASHES, NO_WRITE, has_written, may_write
+from splitbrain.checkers.first_write import (
+    CRASHES,
+    NO_WRITE,
+    POD_CRASHES,
+    crash_name,
+    has_written,
+    may_write,
+)
 from splitbrain.checkers.node_crash import SUPERVISED_EXIT, fatal_line, keeps_damaged_data
 from splitbrain.checkers.outside_files import outside_files, recovered_text
 from splitbrain.checkers.plays import SEQUENCE_STEP, incomplete_sequences, plays
@@ -147,12 +156,15 @@ class Earned:
         expect = self._expectation
         pauses = disproved_pauses(history, expect.nodes, bound=expect.bound)
         disproved_ids = {pause.id for pause in pauses}
+        attempts = attempted_bands(history)
         bands = [
             msgspec.structs.replace(band, value={**band.value, "proof": [{"effective": False}]})
             if band.fault == "pause" and band.id in disproved_ids
             else band
-            for band in fault_bands(history)
+            for band in attempts
+            if not band.is_rejected
         ]
+        rejected = _always_rejected(attempts)
         share, unanswered, stats = self._answered_share(history, bands)
         stats["faults"] = _application_counts(bands, {})
         bands = [band for band in bands if not band.marked]
@@ -171,7 +183,11 @@ class Earned:
             "services": faults_by_service(bands, expect.services),
             "protected_services": list(expect.protected),
             "hidden": hidden_kinds,
-            "not_shown": self._unproven_kinds(bands),
+            "not_shown": {
+                name: ALL_REJECTED if name in rejected else why
+                for name, why in self._unproven_kinds(bands).items()
+            },
+            "rejected_evictions": sum(len(band.rejections) for band in attempts),
             "left_out": expect.left_out,
             "written_outside": outside_files(history, "written"),
             "recovered_outside": recovered,
@@ -188,9 +204,10 @@ class Earned:
             *self._completeness_problems(history),
             *([("no-effect", recovered_text(recovered))] if recovered else ()),
             *_pause_problems(pauses),
+            *self._rejection_problems(rejected, bands),
             *_trigger_problems(history, bands, expect.triggers),
-            *self._effect_problems(bands, hidden_kinds),
-            *self._schedule_problems(bands),
+            *self._effect_problems(bands, [*hidden_kinds, *rejected]),
+            *self._schedule_problems(bands, rejected),
             *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
             *_restart_problems(history, bands),
             *(_overdue_problems(history, bands) if expect.ends else ()),
@@ -233,7 +250,7 @@ class Earned:
         main_begin_ns, main_end_ns = marks.get("main", 0), marks.get("heal", end_ns)
         # A restarted node may need as long to start as the system did at first.
         restart_ns = main_begin_ns + int(self._expectation.recovery_s * 1e9)
-        crashes = [band for band in bands if band.fault in CRASHES]
+        crashes = [band for band in bands if crash_name(band)]
         restarts = merge(crashes, recovery_ns=restart_ns, end_ns=end_ns)
         answered = attempted = ok_outside = 0
         # A sequence's clients mostly work while it waits for a node, at the start or after a fault.
@@ -339,6 +356,13 @@ class Earned:
         if len(required) < len(expect.faults) and not expect.sequences:
             yield from self._overall_effect_problems(bands)
 
+    def _rejection_problems(
+        self, rejected: Mapping[str, str], bands: Sequence[Band]
+    ) -> Problems:
+        for name, response in rejected.items():
+            if name in (*self._required, *self._expectation.scheduled) or not bands:
+                yield "no-effect", f"{ALL_REJECTED}: {response}"
+
     def _sequence_problems(self, incomplete: Mapping[str, str]) -> Problems:
         expect = self._expectation
         if expect.required is None or incomplete.keys() == set(expect.sequences):
@@ -429,21 +453,21 @@ class Earned:
         """Report each kind of crash that never had an acknowledged write to lose."""
         if not any(map(may_write, self._expectation.functions)):
             return
-        for fault, name in CRASHES.items():
+        for name in (CRASHES | POD_CRASHES).values():
             times_ns = [
                 band.begin_ns
                 for band in bands
-                if band.fault == fault and not band.missed and effect_of(band) != "denied"
+                if crash_name(band) == name and not band.missed and effect_of(band) != "denied"
             ]
             if times_ns and not has_written(history, max(times_ns)):
                 text = f"at {max(times_ns) / 1e9:.3f} s, there was no data to lose"
                 yield "no-effect", f"{NO_WRITE} before the last {name}: {text}"
 
-    def _schedule_problems(self, bands: Sequence[Band]) -> Problems:
+    def _schedule_problems(self, bands: Sequence[Band], rejected: Collection[str]) -> Problems:
         for name in self._expectation.scheduled:
             applications = [band for band in bands if band.fault == name]
             effects = set(map(effect_of, applications))
-            if name in self._expectation.faults:
+            if name in self._expectation.faults or name in rejected:
                 continue
             if not applications:
                 yield "no-effect", f"the scheduled {name} fault was never injected"
@@ -459,6 +483,16 @@ class Earned:
                     f"effect{_likely_reason(applications)}"
                 )
                 yield "no-effect", text
+
+
+def _always_rejected(attempts: Sequence[Band]) -> dict[str, str]:
+    """Return the faults that a disruption budget never permitted, each with its last response."""
+    permitted = {band.fault for band in attempts if effect_of(band) != "masked"}
+    return {
+        band.fault: str(band.rejections[0].get("observed", "")).rstrip(".")
+        for band in attempts
+        if band.is_rejected and band.fault not in permitted
+    }
 
 
 def _progress_problems(unserved: Unserved, has_faults: bool) -> Problems:
@@ -604,7 +638,7 @@ def _leader_stats(bands: Sequence[Band], nodes: Sequence[str]) -> dict[str, int]
     for band in bands:
         parameters = band.value.get("parameters") or {}
         leader = parameters.get("leader")
-        if leader is not None and band.fault in ("kill", "power", "pause", "oom"):
+        if leader is not None and (crash_name(band) or band.fault == "pause"):
             leader_hits += leader in (band.value.get("targets") or ())
         elif leader is not None and band.fault == "partition":
             leader_cut_off += reaches_no_majority(leader, parameters.get("cut") or (), nodes)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from splitbrain.checkers.bands import Band, proofs_of, removes_pod
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -16,6 +17,8 @@ NO_WRITE: Final = "no write was acknowledged"
 
 CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
 """The faults that test whether written data survives, with their names in messages."""
+POD_CRASHES: Final = {"delete": "pod deletion", "evict": "eviction"}
+"""Further such faults on Kubernetes. Elsewhere, these names can only belong to a plugin."""
 
 _WRITES: Final = frozenset(
     {"write", "put", "cas", "append", "add", "inc", "transfer", "leave", "txn"}
@@ -31,6 +34,13 @@ _ONLY_ADD: Final = frozenset(
     {"append", "add", "insert", "send", "commit", "acquire", "generate", "broadcast"}
 )
 _STEPS_THAT_STORE_NOTHING: Final = ("r", "lock", "scan", "select", "delete")
+
+
+def crash_name(band: Band) -> str:
+    """Return the name in messages of a fault that ended a node's process, or else ""."""
+    if removes_pod(band.fault, proofs_of(band.value)):
+        return POD_CRASHES[band.fault]
+    return CRASHES.get(band.fault, "")
 
 
 def may_write(f: str) -> bool:

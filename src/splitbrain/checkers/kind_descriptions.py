@@ -687,6 +687,29 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "the run ended early",
         "fix the error that ended the run, if there was one, and run the test again",
     ),
+    "pod-stuck": UnknownReason(
+        "a pod did not become ready again",
+        "check the pod's log and events in the report; if recovery is only slow, raise `--option "
+        "ready-seconds`",
+    ),
+    "pod-exit": UnknownReason(
+        "a container exited, and it is unclear whether the database crashed",
+        "check the pod's log and events in the report; if a memory limit or a liveness probe "
+        "ended the container, relax it and run the test again",
+    ),
+    "pod-joined": UnknownReason(
+        "a pod joined the selection during the test, and escaped its faults",
+        "let any scaling or rollout finish before the test; if the pod is not part of the "
+        "database, narrow `--selector`",
+    ),
+    "pod-gap": UnknownReason(
+        "new pods escaped a network fault for most of its time",
+        "make faults last longer with `--nemesis-interval`, or run longer with `--time-limit`",
+    ),
+    "pod-event": UnknownReason(
+        "the history has a pod event that this version cannot interpret",
+        "check the run with the version of splitbrain that recorded it",
+    ),
     "unread": UnknownReason(
         "the final reads could not confirm every acknowledged write",
         "check that every node serves reads at the end; if recovery is slow, raise `--option "

@@ -25,7 +25,7 @@ import msgspec
 
 from splitbrain.checkers.bands import effect_of, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.first_write import CRASHES, may_overwrite
+from splitbrain.checkers.first_write import crash_name, may_overwrite
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly_from_steps, because, result
 from splitbrain.checkers.scope import declare_scope
@@ -125,7 +125,7 @@ def records_lost_witness(op: Op) -> bool:
 
 def _has_crash_fault(history: History) -> bool:
     return any(
-        band.fault in CRASHES and not band.missed and effect_of(band) != "denied"
+        crash_name(band) and not band.missed and effect_of(band) != "denied"
         for band in fault_bands(history)
     )
 

@@ -13,7 +13,15 @@ from typing import Any, Final, cast
 
 import msgspec
 
-from splitbrain.checkers.bands import NO_TRIGGER, Band, fault_bands, observations, value_of
+from splitbrain.checkers.bands import (
+    NO_TRIGGER,
+    Band,
+    attempted_bands,
+    observations,
+    removes_pod,
+    value_of,
+)
+from splitbrain.checkers.first_write import CRASHES
 from splitbrain.contracts.spec import LeftOut, ScheduledFault, TestSpec
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
@@ -84,6 +92,20 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         """Whether the fault did nothing because its trigger point was never reached."""
         return any(item.get("masked") == NO_TRIGGER for item in self.proof)
 
+    @property
+    def removes_pod(self) -> bool:
+        return removes_pod(self.fault, self.proof)
+
+    @property
+    def is_crash(self) -> bool:
+        """Whether the fault ends the processes of its targets, which are restarted later."""
+        return self.fault in CRASHES or self.removes_pod
+
+    @property
+    def consequence(self) -> str:
+        """The effect on the targets, worded to follow "n1 was", or ""."""
+        return (_POD_CONSEQUENCES if self.removes_pod else CONSEQUENCES).get(self.fault, "")
+
     def until_ns(self, horizon_ns: int) -> int:
         """Return the end time for charts, which is ``horizon_ns`` if it was never healed."""
         return self.end_ns if self.end_ns is not None else max(horizon_ns, self.start_ns)
@@ -111,13 +133,14 @@ def _application(band: Band, history: History) -> Application:
     parameters, targets = (band.value.get(name) for name in ("parameters", "targets"))
     targets = targets if isinstance(targets, list | tuple) else [targets] if targets else []
     applied_ns = completion.time_ns if completion is not None else None
+    awaits_new_pod = removes_pod(band.fault, observations(band))
     return Application(
         fault=band.fault,
         id=band.id,
         start_ns=band.begin_ns,
         applied_ns=applied_ns,
         end_ns=band.end_ns,
-        single=band.end_ns is not None and band.end_ns == applied_ns,
+        single=band.end_ns is not None and band.end_ns == applied_ns and not awaits_new_pod,
         targets=tuple(map(key_text, targets)),
         parameters=parameters if isinstance(parameters, Mapping) else {},
         proof=tuple(observations(band)),
@@ -160,11 +183,15 @@ def bands_of(
         is_paired = isinstance(history, History) and history.whole is history
         paired_history = cast(History, history) if is_paired else History(history)
         by_start = {fault.op: fault for fault in tried_faults}
+        attempts = attempted_bands(paired_history)
+        if attempts:
+            faults = ()  # the schedule also lists rejected evictions
         bands = [
             msgspec.structs.replace(
                 _application(band, paired_history), tried=by_start.get(band.start)
             )
-            for band in fault_bands(paired_history)
+            for band in attempts
+            if not band.is_rejected
         ]
     bands = sorted(bands or _scheduled_applications(faults), key=lambda band: band.start_ns)
     return tuple(band for band in bands if not _is_skipped_upgrade(band))
@@ -231,6 +258,19 @@ def _describe_cut(pairs: set[tuple[str, str]], all_nodes: Sequence[str] = ()) ->
     return f"{first} {'was' if len(sides[0]) == 1 else 'were'} partitioned from {second}"
 
 
+def _api_server_clause(band: Application, pairs: set[tuple[str, str]]) -> str:
+    """Name the pods that also lost the API server, to follow the description of their cut."""
+    pods = band.parameters.get("without_api_server")
+    if not isinstance(pods, list | tuple):
+        return ""
+    if not pods:
+        return " (all pods still reached the API server)"
+    names, sides = sorted(map(str, pods)), _sides(pairs)
+    if sides and names == sides[0] and all((b, a) in pairs for a, b in pairs):
+        return " and from the API server"
+    return f" ({and_list(names)} also lost the API server)"
+
+
 def affected_nodes(band: Application) -> Sequence[str]:
     """Return the targets of a fault, or the smaller side of a partition."""
     pairs = cut_links(band)
@@ -271,6 +311,7 @@ CONSEQUENCES: Final = {
     "stale-block": "restarted with an earlier version of a block on disk",
 }
 """The effect of each fault on its targets, worded to follow "n1 was"."""
+_POD_CONSEQUENCES: Final = {"delete": "deleted", "evict": "evicted"}
 
 _CLIENT_EFFECTS: Final = {
     "lost-reply": "some responses to clients were dropped",
@@ -286,10 +327,10 @@ def describe(band: Application, nodes: Sequence[str] = ()) -> str:
     """
     cut = cut_links(band)
     if cut is not None and band.parameters["cut"]:
-        return _describe_cut(cut, nodes)
+        return _describe_cut(cut, nodes) + _api_server_clause(band, cut)
     targets = and_list(band.targets)
-    if band.fault in CONSEQUENCES and targets:
-        return f"{targets} {'was' if len(band.targets) == 1 else 'were'} {CONSEQUENCES[band.fault]}"
+    if band.consequence and targets:
+        return f"{targets} {'was' if len(band.targets) == 1 else 'were'} {band.consequence}"
     delta_ms = band.parameters.get("delta_ms")
     if band.fault == "clock-jump" and targets and isinstance(delta_ms, int | float):
         direction = "forward" if delta_ms > 0 else "backward"
@@ -309,11 +350,13 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
     ``cut=False`` omits the cut links, for callers that also print :func:`describe`.
     """
     links = cut_links(band) if cut else None
-    parts = [] if links is None else [_describe_cut(links)]
+    parts = [] if links is None else [_describe_cut(links) + _api_server_clause(band, links)]
     hidden: tuple[str, ...] = (
         ("cut", "event", "struck_ns", "any_node", "polls_leader") if band.event else ("cut",)
     )
     hidden += ("survives_restart",)
+    if cut_links(band):
+        hidden += ("without_api_server",)
     parameters = (item for item in band.parameters.items() if item[0] not in hidden)
     return ", ".join(
         [*parts, *(f"{key_text(name)} {key_text(value)}" for name, value in parameters)]

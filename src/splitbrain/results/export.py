@@ -28,6 +28,7 @@ import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.checkers.pod_events import POD_EVENT
 from splitbrain.checkers.witness_keys import records_lost_witness
 from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, RequestError, UnknownName
@@ -48,7 +49,7 @@ from splitbrain.results.sweeps import attempt_directory
 FORMATS: Final = ("edn", "jsonl")
 _BATCH: Final = 4096
 
-HARNESS: Final = frozenset({REPLICAS, SEQUENCE_STEP, "dump", "phase", "probes"})
+HARNESS: Final = frozenset({POD_EVENT, REPLICAS, SEQUENCE_STEP, "dump", "phase", "probes"})
 """The harness's internal operations."""
 _READS: Final = frozenset({"read", "get", "txn"})
 _KNOSSOS: Final[Mapping[str, str]] = {"get": "read", "put": "write", "delete": "write"}

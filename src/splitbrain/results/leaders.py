@@ -128,6 +128,6 @@ def _reported_leaders(
             for group, by_node in terms.items()
             if by_node
         }
-        if band.fault in ("kill", "power", "oom") and not band.missed:
+        if band.is_crash and not band.missed:
             for by_node, target in product(terms.values(), band.targets):
                 by_node.pop(target, None)

@@ -37,13 +37,14 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers import outside_files
-from splitbrain.checkers.bands import value_of
-from splitbrain.checkers.first_write import NO_WRITE
+from splitbrain.checkers.bands import ALL_REJECTED, value_of
+from splitbrain.checkers.first_write import NO_WRITE, POD_CRASHES
 from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.plays import CUT_SHORT, NOT_STARTED, PlayRecord
+from splitbrain.checkers.pod_events import EVENT_COUNTS
 from splitbrain.checkers.result_text import key_prefix
 from splitbrain.checkers.saturation import saturation_lines
 from splitbrain.checkers.time_text import exact, shorten_times
@@ -62,6 +63,7 @@ from splitbrain.results.anomaly_kinds import (
 from splitbrain.results.bands import Application, bands_of, describe, unreached_faults
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import faults_in, plays_of, suspect_of
+from splitbrain.results.pod_lines import failover_text, pod_texts
 from splitbrain.results.races import race_lines, unused_site_lines
 from splitbrain.results.stored_result import leaders_by_shard, tried_faults_of
 from splitbrain.results.text import (
@@ -172,6 +174,7 @@ def verdict_text(
     lead = lead or next(iter(kinds), None)
     anomalies = _anomalies_of(result, lead)
     title, lines = _opening(result, anomalies, history)
+    pod_lines = _pod_lines(result, events) if spec and spec.traits.has_pods else []
     if lead is not None:
         nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
@@ -185,6 +188,7 @@ def verdict_text(
         if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
+        lines += pod_lines
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
         lines += _kinds_lines(kinds, unclassified_count(result))
@@ -200,7 +204,9 @@ def verdict_text(
     elif result.verdict == VALID:
         injected = bands_of(history, faults)
         lines += _injected_lines(injected)
-        if injected and spec is not None and not spec.is_simulated and len(spec.nodes) > 1:
+        if pod_lines:
+            lines += pod_lines
+        elif injected and spec is not None and not spec.is_simulated and len(spec.nodes) > 1:
             lines += _leader_lines(events)
         lines += _service_lines(result)
         lines += _played_lines(result)
@@ -209,6 +215,7 @@ def verdict_text(
         lines += unused_site_lines(spec, events) if spec else ()
     elif result.verdict == UNKNOWN:
         lines += _played_lines(result)
+        lines += pod_lines
         lines += [("advice", advice_for(result, spec))]
     lines += _skipped_lines(spec, history)
     lines += _unused_lines(result)
@@ -300,6 +307,12 @@ def _option_lines(result: Result, anomaly: Anomaly, spec: TestSpec | None) -> li
         )
         return [("hint", text)]
     return []
+
+
+def _pod_lines(result: Result, events: Sequence[Mapping[str, Any]]) -> list[Line]:
+    texts = pod_texts(result)
+    leader = failover_text(events) if events else ""  # some callers do not read the events
+    return [("leader", leader), *_labeled("pods", texts, len(texts))]
 
 
 def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
@@ -807,7 +820,7 @@ def _valid_opening(result: Result) -> tuple[str, list[Line]]:
     summaries = [
         _OLD_LINEARIZABLE.sub("the history is linearizable", inner.summary)
         for name, inner in leaves(result)
-        if name not in _ROUTINE_CHECKERS
+        if name not in _ROUTINE_CHECKERS and EVENT_COUNTS not in inner.stats
     ]
     clauses = _clauses(summaries[0]) if summaries else []
     title, rest = _take_headline(clauses, "all checks passed")
@@ -819,7 +832,10 @@ def _injected_lines(bands: Sequence[Application]) -> list[Line]:
     bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
     # Omit a fault that was probed but never confirmed, or that other faults always masked.
     effective = {band.fault for band in bands if band.effect == "effective" or not band.proof}
-    counts = Counter(band.fault for band in bands if band.fault in effective)
+    pod_nouns = {band.fault: POD_CRASHES[band.fault] for band in bands if band.removes_pod}
+    counts = Counter(
+        pod_nouns.get(band.fault, band.fault) for band in bands if band.fault in effective
+    )
     text = and_list([_fault_count_text(*item) for item in sorted(counts.items())])
     if event_count := sum(bool(band.event) for band in bands if band.fault in effective):
         text += f", {event_count} of them triggered by an event"
@@ -973,6 +989,20 @@ def _exhausted_resource(result: Result) -> str:
     return "memory" if re.search(r"\b(of|more) memory\b", result.summary) else "time"
 
 
+_ADVICE_BY_SUMMARY: Final = {
+    NO_WRITE: (
+        "schedule the fault later, or run longer; if the server opens its port before it is "
+        "ready, define is_ready in its plugin"
+    ),
+    NOT_WRITTEN: (
+        "if the server opens its port before it is ready, define is_ready in its plugin; or "
+        "wait longer for it with --option recovery-seconds"
+    ),
+    ALL_REJECTED: "let the PodDisruptionBudget allow a disruption, or use the fault delete instead",
+}
+"""The advice for the summaries that start with these texts."""
+
+
 def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     """Return what to change in order to get a verdict instead of unknown, as plain text.
 
@@ -1003,16 +1033,9 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
         return outside_files.ADVICE
     if spec is not None and spec.sequences and (advice := _sequence_advice(decider, spec)):
         return advice
-    if decider.summary.startswith(NO_WRITE):
-        return (
-            "schedule the fault later, or run longer; if the server opens its port before it is "
-            "ready, define is_ready in its plugin"
-        )
-    if decider.summary.startswith(NOT_WRITTEN):
-        return (
-            "if the server opens its port before it is ready, define is_ready in its plugin; or "
-            "wait longer for it with --option recovery-seconds"
-        )
+    for start, advice in _ADVICE_BY_SUMMARY.items():
+        if decider.summary.startswith(start):
+            return advice
     if spec is not None and (advice := _read_share_advice(decider, spec)):
         return advice
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice

@@ -19,7 +19,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.bands import reaches_no_majority
-from splitbrain.results.bands import CONSEQUENCES, Application, cut_links
+from splitbrain.results.bands import Application, cut_links
 from splitbrain.results.measurements import Figure, Ints, Measurements
 from splitbrain.results.text import shorten
 
@@ -73,7 +73,7 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
     ('leader killed', 'node killed')
     """
     leader = band.parameters.get("leader")
-    if band.fault in CONSEQUENCES and band.targets:
+    if band.consequence and band.targets:
         if len(nodes) > 1 and set(band.targets) >= set(nodes):
             target = "all nodes"
         elif len(nodes) > 1 and len(band.targets) * 2 > len(nodes):
@@ -82,7 +82,7 @@ def kind_of(band: Application, nodes: Sequence[str]) -> str:
             target = "node"
         else:
             target = "leader" if leader in band.targets else "follower"
-        return f"{target} {CONSEQUENCES[band.fault]}"
+        return f"{target} {band.consequence}"
     cut = cut_links(band)
     if band.fault == "partition" and leader is not None and cut is not None:
         if reaches_no_majority(str(leader), cut, nodes):

@@ -381,7 +381,7 @@ def _period_text(band: Application) -> str:
     start = clock(band.start_ns)
     if band.end_ns is None:
         return f"from {start} to the end of the run"
-    if band.fault in ("kill", "power", "oom"):
+    if band.is_crash:
         return f"at {start} and had been restarted by {clock(band.end_ns)}"
     return f"from {start} to {clock(band.end_ns)}"
 

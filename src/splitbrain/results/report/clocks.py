@@ -71,7 +71,7 @@ def _segments(
     horizon_ns: int,
 ) -> list[Segment]:
     node_faults = [band for band in clock_faults if node in band.targets]
-    kills = [b for b in bands if b.fault in ("kill", "power", "oom") and node in b.targets]
+    kills = [b for b in bands if b.is_crash and node in b.targets]
     if any(band.parameters.get("survives_restart") for band in node_faults):
         kills = []
     ends = [band.end_ns for band in (*node_faults, *kills) if not band.single]

@@ -58,7 +58,7 @@ def leader_terms(
     kills = [
         (band.start_ns, target, "killed", 0)
         for band in bands
-        if band.fault in ("kill", "power", "oom")
+        if band.is_crash
         for target in band.targets
     ]
     open_terms: dict[str, tuple[int, int]] = {}

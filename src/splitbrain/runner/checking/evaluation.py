@@ -3,7 +3,7 @@
 A run is checked by its workload's checkers and by ``undecodable``, ``node-crash``, ``earned`` and
 ``final-reads``. The last two change valid to unknown if the run tested too little. ``availability``,
 ``unhandled`` and ``stats`` only add statistics. A history file is checked against its model, and
-also by ``undecodable`` if it contains undecodable responses.
+also by ``undecodable`` if it contains undecodable responses. Runs on Kubernetes add ``pods``.
 
 Modules that only runs need are imported inside functions, so that checking a file starts quickly.
 """
@@ -32,6 +32,7 @@ from splitbrain.checkers.observations import (
     require_observed,
     unchecked,
 )
+from splitbrain.checkers.pod_events import EVENT_COUNTS, PODS, PodsChecker
 from splitbrain.checkers.stats import StatsChecker
 from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.unhandled import UnhandledChecker
@@ -194,6 +195,7 @@ def evaluate_run(
     elif _has_left_out_witness_keys(parts) and needs_witness_keys(history):
         checkers.setdefault(WITNESS_KEYS, NoWitnessKeys())
     checkers |= {name: _Decided(result) for name, result in decided.items()}
+    checkers = _with_pods_checker(checkers, parts)
     if budget is None:
         budget = Budget(
             RunOptions.of(parts.spec).check_seconds * max(1, len(history) / _BUDGET_EVENTS)
@@ -221,6 +223,18 @@ def evaluate_run(
     figures = msgspec.structs.replace(figures, stats={**figures.stats, "lost": lost})
     updated_results = {**result.checkers, "availability": figures}
     return msgspec.structs.replace(result, stats={"lost": lost}, checkers=updated_results)
+
+
+def _with_pods_checker(checkers: dict[str, Checker], parts: Parts) -> dict[str, Checker]:
+    """Insert ``pods`` before ``earned``, because a stuck pod explains why clients failed."""
+    if not parts.spec.traits.has_pods:
+        return checkers
+    extended: dict[str, Checker] = {}
+    for name, checker in checkers.items():
+        if name == "earned":
+            extended[PODS] = PodsChecker()
+        extended[f"workload-{name}" if name == PODS else name] = checker
+    return extended
 
 
 def _has_left_out_witness_keys(parts: Parts) -> bool:
@@ -262,7 +276,9 @@ def _note_no_anomaly(result: Result, *, external: bool) -> Result:
 
     earned = result.checkers["earned"]
     others = (
-        part for name, part in result.checkers.items() if name not in ("earned", DURABILITY)
+        part
+        for name, part in result.checkers.items()
+        if name not in ("earned", DURABILITY) and EVENT_COUNTS not in part.stats
     )
     if any(part.verdict != VALID and not observed_too_little(part) for part in others):
         return result
