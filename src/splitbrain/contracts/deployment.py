@@ -102,6 +102,8 @@ class Deployment(Generic[S]):
         namespace: where the run keeps its data. If the class defines ``create_namespace``, this is a
             new name such as ``splitbrain_3f2a9c01b7d4``. Otherwise it is the prefix that splitbrain
             adds to keys, which is empty for servers that it started.
+        routes_connections: set this class attribute if every method passes its addresses through
+            ``proxied``. On Kubernetes, ``address`` then keeps the host name, which TLS needs.
     """
 
     system: S
@@ -109,11 +111,15 @@ class Deployment(Generic[S]):
     testbed: Testbed
     timeout_s: float
     namespace: str
+    routes_connections: bool
     _endpoint_of: Mapping[str, str]
     _awaited = ""
 
     def address(self, node: str) -> str:
-        """Return a node's ``host:port``, or its entry in ``--endpoints`` as the user wrote it."""
+        """Return a node's ``host:port``, or its entry in ``--endpoints`` as the user wrote it.
+
+        On Kubernetes, the host and port are replaced with a local port that leads to the server.
+        """
         return self._endpoint_of.get(node) or self.testbed.client_address(node)
 
     @overridable_with_def
@@ -226,6 +232,18 @@ class LeaderCheck(Protocol):
     @abstractmethod
     def is_leader(self, node: str, /) -> MaybeAwaitable[bool]:
         """Return whether the node is a leader."""
+
+
+@runtime_checkable
+class PodRoles(Protocol):
+    """A bundled deployment that reports its leaders on Kubernetes. This protocol is internal."""
+
+    @abstractmethod
+    async def term_of_pod(self, node: str, /) -> int:
+        """Return 0 unless the pod is a leader. A more recent leader has no smaller number.
+
+        During the call, ``proxied`` leads every address to this pod.
+        """
 
 
 @runtime_checkable

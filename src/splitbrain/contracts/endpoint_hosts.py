@@ -89,6 +89,12 @@ def endpoints_by_node(spec: TestSpec) -> dict[str, str]:
     return {node: own.get(node) or next(turns) for node in spec.nodes}
 
 
+def pod_addresses(spec: TestSpec) -> dict[str, str]:
+    """Give each pod an address that leads only to it, even if the endpoints are Services."""
+    derived = {node: with_host(each, node) for node, each in endpoints_by_node(spec).items()}
+    return derived | own_endpoints(spec)
+
+
 def with_host(address: str, host: str) -> str:
     """Point an address at one other host.
 

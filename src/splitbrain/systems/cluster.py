@@ -14,12 +14,16 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from splitbrain.contracts.capabilities import capabilities_of, routines_of
+from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.deployment import (
     AppliedSettings,
     Cleanup,
     Deployment,
     Launch,
+    LeaderCheck,
+    Leaders,
     Namespace,
+    PodRoles,
     Preflight,
     ServerSettings,
     Sessions,
@@ -27,7 +31,7 @@ from splitbrain.contracts.deployment import (
     new_deployment,
     raise_crash,
 )
-from splitbrain.contracts.endpoint_hosts import endpoints_by_node
+from splitbrain.contracts.endpoint_hosts import endpoints_by_node, pod_addresses
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
@@ -59,6 +63,7 @@ from splitbrain.systems.written_keys import (
 )
 
 if TYPE_CHECKING:
+    from splitbrain.systems.pod_leaders import PodLeaders
     from splitbrain.systems.simulated.client_process import ClientProcess
 
 _logger = logging.getLogger(__name__)
@@ -110,6 +115,7 @@ class DeployedCluster(RunningSystem):
         self._calls = DeploymentCalls(self.deployment)
         self._written_keys: set[str] = set()
         self._may_have_data = False
+        self._pod_leaders: PodLeaders | None = None
 
     async def launch(self) -> None:
         """Start the nodes, unless the servers already exist."""
@@ -134,10 +140,32 @@ class DeployedCluster(RunningSystem):
             self._calls = cast("DeploymentCalls", self.client_process)
 
     async def ready(self) -> None:
-        if self._spec.has_endpoints:
+        if self._spec.traits.has_pods:
+            await self._attach()
+            await self._watch_pods()
+        elif self._spec.has_endpoints:
             await self._attach()
         else:
             await self._await_nodes()
+
+    async def _watch_pods(self) -> None:
+        """Poll for the leaders with a second deployment, because the first may use a Service."""
+        from splitbrain.systems.pod_leaders import PodLeaders
+
+        kind, spec = type(self.deployment), self._spec
+        if not issubclass(kind, PodRoles | Leaders | LeaderCheck):
+            kind = self._description.Deployment  # a client program has replaced it
+        if issubclass(kind, PodRoles):
+            addresses = endpoints_by_node(spec)
+        elif issubclass(kind, Leaders | LeaderCheck):
+            addresses = await reachable(kind, pod_addresses(spec))
+        else:
+            return
+        attributes = {**self._create.keywords, "_endpoint_of": addresses}
+        self._pod_leaders = PodLeaders(
+            new_deployment(kind, testbed=self._testbed, **attributes)
+        )
+        await self._pod_leaders.start()
 
     def describe_wait(self) -> str:
         return self.deployment._awaited
@@ -261,6 +289,8 @@ class DeployedCluster(RunningSystem):
         return await self._calls.is_ready(node)
 
     async def primaries(self) -> Sequence[str]:
+        if self._pod_leaders:
+            return self._pod_leaders.current()
         return () if self._spec.has_endpoints else await self._calls.leaders()
 
     async def planned_primaries(self) -> Sequence[str]:
@@ -305,6 +335,8 @@ class DeployedCluster(RunningSystem):
         try:
             await self._calls.method("close")
         finally:
+            if self._pod_leaders:
+                await self._pod_leaders.close()
             if not self._spec.has_endpoints:
                 await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
 
@@ -338,6 +370,13 @@ class DeployedCluster(RunningSystem):
                 raise
             cause = str(error) if is_ours or isinstance(error, _SERVER_ERRORS) else repr(error)
             raise HostError(f"{problem}: {cause}. Delete {data} yourself.") from error
+
+
+async def reachable(kind: type[Deployment], addresses: Mapping[str, str]) -> dict[str, str]:
+    """Return the addresses at which a deployment of this class can reach existing servers."""
+    if getattr(kind, "routes_connections", False):
+        return dict(addresses)
+    return {node: await proxied(address) for node, address in addresses.items()}
 
 
 def _namespace(kind: type[Deployment], spec: TestSpec, testbed: Testbed) -> str:

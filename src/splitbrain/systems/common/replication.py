@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from splitbrain import SqlDeployment
 from splitbrain.systems.common.options import reads_own_node
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_several_pods
 from splitbrain.systems.common.sql_connection import Connection
 
 
@@ -47,13 +48,36 @@ class Replication:
 
 
 class ReplicatedServers(SqlDeployment):
+    routes_connections = True
+
     def __init__(self) -> None:
-        is_replicated = len(self.spec.nodes) > 1 and not self.spec.has_endpoints
-        self.replication = self.replicate() if is_replicated else Replication(self)
+        self.__monitors: dict[str, Connection] = {}
+        if has_several_pods(self.spec):
+            self.replication = self.replication_of_pods()
+        elif len(self.spec.nodes) > 1 and not self.spec.has_endpoints:
+            self.replication = self.replicate()
+        else:
+            self.replication = Replication(self)
         self.reads_replicas = self.replication.has_replicas and reads_own_node(self.spec)
 
     def replicate(self) -> Replication:
         raise NotImplementedError
+
+    def replication_of_pods(self) -> Replication:
+        return Replication(self)
+
+    async def term_at(self, connection: Connection) -> int:
+        """Return 0 unless the server is a primary. See ``PodRoles``."""
+        return 0
+
+    async def term_of_pod(self, node: str) -> int:
+        if node not in self.__monitors:
+            self.__monitors[node] = await self.open(node, ROLE_TIMEOUT_S)
+        try:
+            return await self.term_at(self.__monitors[node])
+        except BaseException:
+            await self.__monitors.pop(node).close()
+            raise
 
     async def open(self, node: str, timeout_s: float = 0) -> Connection:
         """Connect to a node's server, whatever its role. The default timeout is the clients'."""
@@ -78,4 +102,6 @@ class ReplicatedServers(SqlDeployment):
         return next(iter(await self.leaders()), self.spec.nodes[0])
 
     async def close(self) -> None:
+        for connection in self.__monitors.values():
+            await connection.close()
         await self.replication.close()

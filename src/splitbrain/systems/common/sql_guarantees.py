@@ -9,6 +9,8 @@ from splitbrain import Fault, Limit, StandardOptions, TestSpec
 
 SINGLE_KEYS: Final = ("stale-read", "stale-element", "lost-write", "lost-element")
 """Anomaly kinds that involve a single key."""
+AFTER_LOSS: Final = ("not-linearizable", "incompatible-order")
+"""Further kinds that appear if a write is lost after it was read."""
 _CHECKED_BY_LEVEL: Final = ("append", "wr", "mini", "predicate")
 _ORDER_SUFFIXES: Final = ("-realtime", "-process")
 

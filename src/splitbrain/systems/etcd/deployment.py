@@ -25,6 +25,7 @@ from splitbrain import (
     reads_own_node,
     split_address,
 )
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.etcd.config import logged_settings
 from splitbrain.systems.etcd.settings import (
@@ -44,6 +45,8 @@ _STARTUP_LINES: Final = 1000
 
 
 class EtcdDeployment(Deployment):
+    routes_connections = True
+
     def __init__(self) -> None:
         from splitbrain.systems.etcd.existing import members_of
 
@@ -122,6 +125,18 @@ class EtcdDeployment(Deployment):
         terms = await asyncio.gather(*map(leader_term, self._monitors.values(), self._monitors))
         terms_of_nodes = sorted(zip(terms, self._monitors, strict=True), reverse=True)
         return [name for term, name in terms_of_nodes if term]
+
+    async def term_of_pod(self, node: str) -> int:
+        from splitbrain.systems.etcd.status import status_of
+
+        if node not in self._monitors:
+            self._monitors[node] = self._connect(node, ROLE_TIMEOUT_S)
+        try:
+            status = await status_of(self._monitors[node], node)
+        except BaseException:  # the connection may lead to a pod that no longer exists
+            await self._monitors.pop(node).close()
+            raise
+        return status.raft_term if status.leader == status.header.member_id else 0
 
     async def _version(self, node: str) -> str:
         from splitbrain.systems.etcd.status import version_of

@@ -23,7 +23,7 @@ from splitbrain import (
     encode_value,
 )
 from splitbrain.systems.common.options import dotted, reject_server_options
-from splitbrain.systems.common.sql_guarantees import is_late
+from splitbrain.systems.common.sql_guarantees import AFTER_LOSS, is_late
 from splitbrain.systems.etcd.settings import PEER, member_settings
 from splitbrain.systems.patroni.archive import ARCHIVE, archive_content, node_command
 from splitbrain.systems.patroni.deployment import PatroniDeployment, reject_old_version
@@ -91,8 +91,11 @@ class PatroniSystem(PostgresSystem):
         """Return the faults that lose no commit. In asynchronous mode, any failover may lose some.
 
         Without a watchdog, a primary can outlive its leader lock. In the other modes, it then
-        cannot commit, because it has lost its synchronous standby.
+        cannot commit, because it has lost its synchronous standby. The mode of pods is not known
+        before the run, so they get the faults of any replicated PostgreSQL.
         """
+        if spec.traits.has_pods:
+            return super().faults(spec)
         if not PatroniOptions.of(spec).is_synchronous:
             return FaultModel((), also=_ROUTINES, restarts=False)
         return FaultModel(
@@ -111,7 +114,7 @@ class PatroniSystem(PostgresSystem):
         if cause := super().explain(spec, kind, settings):
             return cause
         may_fail_over = not set(spec.fault_names) <= set(_ROUTINES)
-        is_loss = is_late(kind) or kind in ("not-linearizable", "incompatible-order")
+        is_loss = is_late(kind) or kind in AFTER_LOSS
         if is_loss and may_fail_over and not PatroniOptions.of(spec).is_synchronous:
             return (
                 "with patroni.mode=asynchronous, a commit does not wait for any standby, so a "

@@ -12,10 +12,14 @@ from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 
 if TYPE_CHECKING:
+    from splitbrain.systems.common import sql_connection
     from splitbrain.systems.postgres.saved_data import SavedDatabases
     from splitbrain.systems.postgres.session import Connection
 
 _EFFECTIVE_SETTINGS: Final = "SELECT name, current_setting(name), unit FROM pg_settings"
+_TIMELINE: Final = """SELECT CASE WHEN pg_is_in_recovery() THEN '0'
+    ELSE substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8) END"""
+"""Needs no privileges, and changes at the promotion instead of at the next checkpoint."""
 _UNITS: Final = {"ms": 0.001, "min": 60, "kB": 1024, "8kB": 8192, "MB": 1 << 20}
 _ESSENTIAL: Final = ("fsync", "synchronous_commit", "synchronous_standby_names")
 _MAINTENANCE_TIMEOUT_S: Final = 60.0
@@ -46,6 +50,14 @@ class PostgresDeployment(ReplicatedServers, SavedStates):
 
         servers = {node: self._server(node) for node in self.spec.nodes}
         return Standbys(self, self.system.group(self.spec), servers)
+
+    def replication_of_pods(self) -> Replication:
+        from splitbrain.systems.postgres.pods import ManagedStandbys
+
+        return ManagedStandbys(self)
+
+    async def term_at(self, connection: sql_connection.Connection) -> int:
+        return int((await connection.ask(_TIMELINE)).rows[0][0], 16)
 
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         async with closing(await self.open(node, QUERY_TIMEOUT_S)) as connection:

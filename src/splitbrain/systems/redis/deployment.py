@@ -36,6 +36,7 @@ _UNITS: Final = {"k": 10**3, "m": 10**6, "g": 10**9}
 class RedisDeployment(Deployment):
     """What all topologies share. A subclass determines which started server a client uses."""
 
+    routes_connections = True
     _txn_prefix = ""
 
     def __init__(self) -> None:
