@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.substrates.kubernetes.beacons import Beacons
 from tests.substrates.kubernetes.cluster import Cluster, Deployment, missing_prerequisite
 from tests.substrates.kubernetes.cluster.tools import locked
 
@@ -99,3 +100,15 @@ def strict_patroni(deploy) -> Deployment:
 @pytest.fixture
 def redis(deploy) -> Deployment:
     return deploy("redis")
+
+
+@pytest.fixture
+def new_beacons(cluster, namespace_name, monkeypatch) -> Beacons:
+    """Beacons that have not been started yet."""
+    monkeypatch.setenv("KUBECONFIG", str(cluster.kubeconfig))
+    return Beacons(cluster, namespace_name("beacons"))
+
+
+@pytest.fixture
+def beacons(new_beacons) -> Beacons:
+    return new_beacons.start()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
-from splitbrain.checkers.bands import REJECTED
+from splitbrain.checkers.bands import POD_GONE, REJECTED
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import ReplacesPods, provides
@@ -61,7 +61,7 @@ class DeletePod(FaultInjector):
         is_gone = (await node.observe()).process == "absent"
         with contextlib.suppress(NodeFailed):  # it has until the end of the test to recover
             await node.restart()
-        observed = "the old pod is gone" if is_gone else "the old pod still runs"
+        observed = POD_GONE if is_gone else "the old pod still runs"
         return Proof(target=name, effective=is_gone, observed=observed)
 
 

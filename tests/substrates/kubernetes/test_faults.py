@@ -1,0 +1,176 @@
+"""Faults on the pods of a real cluster, compared with what the pods and the API server show."""
+
+import asyncio
+import itertools
+import re
+
+import pytest
+
+import splitbrain
+from splitbrain.checkers.bands import effect_of, fault_bands
+from splitbrain.results.logs import started_wall_ns
+from splitbrain.results.runs import read_run
+from splitbrain.substrates.kubernetes.helper import Helper
+from splitbrain.substrates.kubernetes.node import PodNode
+from splitbrain.substrates.packets.net import PacketNet
+from tests.substrates.kubernetes.beacons import pod_events, rows
+
+pytestmark = pytest.mark.deep
+FAULTS = ("kill", "pause", "partition", "delay", "delete", "evict", "restart")
+
+
+def play_once(beacons, results, script, *faults, **settings):
+    return beacons.run(
+        results,
+        sequences=[splitbrain.sequence(needs=faults)(script)],
+        nemesis=",".join(faults),
+        time_limit=600,
+        options={"sequence-rounds": 1},
+        **settings,
+    )
+
+
+def bands_of(result):
+    return fault_bands(read_run(result.directory).history)
+
+
+def log_of(result, node):
+    return (result.directory / f"logs/{node}.log").read_text()
+
+
+async def each_fault(play):
+    """Injects each fault alone."""
+    for fault in FAULTS:
+        if fault == "partition":
+            await play.isolate("beacon-1")
+        elif fault == "delay":
+            await play.slow_links(0.5)
+        else:
+            await play.inject(fault, "beacon-1")
+        await play.writes(2, "beacon-0")
+        await play.heal()
+
+
+def untouched_parts(beacons):
+    objects = beacons.cluster.get("statefulsets,pvc", "-n", beacons.namespace)["items"]
+    return (
+        [(each["metadata"]["uid"], each["spec"]) for each in objects],
+        beacons.cluster.get("pod", "bystander", "-n", beacons.namespace),
+        [
+            (it.pid, it.state == "T")
+            for it in beacons.cluster.processes(beacons.namespace, "bystander")
+        ],
+        beacons.cluster.in_pod_network(beacons.namespace, "bystander", "iptables-save"),
+    )
+
+
+def test_each_fault_is_proven_and_touches_nothing_else(beacons, tmp_path):
+    before = untouched_parts(beacons)
+    result = play_once(beacons, tmp_path, each_fault, *FAULTS)
+    assert result.verdict == "valid", result.sentence
+    bands = {band.fault: band for band in bands_of(result)}
+    assert {name: effect_of(band) for name, band in bands.items()} == dict.fromkeys(
+        FAULTS, "effective"
+    )
+    proofs = {proof["target"]: proof for proof in bands["partition"].value["proof"]}
+    assert proofs["beacon-1->API server"]["effective"]
+    assert len(pod_events(result, "replaced")) == 3
+    starts = re.findall(r"started (\d+)", log_of(result, "beacon-1"))
+    assert len(set(starts)) == len(starts) == 5
+    assert "-- event Killing" in log_of(result, "beacon-1")
+    assert untouched_parts(beacons) == before
+    assert beacons.with_rules() == beacons.paused() == []
+
+
+def test_a_fault_that_does_nothing_is_disproved(beacons, tmp_path, monkeypatch):
+    request = Helper.request
+
+    async def without_signals(helper, verb, **arguments):
+        return {} if verb in ("kill", "pause") else await request(helper, verb, **arguments)
+
+    async def do_nothing(*arguments, **keywords):
+        pass
+
+    monkeypatch.setattr(Helper, "request", without_signals)
+    monkeypatch.setattr(PacketNet, "_update_agent", do_nothing)
+    monkeypatch.setattr(PodNode, "_request_removal", do_nothing)
+    monkeypatch.setattr("splitbrain.substrates.kubernetes.node._DELETION_SLACK_S", 0)
+    result = play_once(beacons, tmp_path, each_fault, *FAULTS)
+    assert result.verdict == "unknown"
+    effects = {band.fault: effect_of(band) for band in bands_of(result)}
+    assert effects == dict.fromkeys(FAULTS, "denied")
+
+
+def test_packets_cross_a_partition_only_in_recorded_gaps(beacons, tmp_path, monkeypatch):
+    start_agent, numbers = Helper.start_agent, itertools.count(1)
+
+    async def sometimes_late(helper, *arguments):
+        if next(numbers) % 5 == 0:
+            await asyncio.sleep(3)
+        return await start_agent(helper, *arguments)
+
+    async def replacements(play):
+        """Replaces an isolated pod twenty times."""
+        await play.isolate("beacon-2")
+        for _ in range(20):
+            await play.sleep(1)
+            await play.heal(await play.inject("delete", "beacon-2"))
+
+    monkeypatch.setattr(Helper, "start_agent", sometimes_late)
+    result = play_once(beacons, tmp_path, replacements, "partition", "delete")
+    assert result.verdict == "valid", result.sentence
+    gaps = pod_events(result, "gap")
+    assert len(gaps) == len(pod_events(result, "replaced")) == 20
+    _, cut_ns, healed_ns, _ = (
+        r["time_ns"] for r in rows(result) if r["f"].endswith("-partition")
+    )
+    origin_ns = started_wall_ns(rows(result, "events.jsonl"))
+    heard = re.findall(r"heard beacon-2 (\d+) (\d+)", beacons.kubectl("logs", "beacon-0"))
+    trips = [(int(sent) - origin_ns, int(received) - origin_ns) for sent, received in heard]
+    crossings = [trip for trip in trips if cut_ns < trip[0] and trip[1] < healed_ns]
+    assert crossings
+    for sent_ns, _ in crossings:
+        assert any(gap["begin_ns"] <= sent_ns <= gap["end_ns"] for gap in gaps)
+
+
+def test_restarts_by_the_kubelet_are_not_crashes(new_beacons, tmp_path):
+    beacons = new_beacons.start(has_liveness_probe=True)
+
+    def restarts():
+        return beacons.pods()["beacon-1"]["status"]["containerStatuses"][0]["restartCount"]
+
+    async def restarts_of_both_kinds(play):
+        """Pauses a pod until its probe fails, and then kills it until the kubelet backs off."""
+        await play.inject("pause", "beacon-1")
+        while not await asyncio.to_thread(restarts):
+            await play.sleep(2)
+        await play.heal()
+        for _ in range(3):
+            await play.crash("beacon-1")
+            await play.restart("beacon-1")
+
+    result = play_once(beacons, tmp_path, restarts_of_both_kinds, "pause", "kill")
+    assert result.verdict == "valid", result.sentence
+    assert pod_events(result, "restart")
+    assert pod_events(result, "back-off")
+
+
+def test_a_segmentation_fault_is_a_crash(beacons, tmp_path):
+    async def segfault(play):
+        """Makes a beacon crash during another one's replacement."""
+        command = ("exec", "beacon-1", "--", "sh", "-c", "kill -USR1 1")
+        await asyncio.to_thread(beacons.kubectl, *command, check=False)
+        await play.inject("delete", "beacon-2")
+
+    result = play_once(beacons, tmp_path, segfault, "delete")
+    assert result.verdict == "invalid"
+    assert "SIGSEGV" in result.result.summary
+
+
+def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):
+    beacons.kubectl("create", "pdb", "all", "--selector=app=beacon", "--min-available=3")
+    before = beacons.pods()
+    result = beacons.run(tmp_path, nemesis="evict", time_limit=4, nemesis_interval=1)
+    assert result.verdict == "unknown"
+    assert "disruption budget" in result.result.summary
+    assert beacons.pods() == before

@@ -1,0 +1,173 @@
+"""What a test may do to a shared cluster, and what it leaves behind when it dies."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import pytest
+
+from splitbrain import HostError, RequestError
+from tests.substrates.kubernetes.beacons import NODES
+from tests.substrates.kubernetes.cluster import wait_until
+
+pytestmark = pytest.mark.deep
+SPLITBRAIN = (sys.executable, "-m", "splitbrain")
+SCHEDULE = (
+    {"f": "start-delay", "parameters": {"links": [NODES[:2]], "delay_ms": 100}},
+    {"f": "start-partition", "targets": ["beacon-2"]},
+    {"f": "start-kill", "targets": ["beacon-2"]},
+    {"f": "start-pause", "targets": ["beacon-1"]},
+)
+
+
+def splitbrain(*arguments):
+    result = subprocess.run(
+        [*SPLITBRAIN, *arguments], capture_output=True, text=True, check=False
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
+
+
+def own_pods(cluster, namespace):
+    pods = cluster.get("pods", "-n", namespace)["items"]
+    return {pod["metadata"]["name"]: pod["status"]["phase"] for pod in pods}
+
+
+@pytest.fixture
+def helpers(namespace_name, monkeypatch, tmp_path):
+    """A namespace for the helper pods. Only this test's ``heal`` finds its runs."""
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    return namespace_name("helpers")
+
+
+@contextlib.contextmanager
+def run_with_active_faults(beacons, helpers, tmp_path, kubeconfig):
+    lines = [
+        json.dumps({"time_ns": (number + 1) * 10**9, "id": str(number), **fault})
+        for number, fault in enumerate(SCHEDULE)
+    ]
+    (tmp_path / "faults.jsonl").write_text("\n".join(lines))
+    flags = beacons.flags(
+        faults=tmp_path / "faults.jsonl",
+        time_limit=900,
+        results_dir=tmp_path,
+        option=f"kubernetes.helper-namespace={helpers}",
+    )
+    environment = {**os.environ, "KUBECONFIG": str(kubeconfig)}
+    command = [*SPLITBRAIN, "run", "register", *flags]
+    with subprocess.Popen(
+        command, env=environment, stderr=subprocess.PIPE, text=True
+    ) as process:
+        try:
+            wait_until(lambda: process.poll() or beacons.paused(), "the pause")
+            assert process.poll() is None, process.stderr.read()
+            assert beacons.with_rules() == list(NODES)
+            yield process
+        finally:
+            process.kill()
+
+
+def kill_splitbrain(process):
+    """Kill the command and the child in which it runs the test, but none of their kubectls."""
+    children = Path(f"/proc/{process.pid}/task/{process.pid}/children").read_text().split()
+    for pid in (process.pid, *map(int, children)):
+        with contextlib.suppress(ProcessLookupError, FileNotFoundError):
+            if b"kubectl" not in Path(f"/proc/{pid}/cmdline").read_bytes():
+                os.kill(pid, signal.SIGKILL)
+    process.wait()
+
+
+@pytest.mark.parametrize("death", ["kill", "silence"])
+def test_faults_end_by_themselves(beacons, helpers, tmp_path, death):
+    cluster = beacons.cluster
+    with (
+        cluster.forwarder() as forwarder,
+        run_with_active_faults(beacons, helpers, tmp_path, forwarder.kubeconfig) as process,
+    ):
+        began = time.monotonic()
+        if death == "kill":
+            kill_splitbrain(process)
+        else:
+            forwarder.freeze()
+        wait_until(
+            lambda: set(own_pods(cluster, helpers).values()) == {"Succeeded"}, "the helpers"
+        )
+        print(f"the helpers had ended {time.monotonic() - began:.1f} s after the {death}")
+        assert beacons.with_rules() == beacons.paused() == []
+        if death == "silence":
+            forwarder.thaw()
+            assert "lost the connection" in process.communicate()[1]
+            assert process.returncode == 4
+        splitbrain("heal")
+    assert own_pods(cluster, helpers) == {}
+    assert splitbrain("heal") == "nothing to heal\n"
+
+
+def test_heal_removes_what_killed_helpers_have_left(beacons, helpers, tmp_path):
+    cluster = beacons.cluster
+    with run_with_active_faults(beacons, helpers, tmp_path, cluster.kubeconfig) as process:
+        pids = [
+            it.pid
+            for pod in own_pods(cluster, helpers)
+            for it in cluster.processes(helpers, pod)
+        ]
+        for pid in pids:  # so that none of them can react to the death of another
+            os.kill(pid, signal.SIGSTOP)
+        kill_splitbrain(process)
+        for pid in reversed(pids):
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+    assert (beacons.with_rules(), beacons.paused()) == (list(NODES), ["beacon-1"])
+    assert "restored pod beacon-1" in splitbrain("heal")
+    assert beacons.with_rules() == beacons.paused() == []
+    assert own_pods(cluster, helpers) == {}
+
+
+def test_the_printed_roles_allow_the_test_and_no_other(beacons, helpers, tmp_path, monkeypatch):
+    cluster = beacons.cluster
+    option = f"kubernetes.helper-namespace={helpers}"
+    plan = splitbrain(
+        "run", "register", *beacons.flags(nemesis="partition", option=option), "--dry-run"
+    )
+    assert all(f"#   {node}: " in plan for node in NODES)
+    assert helpers not in cluster.kubectl("get", "namespaces")
+    cluster.apply(plan)
+    monkeypatch.setenv("KUBECONFIG", str(cluster.account_kubeconfig(helpers, "splitbrain")))
+    settings = {"options": {"kubernetes.helper-namespace": helpers}, "nemesis_interval": 1}
+    with pytest.raises(HostError, match=r"delete pods in .*, create pods/eviction in"):
+        beacons.run(tmp_path, nemesis="partition,delete,evict", **settings)
+    with pytest.raises(RequestError, match="Add --context"):
+        beacons.run(tmp_path, context=None, **settings)
+    with pytest.raises(HostError, match="neither a selected pod nor a Service"):
+        beacons.run(tmp_path, endpoints="bystander:7000", **settings)
+    assert own_pods(cluster, helpers) == {}
+    with pytest.raises(HostError, match="relay pod cannot connect to beacon-0:7001"):
+        beacons.run(tmp_path, endpoints="beacon-0:7001", **settings)
+    result = beacons.run(tmp_path, nemesis="partition", time_limit=4, **settings)
+    assert result.verdict == "valid", result.sentence
+
+
+def test_a_pod_in_the_cluster_needs_no_relay(etcd, helpers, monkeypatch):
+    cluster = etcd.cluster
+    monkeypatch.setenv("KUBECONFIG", str(cluster.kubeconfig))
+    command = f"""
+        run register --system etcd --on kubernetes --namespace {etcd.namespace} --selector app=etcd
+        --endpoints http://etcd-client --nemesis pause --nemesis-interval 2 --time-limit 8 --rate 20
+        --option kubernetes.helper-namespace={helpers} --results-dir /tmp/store
+    """.split()
+    cluster.apply(splitbrain(*command, "--dry-run"))
+    output = cluster.kubectl(
+        *("run", "tester", "-n", helpers, "--attach", "--restart=Never"),
+        f"--image={cluster.image('splitbrain')}",
+        '--overrides={"spec": {"serviceAccountName": "splitbrain"}}',
+        *("--command", "--", "splitbrain", *command, "--context=in-cluster"),
+    )
+    assert "\nVALID" in f"\n{output}"
+    events = cluster.kubectl("get", "events", "-n", helpers)
+    assert "pod/helper-" in events
+    assert "pod/relay-" not in events
