@@ -20,6 +20,7 @@ from splitbrain.contracts.fault import Cut, Fault, Injection
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import FaultContext, FaultInjector, Urgent, checked_draw, down
 from splitbrain.nemesis.faults.partition import affects_only_minority
+from splitbrain.nemesis.faults.pods import DeletePod
 from splitbrain.nemesis.ledger import HOLDS
 from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.sequences.definition import PlayAbandoned
@@ -120,7 +121,11 @@ class SequenceFaults:
             return True
         held = set(nodes)
         for started in self.active:
-            if self.injectors[started.injection.fault].harm & HOLDS:
+            injector = self.injectors[started.injection.fault]
+            is_replaced = issubclass(injector, DeletePod) and started.completion.done()
+            if is_replaced:
+                held.update(node for node in started.injection.targets if down(self._run, node))
+            elif injector.harm & HOLDS:
                 held.update(started.injection.targets)
         return 2 * len(held) < len(self._run.client_nodes)
 

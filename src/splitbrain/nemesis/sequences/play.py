@@ -22,9 +22,11 @@ from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.checkers.result_text import counted
 from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
+from splitbrain.contracts.substrate_capabilities import HasPods, provides
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, RequestError
 from splitbrain.nemesis.faults.partition import cut_between
+from splitbrain.nemesis.faults.pods import EvictPod
 from splitbrain.nemesis.parameters import parameter_problems, settable_parameters
 from splitbrain.nemesis.sequences.clients import DirectedClients
 from splitbrain.nemesis.sequences.crash_points import next_calls, point_to_repeat
@@ -64,6 +66,7 @@ class PlayStage(msgspec.Struct, kw_only=True):
         rate_hz: the rate of operations during such a wait.
         names_any_leader: whether a node is called the leader even if the system reports none.
             Simulations from before version 4 need this in order to replay.
+        indirect: the nodes whose clients any pod may serve, as through a Service.
         turns: how often each name in ``usable`` was used. Its faults take turns.
     """
 
@@ -77,6 +80,7 @@ class PlayStage(msgspec.Struct, kw_only=True):
     limit_s: float
     rate_hz: float
     serving: tuple[str, ...] = ()
+    indirect: frozenset[str] = frozenset()
     reports_leader: bool = False
     names_any_leader: bool = False
     turns: Counter[str] = msgspec.field(default_factory=Counter)
@@ -110,6 +114,7 @@ class Play:
         self._record = record
         self._faults = stage.faults
         self._run = stage.faults.context.run
+        self._has_pods = self._run.spec.traits.has_pods
         self._crash_points = crash_points
         self.random = self._run.random.stream("play", sequence.script.__name__, variant)
         self._call_fault = ""
@@ -290,6 +295,8 @@ class Play:
         nodes = tuple(node for node in named if node in self._stage.serving)
         if not nodes:
             raise PlayAbandoned("no client can use the nodes from which it reads")
+        if via:
+            await self._await_pods(sorted(self._stage.indirect.intersection(nodes)))
         load = ClientLoad(rate_hz=2 * self._stage.rate_hz, prefers="reads", nodes=nodes)
 
         def missing() -> list[str]:
@@ -298,8 +305,23 @@ class Play:
         if not await self._stage.clients.work_until(
             load, lambda: not missing(), self._stage.limit_s
         ):
+            if self._stage.indirect.issuperset(missing()):
+                raise self._timeout("the shared endpoint did not serve all clients")
             raise self._timeout("a node did not serve its clients", f"{', '.join(missing())}, ")
-        self._record(text=f"clients read through {self._text(nodes)}")
+        self._record(text=f"clients read through {self._route_text(nodes)}")
+
+    async def _await_pods(self, nodes: Sequence[str]) -> None:
+        """Wait until pods are ready, because a read through a Service does not show that."""
+        testbed = self._run.testbed
+        if not provides(testbed, HasPods):
+            return
+        for node in filter(self._faults.is_available, nodes):
+            try:
+                async with asyncio.timeout(self._stage.limit_s):
+                    while not testbed.is_ready(node):
+                        await self.sleep(_POLL_T)
+            except TimeoutError:
+                raise self._timeout("a pod did not become ready", f"{node}, ") from None
 
     # --- load -------------------------------------------------------------------------------------
 
@@ -314,7 +336,7 @@ class Play:
         rate_hz = _BURST_FACTOR * self._stage.rate_hz
         nodes = self._names(via)
         load = ClientLoad(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
-        through = f" through {self._text(nodes)}" if nodes else ""
+        through = f" through {self._route_text(nodes)}" if nodes else ""
         self._record(text=f"clients sent a burst of {of or 'operations'}{through}")
         clients = self._stage.clients
         await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
@@ -331,7 +353,7 @@ class Play:
             return
         rate_hz = _BURST_FACTOR * self._stage.rate_hz
         load = ClientLoad(rate_hz=rate_hz, prefers=of, nodes=nodes, limit=count)
-        self._record(text=f"clients sent {of} through {self._text(nodes)}")
+        self._record(text=f"clients sent {of} through {self._route_text(nodes)}")
         clients = self._stage.clients
         await clients.work_until(load, lambda: load.invoked >= count, 2 * count / rate_hz)
 
@@ -375,7 +397,7 @@ class Play:
                     )
                     await self._stage.clients.work_until(loads[-1], is_over, 2 * patience_s)
         successes = counted(count - missing(), of.removesuffix("s"))
-        self._record(text=f"{successes} succeeded through {self._text(nodes)}")
+        self._record(text=f"{successes} succeeded through {self._route_text(nodes)}")
         return missing() <= 0
 
     @contextlib.contextmanager
@@ -435,13 +457,15 @@ class Play:
         names = tuple(node for node in names if states[node] != "killed")
         started = [self._faults.start(Injection(fault, (node,))) for node in names]
         if started:
-            self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}")
+            caveat = ", which the kubelet may restart at once" if self._has_pods else ""
+            self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}{caveat}")
         await self._faults.await_effect(started)
 
     async def restart(self, *nodes: Nodes) -> None:
         """Restart crashed nodes, without waiting for them to recover."""
         names = self._names(nodes)
-        self._record(text=f"restarted {self._text(names)}")
+        action = "waited for Kubernetes to restart" if self._has_pods else "restarted"
+        self._record(text=f"{action} {self._text(names)}")
         await self._faults.stop(
             fault
             for fault in self._faults.active
@@ -577,7 +601,9 @@ class Play:
         given = ", ".join(f"{name}={value}" for name, value in parameters.items())
         where = f" on {self._text(names)}" if names else ""
         how = f" with {given}" if given else ""
-        self._record(text=f"injected {injection.fault}{where}{how}")
+        may_be_rejected = self._faults.injectors[injection.fault] is EvictPod
+        action = "requested" if may_be_rejected else "injected"
+        self._record(text=f"{action} {injection.fault}{where}{how}")
         return started
 
     async def heal(self, *faults: Started | None) -> None:
@@ -680,6 +706,12 @@ class Play:
 
     def _text(self, nodes: Iterable[str]) -> str:
         return ", ".join(f"{n} ({self._parts[n]})" if n in self._parts else n for n in nodes)
+
+    def _route_text(self, nodes: Sequence[str]) -> str:
+        """Describe where the clients of the nodes send their operations."""
+        direct = [node for node in nodes if node not in self._stage.indirect]
+        shared = "the shared endpoint" if len(direct) < len(nodes) else ""
+        return " and ".join(filter(None, (self._text(direct), shared)))
 
     def _timeout(self, text: str, detail: str = "") -> PlayAbandoned:
         return PlayAbandoned(f"{text} ({detail}within {self._stage.limit_s:.0f} s)")
