@@ -2,6 +2,9 @@
 
     python benchmarks/real_hunts.py --system etcd --minutes 3
     python benchmarks/real_hunts.py --on local --bug append-no-fsync
+    python benchmarks/real_hunts.py --system postgres --on kubernetes --context test \\
+        --namespace db --selector app=postgres --endpoints postgresql://app@postgres-primary/app \\
+        --minutes 10 --until lost --seeds 1 2 3
 
 The hunt stops at its first finding, or with ``--until``, at the first whose kind matches a regular
 expression. The script prints one JSON line for each seed, and asserts nothing.
@@ -11,6 +14,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import signal
 import tempfile
@@ -22,6 +26,8 @@ from splitbrain.campaigns.hunt.execution import run_hunt
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
+
+LOCATIONS = ("context", "namespace", "selector", "statefulset", "endpoints")
 
 
 class Stopwatch:
@@ -44,7 +50,7 @@ class Stopwatch:
 
 
 def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[str, object]:
-    names = ("system", "on", "nemesis", "bugs", "options")
+    names = ("system", "on", "nemesis", "bugs", "options", *LOCATIONS)
     settings = {name: value for name in names if (value := getattr(arguments, name))}
     request = HuntRequest(
         directory=directory,
@@ -63,6 +69,7 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         "runs": output.runs,
         "faults_per_minute": round(60 * output.faults / output.seconds),
         "undecided": output.undecided,
+        "load_average": round(os.getloadavg()[0], 1),
     }
 
 
@@ -71,6 +78,8 @@ def main() -> None:
     parser.add_argument("--system", default="minitikv")
     parser.add_argument("--on")
     parser.add_argument("--nemesis")
+    for name in LOCATIONS:
+        parser.add_argument(f"--{name}")
     parser.add_argument("--bug", dest="bugs", action="append")
     parser.add_argument("--option", dest="options", action="append")
     parser.add_argument("--minutes", type=float, default=1)

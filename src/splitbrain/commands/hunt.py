@@ -107,7 +107,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     default=10,
     show_default=True,
     help="Duration of the hunt in wall-clock time, regardless of the number of jobs. "
-    "Stopping and checking the last runs takes at most 80 s more. Accepts units, as in 90s or 5m.",
+    "Stopping and checking the last runs takes at most 80 s more, or 140 s on Kubernetes. "
+    "Accepts units, as in 90s or 5m.",
 )
 @setting_option(SETTINGS["seed"])
 @click.option("--first", is_flag=True, help="Stop the hunt as soon as it finds a failure.")

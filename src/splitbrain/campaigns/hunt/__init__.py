@@ -26,6 +26,7 @@ records         the hunt directory, from which a later hunt resumes, and its HTM
 request         the parameters, the progress and the result of a hunt
 execution       the main loop of a hunt, whose totals and queue are in state
 policies        what the loop does differently in a simulation and on real nodes
+pod_policy      what it does differently on Kubernetes, whose state is queried by pods
 untried         lists what a finished hunt did not try
 counting        adds a finished run to the totals
 selftest        runs one hunt for each seeded bug

@@ -8,6 +8,7 @@ after it and checks its history.
 An interrupted run heals its faults and checks its history. After 8 s it is aborted, and only
 cleans up. After 23 s its process is killed, and its nodes are removed. If a check or a cleanup is
 still unfinished 52 s after the end of the hunt, the hunt prints the commands that complete it.
+On Kubernetes, each of these times is 60 s longer, because healing waits for the pods.
 """
 
 from __future__ import annotations
@@ -55,6 +56,7 @@ _ABORT_S, _KILL_S = 8.0, 23.0
 """How long after its interruption a run is aborted, and killed."""
 _GIVE_UP_S = 52.0
 """The time limit of ``give_up``. The hunt must exit within a minute of Ctrl-C."""
+_POD_HEAL_S = 60.0
 _POLL_S = 0.1
 
 
@@ -82,6 +84,11 @@ class _Job(msgspec.Struct):
     is_hung: bool = False
     is_unrecovered: bool = False
     broken: Reply | None = None
+
+    @property
+    def extra_s(self) -> float:
+        """How much longer than usual the task may take to stop."""
+        return _POD_HEAL_S if self.task.spec.traits.has_pods else 0.0
 
 
 class ClusterWorkers:
@@ -191,11 +198,12 @@ class ClusterWorkers:
             job.stopped_s, job.is_hung = now_s, True
         if job.stopped_s is None:
             return []
-        if now_s - job.stopped_s < _KILL_S:
-            self._pool.forward_signals(1 if now_s - job.stopped_s < _ABORT_S else 2, number)
+        abort_s, kill_s = _ABORT_S + job.extra_s, _KILL_S + job.extra_s
+        if now_s - job.stopped_s < kill_s:
+            self._pool.forward_signals(1 if now_s - job.stopped_s < abort_s else 2, number)
             return []
         self._complain(
-            f"{_name_of(job)} was killed, because it did not stop within {_KILL_S:g} s. A client "
+            f"{_name_of(job)} was killed, because it did not stop within {kill_s:g} s. A client "
             "or its driver may be blocked, or the machine may be overloaded"
         )
         return [self._kill(number)]
@@ -255,7 +263,7 @@ class ClusterWorkers:
         )
 
     def give_up(self) -> Sequence[Reply]:
-        """Stop the runs, clean up after them and check their histories, within ``_GIVE_UP_S``."""
+        """Stop the runs, clean up after them and check their histories, within a time limit."""
         self._lone_task, began_s = None, self._clock()
         for job in self._jobs.values():
             job.stopped_s = job.stopped_s or began_s
@@ -267,7 +275,8 @@ class ClusterWorkers:
                     "it is unknown whether that cluster recovers. Raise --minutes to find out"
                 )
         replies: list[Reply] = []
-        while self._pool.running and self._clock() - began_s < _GIVE_UP_S:
+        limit_s = _GIVE_UP_S + max((job.extra_s for job in self._jobs.values()), default=0.0)
+        while self._pool.running and self._clock() - began_s < limit_s:
             replies += self.replies(_POLL_S)
         self._pool.give_up(0.0)
         while self._jobs:

@@ -131,6 +131,13 @@ class Target:
             dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
         )
 
+    @property
+    def all_faults(self) -> tuple[str, ...]:
+        """``faults``, and those that the sequences of a program inject under other names."""
+        assert self._scope is not None
+        support = self._scope.sequence_support(next(iter(self._scope.plain.values())))
+        return tuple(dict.fromkeys((*self.faults, *support.faults_for(self.sequences))))
+
     @cached_property
     def _samples(self) -> Sequence[TestSpec]:
         if self._scope is not None and self._scope.named_sequences:
@@ -169,7 +176,7 @@ class Target:
         settings = self._settings
         if "on" in settings:
             return (settings["on"],)
-        if settings.get("endpoints"):
+        if settings.get("endpoints"):  # pods are never tested without --on
             return ("local",)
         for setting, substrate in node_settings().items():
             if settings.get(setting):

@@ -29,6 +29,8 @@ from splitbrain.campaigns.hunt.findings import (
     failures_of,
 )
 from splitbrain.campaigns.hunt.follow_ups import FollowUps
+from splitbrain.campaigns.hunt.pod_policy import PodPolicy
+from splitbrain.campaigns.hunt.pods import HuntedPods
 from splitbrain.campaigns.hunt.policies import (
     HuntPolicy,
     RealPolicy,
@@ -78,6 +80,10 @@ def run_hunt(
         jobs: the largest number of runs at once. The default is as many as this machine allows.
         dask: the address of a Dask scheduler.
     """
+    pods = None
+    if target.real is not None and target.real.has_pods:
+        pods = HuntedPods(target.configuration(ConfigurationChoice(0)), target.all_faults)
+        pods.require_permissions()
     chooser = target.chooser(request.seed, request.seconds)
     with ExitStack() as stack:
         signals = stack.enter_context(Signals(own_process=True).campaign())
@@ -111,6 +117,7 @@ def run_hunt(
             catalogs=catalogs,
             fixed=target.given_options,
             simulates_program=target.simulates_program,
+            pods=pods,
             step_of=workers.step_of
             if isinstance(workers, ClusterWorkers | DaskClusters)
             else lambda _: "",
@@ -140,6 +147,7 @@ class Hunt:
         stopped: returns whether the user has requested a stop.
         fixed: the options that shrinking must keep.
         simulates_program: whether the simulator runs the system's own ``program``.
+        pods: the pods, if the nodes run on Kubernetes.
         step_of: returns the step of a fault sequence that the task with a number has reached.
 
     Raises:
@@ -159,6 +167,7 @@ class Hunt:
         chooser: Chooser | None = None,
         fixed: frozenset[str] = frozenset(),
         simulates_program: bool = False,
+        pods: HuntedPods | None = None,
         step_of: Callable[[int], str] = lambda _: "",
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -172,7 +181,9 @@ class Hunt:
         self._state = HuntState(request, reporter.complain, clock)
         self._example = configuration(ConfigurationChoice(0))
         self._policy: HuntPolicy
-        if not self._example.is_simulated:
+        if pods is not None:
+            self._policy = PodPolicy(self._state, fixed, pods)
+        elif not self._example.is_simulated:
             self._policy = RealPolicy(self._state, fixed)
         elif simulates_program:
             self._policy = SimulatedProgramPolicy(self._state, catalogs)
@@ -201,8 +212,8 @@ class Hunt:
         self._triage.retry_earlier_findings(self._example)
         saved_s = 0.0
         while not self._is_over():
-            self._assign_tasks()
             try:
+                self._assign_tasks()
                 replies = self._workers.replies(_POLL_S)
             except HostError:
                 self._finish()
@@ -233,6 +244,7 @@ class Hunt:
         for reply in self._workers.give_up() or ():
             self._handle_reply(reply)
         self._triage.report_open_cases()
+        self._policy.finish()
         for failure in self._policy.unconfirmed():
             report = f"\nreport  {failure.directory}/report.html" if failure.directory else ""
             self._reporter.complain(
@@ -269,6 +281,8 @@ class Hunt:
             self._workers.start(task)
 
     def _next_task(self) -> Task | None:
+        if not self._policy.are_nodes_ready():
+            return None
         if self._state.queue:
             return self._state.queue.popleft()
         is_ending = self._is_time_over() or bool(self._request.first and self._follow_ups.cases)

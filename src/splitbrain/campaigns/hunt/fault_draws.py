@@ -2,7 +2,7 @@
 
 The kinds come from three groups, and the size of one group does not affect the others:
 
-    main    kills, power losses, partitions and pauses, which cause failovers and recoveries
+    main    kills, power losses, partitions, pauses and the removal of pods, which cause failovers
     own     the system's own operations, such as membership changes and compactions
     mild    the remaining faults, which rarely reveal a bug alone but make races more likely
 
@@ -35,6 +35,7 @@ SILENT = frozenset({"partition", "pause"})
 LOST_REPLY = "lost-reply"
 
 _MAIN: Mapping[str, int] = {"kill": 3, "power": 3, "partition": 4, "pause": 2}
+_MAIN_ON_PODS: Mapping[str, int] = {**_MAIN, "delete": 3, "evict": 1}
 _MILD: Mapping[str, int] = {"network": 4}
 """Faults and their weights. Faults that are not listed have a weight of 1."""
 _COUNTS: Mapping[str, Sequence[int]] = {
@@ -108,11 +109,12 @@ def fault_groups(
         bundled_faults(instruments_of(system).faults_of).system,
         bundled_faults("").nemeses,
     )
-    weights = {**_MAIN, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
+    main = _MAIN_ON_PODS if spec.traits.has_pods else _MAIN
+    weights = {**main, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
     groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
     for name, fault in _candidates(spec, catalog, system).items():
         is_mild = fault is generic.get(name) and not issubclass(fault, RoutineFault)
-        group = "main" if name in _MAIN else "mild" if is_mild else "own"
+        group = "main" if name in main else "mild" if is_mild else "own"
         groups[group] += [name] * weights.get(name, 1)
     return groups
 

@@ -35,11 +35,12 @@ STUCK: Mapping[str, str] = {
     "no-progress": "earned",
     "no-answer": "earned",
     NOT_RECOVERED: REPLICAS,
+    "pod-stuck": "pods",
 }
 """The failure kinds of a cluster that did not recover, mapped to their checkers.
 
-In these runs, clients were not served again or replicas did not recover after all faults were
-healed.
+In these runs, clients were not served again, or replicas or pods did not recover, after all faults
+were healed.
 """
 _BROKEN = ("checker-crashed", "broken-contract")
 """Reasons for an unknown verdict that indicate a bug in splitbrain or a plugin."""

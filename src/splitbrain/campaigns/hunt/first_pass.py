@@ -5,7 +5,8 @@
 3. each fault sequence that applies, starting with those for systems without a leader
 4. each kind of fault, alternating with the same sequences on the other lead workloads
 
-A single server with transactions starts with two of its runs at full load.
+A single server with transactions starts with two of its runs at full load. On Kubernetes, the
+runs with faults start first, and alternate with those of steps 1 and 2.
 """
 
 from __future__ import annotations
@@ -64,6 +65,9 @@ def first_pass(inventory: Inventory) -> list[Batch]:
     else:
         goals += (*first_round, *alternate(fault_goals, second_round))
     breadth = _breadth(inventory)
+    if inventory.has_pods:
+        with_faults = [goal for goal in goals if not isinstance(goal, FullLoad)]
+        return [(goal,) for goal in alternate(with_faults, alternate(breadth, full_loads))]
     if breadth and inventory.can_share:
         return [*early, tuple(breadth), *((goal,) for goal in goals)]
     count = _UNSHARED_FIRST if inventory.starts_clusters else len(breadth)

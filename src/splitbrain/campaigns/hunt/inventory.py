@@ -42,6 +42,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         varies_clients: whether the user has left the number of clients to the hunt.
         starts_clusters: whether each run has to wait for real servers to start.
         can_share: whether several runs can use one such cluster.
+        has_pods: whether the nodes are pods, on which even the shortest run is slow to start.
     """
 
     workloads: Sequence[str]
@@ -57,6 +58,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     varies_clients: bool
     starts_clusters: bool
     can_share: bool
+    has_pods: bool = False
 
 
 class Survey:
@@ -124,4 +126,5 @@ class Survey:
             varies_clients="concurrency" not in scope.settings,
             starts_clusters=starts_clusters,
             can_share=starts_clusters and not isinstance(system, SelfManaged),
+            has_pods=scope.has_pods,
         )

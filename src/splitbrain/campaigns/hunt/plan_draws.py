@@ -47,7 +47,6 @@ from splitbrain.nemesis.sequences.player import SLOW_ELECTION_S
 from splitbrain.nemesis.sequences.replication import divergent_log
 from splitbrain.runner.catalog import make_system
 from splitbrain.runner.resolve import resolve
-from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.sequences import reject_conflicts
 from splitbrain.workloads.keys import KeyCount
 from splitbrain.workloads.txn_micros import MicroOptions
@@ -64,6 +63,8 @@ _OPERATIONS_PER_T = 40.0
 _RATE_RANGE_HZ = (20.0, 100.0)
 _PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
 """A run may take this long for each play. It normally ends much sooner, after its last round."""
+_POD_RESTARTS_S = 180.0
+"""On Kubernetes, a play may also wait for several back-offs and readiness probes."""
 _SHORTEST_LIMIT_T = 10.0
 """Even at the end of a hunt, a run gets this long to finish a play."""
 
@@ -121,7 +122,7 @@ class PlanDraws(Draws):
                 return {}, dict.fromkeys(
                     reasons, "the given settings apply only to random faults"
                 )
-            support = self._support(spec)
+            support = self._scope.sequence_support(spec)
             for name in list(reasons):
                 reason = support.why_not(name)
                 if not reason and named and name not in named:
@@ -133,10 +134,6 @@ class PlanDraws(Draws):
                     reasons[name] = reason
             largest = max(largest, len(spec.nodes))
         return needs, reasons
-
-    def _support(self, spec: TestSpec) -> SequenceSupport:
-        spec = replace(spec, nemesis=self._scope.named_faults)
-        return SequenceSupport(spec, self._catalog, all_withstood=self._scope.draws_faults)
 
     def _clusters(
         self, goal: Goal, seed: int, hints: Hints, presets: Sequence[str]
@@ -305,7 +302,7 @@ class PlanDraws(Draws):
     def _with_sequences(
         self, goal: Sequences, spec: TestSpec, choices: SettingChoices, attempt: int = 0
     ) -> TestSpec:
-        support = self._support(spec)
+        support = self._scope.sequence_support(spec)
         possible = [name for name in goal.names if not support.why_not(name)]
         names = _possible_names(goal, possible, attempt)
         spec = replace(spec, sequences=names, nemesis=support.faults_for(names))
@@ -327,6 +324,8 @@ class PlanDraws(Draws):
         slowest_hz, fastest_hz = _RATE_RANGE_HZ
         rate_hz = float(round(min(fastest_hz, max(slowest_hz, _OPERATIONS_PER_T / election_s))))
         play_s = _PLAY_LIMIT_T * election_s + _PLAY_LIMIT_STARTUPS * max(1.0, hints.startup_s)
+        if spec.traits.has_pods:
+            play_s += _POD_RESTARTS_S
         length_s = goal.rounds * len(spec.sequences) * play_s
         if not spec.is_simulated:
             shortest_s = _SHORTEST_LIMIT_T * election_s
@@ -337,10 +336,13 @@ class PlanDraws(Draws):
 
 def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) -> ClusterNeeds:
     variations = system.variations
-    effective = {"many-keys", "long-timeouts", *variations.presets}
+    effective = {"many-keys", "long-timeouts"}
+    if not spec.traits.has_pods:  # their settings stay as they are
+        effective.update(variations.presets)
     if not _RETRIES.keys().isdisjoint({*variations.options, *variations.client_options}):
         effective.add("retries")
     awaits_failover = not (sequence.leaderless or SILENT.isdisjoint(sequence.needs))
+    is_slow = spec.traits.has_pods or election_s_of(system, spec) >= SLOW_ELECTION_S
     return ClusterNeeds(
         nodes=len(spec.nodes),
         presets=frozenset(effective.intersection(sequence.presets)),
@@ -348,7 +350,7 @@ def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) 
         is_leaderless=sequence.leaderless,
         is_secondary=awaits_failover and not capabilities_of(system).has_leaders,
         # No other sequence loses writes as directly.
-        goes_first=sequence is divergent_log and election_s_of(system, spec) >= SLOW_ELECTION_S,
+        goes_first=sequence is divergent_log and is_slow,
     )
 
 

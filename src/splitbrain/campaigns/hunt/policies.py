@@ -95,6 +95,18 @@ class HuntPolicy(ABC):
     def may_start_run(self) -> bool:
         return self._state.seconds < self._state.request.seconds
 
+    def may_repeat(self, spec: TestSpec) -> bool:
+        """Whether this hunt may run the test of an earlier hunt's finding."""
+        return True
+
+    def are_nodes_ready(self) -> bool:
+        """Whether the next task can start now. Otherwise the hunt calls this again later."""
+        return True
+
+    def finish(self) -> None:
+        """Called after the last run has ended."""
+        return
+
     def is_awaited(self, task: Task) -> bool:
         """Whether a task that is not a follow-up may finish after the time limit."""
         return False

@@ -82,7 +82,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         page: the directory's HTML page, if it was written.
         substrate: where the nodes ran.
         lost_scheduler: whether the hunt ended because the Dask scheduler became unreachable.
-        unsupported: the error that ended the hunt, if a program could not be simulated.
+        unsupported: the error that ended the hunt, if a program could not be simulated or an
+            existing cluster stayed broken.
         nondeterminism: how two runs of a simulated program with one seed differed, if they did.
         left_out: the reason for each workload, fault and sequence that this hunt did not try.
         client_crashes: the number of runs in which a client crashed, by its description.

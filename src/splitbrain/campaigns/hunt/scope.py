@@ -28,6 +28,7 @@ from splitbrain.contracts.variation import node_counts
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner.catalog import Catalog, builtin, make_system
 from splitbrain.runner.resolve import abilities_of, resolve
+from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.specify import faults_of, make_spec, options_of
 from splitbrain.systems.client_program.client_adapter import has_client_program
 from splitbrain.workloads.keys import KeyCount, KeyWindow
@@ -82,6 +83,7 @@ class HuntScope:
         named_sequences: the sequences to which the user has restricted the hunt, if any.
         has_existing_nodes: whether all runs use the same servers, containers or hosts.
         has_running_servers: whether these nodes already run the system.
+        has_pods: whether they are pods on Kubernetes.
         fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
 
     Raises:
@@ -99,7 +101,8 @@ class HuntScope:
         selectors = ("endpoints", *node_settings())
         existing = {name for name in selectors if settings.get(name) or name in self.given}
         self.has_existing_nodes = bool(existing)
-        self._has_endpoints = "endpoints" in existing
+        self.has_pods = traits_of(self.substrate).has_pods
+        self._controls_servers = self.has_pods or "endpoints" not in existing
         self.has_running_servers = not existing.isdisjoint(server_settings())
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
@@ -120,6 +123,11 @@ class HuntScope:
             return self.named_faults
         groups = fault_groups(spec, make_system(spec, self.catalog), self.catalog)
         return (*(name for names in groups.values() for name in names), *self.named_faults)
+
+    def sequence_support(self, spec: TestSpec) -> SequenceSupport:
+        """Return the sequences that the hunt may play with the nodes and options of a spec."""
+        spec = replace(spec, nemesis=self.named_faults)
+        return SequenceSupport(spec, self.catalog, all_withstood=self.draws_faults)
 
     def left_out_workloads(self) -> dict[str, str]:
         """Return why a workload is not drawn, for those that are defaults or could run."""
@@ -143,7 +151,7 @@ class HuntScope:
 
         The fault model of a bundled system is not mentioned, because the user cannot extend it.
         """
-        if not self.draws_faults or self._has_endpoints:
+        if not self.draws_faults or not self._controls_servers:
             return []
         test = resolve(next(iter(self.plain.values())), self.catalog)
         spec = test.spec
@@ -218,7 +226,7 @@ class HuntScope:
         self, workload: str, drawn: Mapping[str, Any], options: Mapping[str, Scalar]
     ) -> TestSpec:
         """Build a spec from drawn settings and options, which the user's own take priority over."""
-        nemesis = "none" if self._has_endpoints else "all"
+        nemesis = "all" if self._controls_servers else "none"
         settings = {"nemesis": nemesis, **drawn, **self.settings, "workload": workload}
         return make_spec({**settings, "options": {**options, **self.given}}, self.catalog)
 
@@ -241,6 +249,8 @@ class HuntScope:
         raise errors[0]
 
     def node_counts(self, spec: TestSpec) -> Sequence[int]:
+        if self.has_pods:  # a draw is rejected if it finds another number of pods
+            return (len(spec.nodes),)
         if self.has_existing_nodes or "nodes" in self.settings:
             return (self.settings.get("nodes", DEFAULTS["nodes"]),)
         return node_counts(make_system(spec, self.catalog).variations, spec)

@@ -61,7 +61,8 @@ class Triage:
         """Queue a retry of each earlier finding that has the same target."""
         target = _target_of(example)
         for finding in self._state.total.findings.values():
-            if _target_of(finding.spec) == target and not finding.gone:
+            has_same_target = _target_of(finding.spec) == target
+            if has_same_target and not finding.gone and self._policy.may_repeat(finding.spec):
                 small = finding.small
                 self._state.retry(finding, finding.spec if small is None else small.spec)
 
@@ -137,8 +138,10 @@ class Triage:
             if self._is_handled(finding):
                 continue
             known = self._state.total.findings[finding.key]
+            if known.spec.substrate == spec.substrate and self._policy.may_repeat(known.spec):
+                finding = known
             case = OpenCase(
-                finding=known if known.spec.substrate == spec.substrate else finding,
+                finding=finding,
                 run=reply.value if isinstance(reply.value, RunResult) else None,
                 repeats=failure.repeats,
                 needs_only_report=self._state.request.first and position > 0,

@@ -20,7 +20,7 @@ from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.shared_options import RunOptions, TestbedOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.system import DrawsOptions, draw_options
+from splitbrain.contracts.system import DrawsOptions, draw_options, election_s_of
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.variation import node_counts, values_for, varied_options
 from splitbrain.env.random import Random
@@ -194,7 +194,7 @@ class Reductions:
             return
         interval_s = 0.0
         if spec.nemesis:
-            election_s = self._original.system.timeouts(spec).election_s
+            election_s = election_s_of(self._original.system, spec)
             interval_s = spec.nemesis_interval_s or election_s
         length_s = round(max(spec.time_limit_s / 2, _LENGTH_MIN_S, _INTERVALS_MIN * interval_s))
         if length_s <= 0.75 * spec.time_limit_s:

@@ -57,6 +57,7 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, run
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.python.options import PythonOptions
 
 _SECOND = 1_000_000_000
@@ -460,9 +461,10 @@ class Search:
 
     def drop_options(self) -> None:
         """Reset options to their defaults."""
+        fixed = _fixed_options(self.spec)
         minimize(
             _droppable_options(self.spec),
-            lambda kept: self.try_spec(with_options(self.spec, _KEPT_OPTIONS + kept)),
+            lambda kept: self.try_spec(with_options(self.spec, fixed + kept)),
         )
 
     def simplify(self) -> None:
@@ -481,9 +483,17 @@ class Search:
         self.try_spec(replace(self.spec, options=options))
 
 
+def _fixed_options(spec: TestSpec) -> tuple[str, ...]:
+    """On Kubernetes, a default could let faults affect more than the user has allowed."""
+    if not spec.traits.has_pods:
+        return _KEPT_OPTIONS
+    cluster = RunOptions.named(endpoints="", election_seconds=0, ready_seconds=0)
+    return (*_KEPT_OPTIONS, *cluster, *KubernetesOptions.declarations())
+
+
 def _droppable_options(spec: TestSpec) -> Sequence[str]:
     """Return the options that may be reset to their defaults."""
-    return [name for name in spec.options if name not in _KEPT_OPTIONS]
+    return [name for name in spec.options if name not in _fixed_options(spec)]
 
 
 # --- on real nodes ------------------------------------------------------------------------------
@@ -581,6 +591,8 @@ class SearchOnNodes(Search):
 
     def drop_nodes(self) -> None:
         """Remove nodes from the end until one is needed. The rest are then usually needed too."""
+        if self.spec.traits.has_pods:  # a test always uses all selected pods
+            return
         while len(self.spec.nodes) > 1:
             if not self.try_spec(without_node(self.spec, self.spec.nodes[-1])):
                 return
