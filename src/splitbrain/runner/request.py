@@ -10,7 +10,8 @@ import asyncio
 import os
 import re
 from collections import ChainMap
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,8 +21,9 @@ from splitbrain.contracts.settings import DEFAULTS, SETTINGS, NonEmptyStr, StrTu
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.test import Test
+from splitbrain.env.platforms import is_linux
 from splitbrain.env.signals import Signals
-from splitbrain.errors import RequestError, UnknownName
+from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.harness.driver import Progress
 from splitbrain.nemesis.sequences.definition import FaultSequence
 from splitbrain.runner import catalog as catalogs
@@ -118,12 +120,31 @@ def run_trial(
             ``operations``.
         on_note: called with a note if a plugin defines systems, but ``given`` selects no system.
     """
-    request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
-    note = request.catalog.default_system_note(request.spec.system, 'system="{}"')
-    if note and on_note and "system" not in given:
-        on_note(note)
-    result = request.run(resolve(request.spec, request.catalog), store=store)
+    with _exclusive_pods(given, store):
+        request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
+        note = request.catalog.default_system_note(request.spec.system, 'system="{}"')
+        if note and on_note and "system" not in given:
+            on_note(note)
+        result = request.run(resolve(request.spec, request.catalog), store=store)
     return WatchedResult(**msgspec.structs.asdict(result))
+
+
+@contextmanager
+def _exclusive_pods(given: Mapping[str, Any], store: Path) -> Iterator[None]:
+    """Keep the workers of pytest-xdist from injecting faults into pods at the same time."""
+    if not (traits_of(str(given.get("on"))).has_pods and is_linux()):
+        yield
+        return
+    import fcntl  # Windows does not have it
+
+    path = store / ".kubernetes.lock"
+    with ExitStack() as stack:
+        try:
+            store.mkdir(parents=True, exist_ok=True)
+            fcntl.lockf(stack.enter_context(path.open("w")), fcntl.LOCK_EX)
+        except OSError as error:
+            raise HostError(f"cannot lock {path}: {error.strerror}") from error
+        yield
 
 
 class Request:

@@ -228,6 +228,8 @@ def _convert_value(key: str, given: Any) -> Any:
     Raises:
         ValueError: the value is not valid for this key.
     """
+    if key == "endpoints" and not isinstance(given, str):  # it may contain a password
+        raise ValueError("expected one string, with commas between the addresses")
     value = _seeds(given) if key == "seeds" else given
     if key in _LIST_KEYS and not isinstance(value, list | tuple):
         value = [value]

@@ -31,7 +31,9 @@ from splitbrain.campaigns.drill.form import (
     read_form,
 )
 from splitbrain.contracts.option import STANDARD_NAMES, split_list
+from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.install_hints import HINT_PREFIX
 from splitbrain.errors import (
     MalformedFile,
@@ -47,6 +49,7 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import with_option_names
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.specify import make_spec, require_platform_for, rerun_command
+from splitbrain.systems.endpoints import Endpoint
 
 
 class Scenario(msgspec.Struct, frozen=True, kw_only=True):
@@ -240,6 +243,7 @@ def _expand(
 
 def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, str]:
     """Return the test's spec, and a description of any dependency that is not installed."""
+    _reject_passwords(given)
     try:
         spec = make_spec(given, catalog)
         resolve(spec, catalog)
@@ -247,10 +251,31 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
         make_substrate = catalog.substrates[given["on"]]
         if not isinstance(error, NotInstalled) and make_substrate().supports:
             raise
+        if traits_of(given["on"]).has_pods:  # a complete spec requires the list of pods
+            return _outline(given), _one_line(error)
         # Schedules and sequences can only be resolved for a test that can be run, so omit them.
         without_faults = {**given, "faults": None, "sequences": (), "skip_unsupported": False}
         return make_spec(without_faults, catalog), _one_line(error)
     return spec, ""
+
+
+def _reject_passwords(given: Mapping[str, Any]) -> None:
+    """Raise RequestError for a password in the endpoints, even if the scenario will be skipped."""
+    if endpoints := given.get("endpoints"):
+        Endpoint.addresses(TestSpec(workload="", options={"endpoints": endpoints}))
+
+
+def _outline(given: Mapping[str, Any]) -> TestSpec:
+    """Return enough of a spec to list a scenario as skipped."""
+    values = {**DEFAULTS, **given}
+    return TestSpec(
+        workload=values["workload"],
+        system=values["system"],
+        substrate=values["on"],
+        nemesis=split_list(values["nemesis"]),
+        time_limit_s=values["time_limit"],
+        load=values["load"],
+    )
 
 
 def _name(
@@ -310,6 +335,8 @@ def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Probl
     elif match := _NAMED_FLAG.match(text):  # in a drill file, a flag is written as a key
         key = match[2]
         text = f"{match[1] or ''}{key}{text[match.end() :]}"
+    elif " in --endpoints " in text:
+        key, text = "endpoints", text.replace("--endpoints", "endpoints")
     line = form.key_lines.get(key, form.key_lines.get(key.split(".")[0], form.line))
     return Problem(line=line, scenario=form.name, text=text, exit_code=error.exit_code)
 
