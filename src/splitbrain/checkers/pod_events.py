@@ -63,6 +63,11 @@ class PodEvent(msgspec.Struct, frozen=True, kw_only=True):
         if self.kind == "gap" and min(self.begin_ns, self.end_ns) < 0:
             raise ValueError("a gap needs begin_ns and end_ns")
 
+    @property
+    def is_problem(self) -> bool:
+        """Whether this event alone makes the verdict unknown."""
+        return self.kind in _REASONS or self.kind not in _KNOWN_KINDS
+
 
 def pod_events(history: Iterable[Op]) -> list[PodEvent]:
     """Return the events in order. One that cannot be decoded gets the kind ``malformed``."""

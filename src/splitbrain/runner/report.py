@@ -28,6 +28,7 @@ from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import bands_of
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
+from splitbrain.results.pod_logs import container_ends
 from splitbrain.results.provenance import current_build
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
 from splitbrain.results.report.roles import leader_terms
@@ -123,13 +124,15 @@ def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:
     """Write the report of a run. This never changes the verdict."""
     faults = faults_of(parts.spec, parts.system, parts.catalog.families)
+    pods = run.spec.nodes if run.spec.traits.has_pods else ()
     data = ReportData(
         result=result,
         spec=with_option_names(run.spec, parts.catalog),
         history=run.history,
         faults=run.faults,
         events=run.events,
-        log_tails=run.log_tails,
+        log_tails=_other_tails(run) if pods else run.log_tails,
+        pod_logs={node: container_ends(run.path / "logs" / f"{node}.log") for node in pods},
         log_lines=_log_lines(run, result),
         merged_log=_merged_log(run, result),
         answers=parts.workload.answers,
@@ -177,6 +180,12 @@ def _breakpoint(run: StoredRun, result: Result) -> str:
                 if op.index == event.index or (is_earlier and end and end.type == "ok"):
                     return f"{op.node}@{op.time_ns // 1000 / 1e6:.6f}" if op.node else ""
     return ""
+
+
+def _other_tails(run: StoredRun) -> Mapping[str, Sequence[str]]:
+    """Return the logs that the section on pods does not show, such as that of the helper pods."""
+    tails = run.log_tails.items()
+    return {name: lines for name, lines in tails if lines and name not in run.spec.nodes}
 
 
 def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]]:

@@ -26,6 +26,7 @@ from splitbrain.results.report import (
 )
 from splitbrain.results.report.frame import OUTCOMES
 from splitbrain.results.report.page import Page, ReportData
+from splitbrain.results.report.pods import pods_section
 from splitbrain.results.report.sequences import sequences_section
 from splitbrain.results.report.size_limits import (
     CARDS_BUDGET,
@@ -170,6 +171,7 @@ def _context(page: Page) -> dict[str, Any]:
         "checkers": checkers,
         "more_checkers": more_checkers,
         "sequences": page.make_part("The plays", lambda: sequences_section(page), None),
+        "pods": page.make_part("Pods", lambda: pods_section(page), None),
         "sites": page.make_part("Sites", lambda: sites_section(data), None),
         "stats": page.make_part(
             "Figures", lambda: tables.figures(result.stats), tables.Figures()

@@ -22,6 +22,7 @@ from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import plays_of
+from splitbrain.results.pod_logs import KeptLine
 from splitbrain.results.report.frame import frame_of
 from splitbrain.results.report.size_limits import (
     MESSAGE_MAX,
@@ -71,6 +72,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
             for other kinds.
         log_tails: the last lines of each node's log.
         log_lines: each node's log lines around the anomalies, as (test time in ns, text).
+        pod_logs: on Kubernetes, the last lines of all containers of each node.
         merged_log: the lines of all logs that lead up to the first anomaly, in time order.
         answers: the error codes that are normal responses and not signs of unavailability, such as
             ``cas-mismatch``.
@@ -92,6 +94,7 @@ class ReportData(msgspec.Struct, frozen=True, kw_only=True):
     events: Sequence[Mapping[str, Any]] = ()
     log_tails: Mapping[str, Sequence[str]] = {}
     log_lines: Mapping[str, Sequence[tuple[int, str]]] = {}
+    pod_logs: Mapping[str, Sequence[KeptLine]] = {}
     merged_log: Sequence[str] = ()
     answers: frozenset[str] = frozenset()
     notes: Sequence[str] = ()
