@@ -167,6 +167,7 @@ def evaluate_run(
     from splitbrain.checkers.availability import AvailabilityChecker
     from splitbrain.checkers.durability import DURABILITY
     from splitbrain.checkers.earned import Earned
+    from splitbrain.runner.checking.lost_appends import with_lost_appends
 
     run_options = RunOptions.of(parts.spec)
     checkers: dict[str, Any] = {
@@ -202,6 +203,7 @@ def evaluate_run(
         )
     composed = compose(checkers, last=("availability", "unhandled", "stats"))
     result = _check_within(budget, composed, history, checker_options)
+    result = with_lost_appends(result, parts, history)
     verdicts = {name: part.verdict for name, part in result.checkers.items()}
     is_contradictory = (
         verdicts.get("isolation") == INVALID and verdicts.get("timestamps") == VALID
