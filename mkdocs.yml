@@ -24,6 +24,7 @@ nav:
           - guides/running.md
           - guides/faults.md
           - guides/where-nodes-run.md
+          - guides/kubernetes.md
       - Add your own system:
           - getting-started/own-service.md
           - guides/add-a-database.md
@@ -76,6 +77,7 @@ nav:
           - reference/shrinking.md
           - reference/simulation.md
           - reference/substrates.md
+          - reference/kubernetes.md
           - reference/workloads.md
           - reference/workload-details.md
           - reference/object-stores.md

@@ -16,10 +16,10 @@ from splitbrain.commands.output import exit_with
     examples=("splitbrain heal",),
 )
 def command() -> None:
-    """Undo the faults and other changes left on this machine by runs that were killed.
+    """Undo the faults and other changes left by runs that were killed on this machine.
 
     This command undoes only changes that splitbrain made, and does not affect tests that are still
-    running.
+    running. It also cleans up the SSH hosts and Kubernetes clusters that those runs used.
     """
     from splitbrain.substrates.heal import heal
 

@@ -16,6 +16,7 @@ from splitbrain.contracts.substrate_capabilities import (
     DiagnosesMachine,
     provides,
 )
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.install_hints import install_hint
 from splitbrain.env.platforms import current_platform, is_linux, platform_problem
@@ -32,6 +33,7 @@ from splitbrain.version import full_version
 Row = tuple[str, str, str]
 _WIDTH = 80
 _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
+_PODS_NOTE = "available; to check a cluster, add --dry-run to your test"
 _SEE_DETAILS = "For reasons and remedies, run 'splitbrain doctor --details'."
 
 
@@ -88,11 +90,13 @@ def summarize(rows: Sequence[Row]) -> list[str]:
         unsupported = [fault for fault in Fault if not is_available.get(f"{name}: {fault}")]
         if not available:
             text = f"unavailable: {notes[f'--on {name}']}"
+        elif traits_of(name).has_pods:
+            text = notes[f"--on {name}"]
         elif unsupported:
             text = f"available, with all faults except {', '.join(unsupported)}"
         else:
             text = "available, with all faults"
-        lines += _wrap(f"  {name:8}", text)
+        lines += _wrap(f"  {name:11} ", text)
     lines += ["", "Systems (--system)"]
     for label, wanted in (("available", True), ("not installed", False)):
         if systems := [name for name, found in names("--system ").items() if found == wanted]:
@@ -187,7 +191,7 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
     if not substrate.supports and len(reasons) == 1:
         (reason,) = reasons  # every fault has the same reason, so report it once
         return [(f"--on {name}", "no", reason)]
-    rows = [(f"--on {name}", "yes", "")]
+    rows = [(f"--on {name}", "yes", _PODS_NOTE if traits_of(name).has_pods else "")]
     spec = TestSpec(workload="register", substrate=substrate.name)
     if provides(substrate, DiagnosesMachine):
         for feature, status, note in substrate.doctor_rows():
