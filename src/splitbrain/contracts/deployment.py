@@ -16,6 +16,7 @@ from collections.abc import (
     Collection,
     Coroutine,
     Iterable,
+    Iterator,
     Mapping,
     Sequence,
 )
@@ -32,6 +33,7 @@ from typing import (
     runtime_checkable,
 )
 
+from splitbrain.contracts.clients import RELAY
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Links, Node, Program, Testbed
 from splitbrain.env.threads import call_plugin
@@ -102,8 +104,6 @@ class Deployment(Generic[S]):
         namespace: where the run keeps its data. If the class defines ``create_namespace``, this is a
             new name such as ``splitbrain_3f2a9c01b7d4``. Otherwise it is the prefix that splitbrain
             adds to keys, which is empty for servers that it started.
-        routes_connections: set this class attribute if every method passes its addresses through
-            ``proxied``. On Kubernetes, ``address`` then keeps the host name, which TLS needs.
     """
 
     system: S
@@ -111,7 +111,6 @@ class Deployment(Generic[S]):
     testbed: Testbed
     timeout_s: float
     namespace: str
-    routes_connections: bool
     _endpoint_of: Mapping[str, str]
     _awaited = ""
 
@@ -242,6 +241,7 @@ class PodRoles(Protocol):
     async def term_of_pod(self, node: str, /) -> int:
         """Return 0 unless the pod is a leader. A more recent leader has no smaller number.
 
+        A negative number marks the leader of another shard, which is never reported first.
         During the call, ``proxied`` leads every address to this pod.
         """
 
@@ -369,6 +369,25 @@ def new_deployment(kind: type[D], **attributes: Any) -> D:
     vars(deployment).update(attributes)
     kind.__init__(deployment)
     return deployment
+
+
+def routes_connections(kind: type[Deployment]) -> bool:
+    """Whether the class passes every address through ``proxied``, and so can keep its host name."""
+    return bool(getattr(kind, "routes_connections", False))
+
+
+@contextlib.contextmanager
+def connecting_to_pod(node: str) -> Iterator[None]:
+    """On Kubernetes, make ``proxied`` lead to this pod within the block, whatever the host.
+
+    The driver still sees the host in ``--endpoints``, which certificates and password files name.
+    """
+    relay = RELAY.get()
+    token = RELAY.set(None if relay is None else lambda _, port: relay(node, port))
+    try:
+        yield
+    finally:
+        RELAY.reset(token)
 
 
 def client_factory(system: Any, vocabulary: str) -> Any:

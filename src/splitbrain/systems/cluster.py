@@ -7,8 +7,10 @@ prefix with a random name, and its cleanup is limited to that name.
 from __future__ import annotations
 
 import asyncio
+import itertools
 import logging
 import secrets
+import time
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -30,6 +32,7 @@ from splitbrain.contracts.deployment import (
     Startup,
     new_deployment,
     raise_crash,
+    routes_connections,
 )
 from splitbrain.contracts.endpoint_hosts import endpoints_by_node, pod_addresses
 from splitbrain.contracts.routine import deployment_routines
@@ -69,6 +72,8 @@ if TYPE_CHECKING:
 _logger = logging.getLogger(__name__)
 
 _POLL_S: Final = 0.05
+_CLEANUP_RETRY_S: Final = 15.0
+_CLEANUP_PAUSE_S: Final = 1.0
 _SERVER_ERRORS: Final = (Definite, Undetermined, OSError)
 
 
@@ -97,6 +102,7 @@ class DeployedCluster(RunningSystem):
         self._spec = spec
         self._testbed = testbed
         kind = kind or system.Deployment
+        self._addresses = endpoints_by_node(spec)
         self._create = partial(
             new_deployment,
             kind,
@@ -104,7 +110,7 @@ class DeployedCluster(RunningSystem):
             spec=spec,
             timeout_s=op_timeout_of(system, spec),
             namespace=_namespace(kind, spec, testbed),
-            _endpoint_of=endpoints_by_node(spec),
+            _endpoint_of=self._addresses,
         )
         self.deployment = self._create(testbed=testbed)
         self.openers = {
@@ -115,6 +121,7 @@ class DeployedCluster(RunningSystem):
         self._calls = DeploymentCalls(self.deployment)
         self._written_keys: set[str] = set()
         self._may_have_data = False
+        self._may_fail_over = False
         self._pod_leaders: PodLeaders | None = None
 
     async def launch(self) -> None:
@@ -141,7 +148,10 @@ class DeployedCluster(RunningSystem):
 
     async def ready(self) -> None:
         if self._spec.traits.has_pods:
+            if self._description.driver.proxied:
+                self._addresses.update(await reachable(type(self.deployment), self._addresses))
             await self._attach()
+            self._may_fail_over = True
             await self._watch_pods()
         elif self._spec.has_endpoints:
             await self._attach()
@@ -152,9 +162,7 @@ class DeployedCluster(RunningSystem):
         """Poll for the leaders with a second deployment, because the first may use a Service."""
         from splitbrain.systems.pod_leaders import PodLeaders
 
-        kind, spec = type(self.deployment), self._spec
-        if not issubclass(kind, PodRoles | Leaders | LeaderCheck):
-            kind = self._description.Deployment  # a client program has replaced it
+        kind, spec = self._observer_class(), self._spec
         if issubclass(kind, PodRoles):
             addresses = endpoints_by_node(spec)
         elif issubclass(kind, Leaders | LeaderCheck):
@@ -166,6 +174,14 @@ class DeployedCluster(RunningSystem):
             new_deployment(kind, testbed=self._testbed, **attributes)
         )
         await self._pod_leaders.start()
+
+    def _observer_class(self) -> type[Deployment]:
+        """Return the system's own class, even if a client program has replaced it."""
+        return self._description.Deployment
+
+    def _describe(self, node: str) -> str:
+        """Return a node's address as the user wrote it."""
+        return endpoints_by_node(self._spec).get(node) or self.deployment.address(node)
 
     def describe_wait(self) -> str:
         return self.deployment._awaited
@@ -246,7 +262,7 @@ class DeployedCluster(RunningSystem):
                 await self._calls.method("create_namespace")
         except _SERVER_ERRORS as error:
             raise HostError(
-                f"cannot use the server at {deployment.address(node)}: {error}. Check that the "
+                f"cannot use the server at {self._describe(node)}: {error}. Check that the "
                 "server is running and that the address is correct."
             ) from error
 
@@ -340,6 +356,29 @@ class DeployedCluster(RunningSystem):
             if not self._spec.has_endpoints:
                 await asyncio.gather(*(node.stop() for node in self._testbed.nodes.values()))
 
+    async def _delete_through(self, node: str) -> None:
+        vocabulary = self._spec.vocabulary
+        if isinstance(self.deployment, Cleanup):
+            await self._calls.method("drop_namespace")
+        elif self._written_keys:
+            await delete_keys(
+                await self._calls.session(vocabulary, node),
+                self._written_keys,
+                is_required=vocabulary == "kv" or not self._is_old_plugin,
+            )
+
+    async def _delete_despite_failover(self) -> None:
+        deadline_s = time.monotonic() + _CLEANUP_RETRY_S
+        for node in itertools.cycle(self._distinct_nodes()):
+            try:
+                await self._delete_through(node)
+            except Exception:  # a plugin can raise its driver's errors
+                if time.monotonic() > deadline_s:
+                    raise
+                await asyncio.sleep(_CLEANUP_PAUSE_S)
+            else:
+                return
+
     async def _remove_data(self) -> None:
         deployment, node = self.deployment, self._spec.nodes[0]
         vocabulary, namespace = self._spec.vocabulary, deployment.namespace
@@ -348,16 +387,12 @@ class DeployedCluster(RunningSystem):
         else:
             noun = "queues" if vocabulary == "queue" else "keys"
             data = f"the {noun} that begin with {namespace}"
-        problem = f"could not delete the test's {noun} from {deployment.address(node)}"
+        problem = f"could not delete the test's {noun} from {self._describe(node)}"
         try:
-            if isinstance(deployment, Cleanup):
-                await self._calls.method("drop_namespace")
-            elif self._written_keys:
-                await delete_keys(
-                    await self._calls.session(vocabulary, node),
-                    self._written_keys,
-                    is_required=vocabulary == "kv" or not self._is_old_plugin,
-                )
+            if self._may_fail_over:
+                await self._delete_despite_failover()
+            else:
+                await self._delete_through(node)
         except asyncio.CancelledError:
             if not self._is_old_plugin:
                 _logger.warning(
@@ -374,7 +409,7 @@ class DeployedCluster(RunningSystem):
 
 async def reachable(kind: type[Deployment], addresses: Mapping[str, str]) -> dict[str, str]:
     """Return the addresses at which a deployment of this class can reach existing servers."""
-    if getattr(kind, "routes_connections", False):
+    if routes_connections(kind):
         return dict(addresses)
     return {node: await proxied(address) for node, address in addresses.items()}
 

@@ -9,10 +9,16 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from splitbrain.contracts.deployment import Deployment, LeaderCheck, Leaders, PodRoles
+from splitbrain.contracts.deployment import (
+    Deployment,
+    LeaderCheck,
+    Leaders,
+    PodRoles,
+    connecting_to_pod,
+)
 from splitbrain.env.tasks import end_tasks
 from splitbrain.env.threads import call_plugin
-from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, connecting_to_pod
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S
 from splitbrain.systems.deployment_calls import DeploymentCalls
 from splitbrain.systems.sql.deployment import SqlDeployment
 
@@ -47,10 +53,19 @@ class PodLeaders:
             _logger.warning(
                 "splitbrain: warning: cannot query the pods for their leader: %r", self._error
             )
+        terms = list(self._terms.values())
+        is_multi_primary = (
+            len(set(terms)) < len(terms) and not self._observer.system.server.sharded
+        )
+        if is_multi_primary and isinstance(self._observer, PodRoles):
+            self._terms.clear()  # or a restart would look like a failover
+            return
         self._tasks = [asyncio.create_task(self._poll(*each)) for each in queries]
 
     def current(self) -> Sequence[str]:
         """Return the leaders, the most recent first."""
+        if all(term < 0 for term in self._terms.values()):
+            return []
         return sorted(
             self._terms,
             key=lambda node: (self._terms[node], self._promotions[node]),

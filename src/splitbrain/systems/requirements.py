@@ -21,6 +21,7 @@ from splitbrain.contracts.deployment import (
     Namespace,
     Sessions,
     client_factory,
+    routes_connections,
 )
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
 from splitbrain.contracts.services import Composite
@@ -102,7 +103,10 @@ def _validate_endpoints(
             f"the transactions of {system.name} could overwrite data on existing servers. Define "
             "create_namespace and drop_namespace in its Deployment; see docs/reference/systems.md"
         )
-    if not issubclass(kind, Sessions):
+    gets_local_ports = (
+        spec.traits.has_pods and system.driver.proxied and not routes_connections(kind)
+    )
+    if gets_local_ports or not issubclass(kind, Sessions):
         reject_unproxied(spec, addresses)
     reject_faults(spec)
     if not issubclass(kind, Sessions) and kind.open_client is Deployment.open_client:
@@ -272,6 +276,20 @@ def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
                     "the server's TLS certificate would not match. Pass the address as "
                     "HOST:PORT, and set the certificate's host name in your client"
                 )
+
+
+def reject_relay(system: SystemUnderTest, spec: TestSpec) -> None:
+    """Raise Unsupported if clients must use the relay pod, but the driver would bypass it."""
+    if not spec.traits.has_pods or system.driver.proxied:
+        return
+    from splitbrain.substrates.kubernetes.options import KubernetesOptions
+
+    if KubernetesOptions.of(spec).uses_relay:
+        raise Unsupported(
+            f"the clients of {system.name} connect to the servers directly, so they cannot use "
+            "the relay pod. Run splitbrain inside the cluster, or add --option "
+            "kubernetes.clients=direct if this machine can reach the pods by their names"
+        )
 
 
 def reject_faults(spec: TestSpec) -> None:

@@ -208,6 +208,7 @@ class ExtendedProgram(Extended, ProgramSystem):
         self._cluster = DeployedCluster(
             self._current(), spec, testbed, type(kind.__name__, (kind,), overrides)
         )
+        calls._endpoint_of = self._cluster.deployment._endpoint_of  # it changes on Kubernetes
         if isinstance(self, NamespacedSystem):
             vars(self)["namespace"] = self._cluster.deployment.namespace
         return self._cluster

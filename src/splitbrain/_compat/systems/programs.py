@@ -206,6 +206,17 @@ class _RunView(SimpleNamespace):
         reject_in_simulation("run", name)
 
 
+class _PodView:
+    """A testbed of pods, with the client addresses that only a deployment has."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self._testbed = deployment.testbed
+        self.client_address = deployment.address
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._testbed, name)
+
+
 class ProgramCalls(Deployment):
     """Calls the methods of a ``ProgramSystem``."""
 
@@ -222,7 +233,8 @@ class ProgramCalls(Deployment):
         return self.system.inner.open_client(replace(self.spec, vocabulary=vocabulary), address)
 
     async def leaders(self) -> Any:
-        return await self.system.inner.primaries(self.spec, self.testbed)
+        testbed = _PodView(self) if self.spec.traits.has_pods else self.testbed
+        return await self.system.inner.primaries(self.spec, testbed)
 
     async def server_version(self, node: str) -> Any:
         return await self.system.inner.server_version(self.address(node))
@@ -283,6 +295,9 @@ class Running(DeployedCluster):
 
     async def kv(self, node: str) -> Any:
         return await self.openers["kv"](node)
+
+    def _observer_class(self) -> type[Deployment]:
+        return ProgramCalls
 
     def _origin(self) -> type:
         return type(self._system)

@@ -8,6 +8,7 @@ import shlex
 import shutil
 from collections.abc import Mapping
 from functools import partial
+from itertools import cycle
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -45,9 +46,12 @@ class ClientProgramOptions(Options, owner="client-program"):
 class ProgramDeployment(Deployment):
     """Existing servers that are accessed through a client program."""
 
+    routes_connections = True
+
     def __init__(self) -> None:
         self._clients = Clients(argv_of(self.spec), self.timeout_s)
         self._written_keys: set[str] = set()
+        self._cleanup_nodes = cycle(self.spec.nodes)  # a repeated cleanup tries the next node
 
     async def _open(self, node: str) -> tuple[ClientProcess, Ask]:
         return await self._clients.open(
@@ -73,7 +77,7 @@ class ProgramDeployment(Deployment):
 
     async def drop_namespace(self) -> None:
         if self._written_keys:
-            session = KvSession(*await self._open(self.spec.nodes[0]))
+            session = KvSession(*await self._open(next(self._cleanup_nodes)))
             await delete_keys(session, self._written_keys)
 
 

@@ -2,13 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Iterator
 from typing import Final
 
-from splitbrain.contracts.clients import RELAY
-from splitbrain.contracts.declarations import Timeouts
-from splitbrain.contracts.spec import TestSpec
+from splitbrain import TestSpec, Timeouts
 
 ROLE_TIMEOUT_S: Final = 2.0
 """The time within which a pod must respond to count as a leader."""
@@ -19,18 +15,3 @@ three election timeouts."""
 
 def has_several_pods(spec: TestSpec) -> bool:
     return spec.traits.has_pods and len(spec.nodes) > 1
-
-
-@contextlib.contextmanager
-def connecting_to_pod(node: str) -> Iterator[None]:
-    """Lead the current task's new connections to one pod, whichever host they name.
-
-    The driver still sees the host in ``--endpoints``, which certificates and password files name.
-    """
-    relay = RELAY.get()
-    assert relay is not None
-    token = RELAY.set(lambda _, port: relay(node, port))
-    try:
-        yield
-    finally:
-        RELAY.reset(token)

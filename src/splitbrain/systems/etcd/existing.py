@@ -7,13 +7,23 @@ the test would report a false anomaly.
 from __future__ import annotations
 
 import asyncio
+import logging
 from http.client import HTTPException
 from typing import Final
 
 import grpc
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain import Definite, Endpoint, Grpc, HostError, RequestError, TestSpec, Undetermined
+from splitbrain import (
+    Definite,
+    Endpoint,
+    Grpc,
+    HostError,
+    RequestError,
+    TestSpec,
+    Undetermined,
+    proxied,
+)
 from splitbrain.systems.common.sessions import closing, secret_of
 from splitbrain.systems.common.side_effects import (
     HEADROOM_BYTES,
@@ -24,6 +34,8 @@ from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.metrics import metrics_of
 from splitbrain.systems.etcd.session import end_of
 from splitbrain.systems.etcd.status import cluster_id, version_of
+
+_logger = logging.getLogger(__name__)
 
 _PORT: Final = 2379
 _USER: Final = "ETCDCTL_USER"
@@ -86,9 +98,14 @@ async def check_members(spec: TestSpec, prefix: str, timeout_s: float) -> None:
 
 async def _reject_full_member(endpoint: Endpoint, timeout_s: float) -> None:
     tls = endpoint.tls_context() if endpoint.scheme == "https" else None
+    via = await proxied(endpoint.address)
     try:
-        metrics = await asyncio.to_thread(metrics_of, endpoint.address, timeout_s, tls)
-    except (OSError, HTTPException):  # the port may serve only gRPC
+        metrics = await asyncio.to_thread(metrics_of, endpoint.address, timeout_s, tls, via)
+    except (OSError, HTTPException) as error:  # the port may serve only gRPC
+        if via != endpoint.address:
+            _logger.warning(
+                "splitbrain: warning: cannot check the quota of %s: %r", endpoint.address, error
+            )
         return
     quota = float(metrics.get("etcd_server_quota_backend_bytes", 0))
     size = float(metrics.get("etcd_mvcc_db_total_size_in_bytes", 0))

@@ -39,7 +39,9 @@ class MongoDBDeployment(Deployment, SavedStates):
     def __init__(self) -> None:
         from splitbrain.systems.mongodb.driver import Admin
 
-        self._admin = Admin(timeout_s=5 * self.system.election_s)
+        self._admin = Admin(
+            timeout_s=5 * self.system.election_s, discovers=not self.spec.traits.has_pods
+        )
 
     async def launch(self, start: Callable[[Iterable[str]], Awaitable[None]]) -> None:
         from splitbrain.systems.mongodb.cluster import Cluster
@@ -59,7 +61,8 @@ class MongoDBDeployment(Deployment, SavedStates):
     def open_client(self, address: str, vocabulary: str) -> Any:
         from splitbrain.systems.mongodb import change_streams, session
 
-        routes = self._routes if self._routes or self.spec.client_faults else None
+        is_routed = self._routes or self.spec.client_faults or self.spec.traits.has_pods
+        routes = self._routes if is_routed else None
         settings = Settings.of(self.spec)
         kind = session.Session
         if vocabulary == "watch" and self._is_sharded:
@@ -80,12 +83,25 @@ class MongoDBDeployment(Deployment, SavedStates):
     async def leaders(self) -> Sequence[str]:
         return await self._cluster.primaries()
 
+    async def term_of_pod(self, node: str) -> int:
+        from splitbrain.systems.mongodb.pods import election_number
+
+        return await election_number(self._admin, self.address(node))
+
+    async def _admin_address(self, node: str) -> str:
+        from splitbrain.systems.mongodb.pods import primary_url
+
+        if self.spec.traits.has_pods:
+            return await primary_url(self._admin, self.address(node))
+        return self.address(node)
+
     async def is_ready(self, node: str) -> bool:
         hello = await self._admin.run(self.address(node), "isMaster")
         return bool(hello["ismaster"] or hello.get("secondary"))
 
     async def server_version(self, node: str) -> str:
-        return f"MongoDB {(await self._admin.run(self.address(node), 'buildInfo'))['version']}"
+        build = await self._admin.run(await self._admin_address(node), "buildInfo")
+        return f"MongoDB {build['version']}"
 
     async def server_time(self, node: str) -> float:
         hello = await self._admin.run(self.address(node), "isMaster")
@@ -98,7 +114,7 @@ class MongoDBDeployment(Deployment, SavedStates):
             is_router,
         )
 
-        address = self.address(self.spec.nodes[0])
+        address = await self._admin_address(self.spec.nodes[0])
         if not self.spec.has_endpoints and not MongoOptions.of(self.spec).shards:
             primaries = await self._cluster.primaries()
             if not primaries:
@@ -106,7 +122,10 @@ class MongoDBDeployment(Deployment, SavedStates):
             address = self._cluster.client_address(primaries[0])
         self._is_sharded = await is_router(self._admin, address)
         await create_collection(self._admin, address, self.namespace)
-        for other in Endpoint.addresses(self.spec)[1:]:
+        others: Iterable[str] = Endpoint.addresses(self.spec)[1:]
+        if self.spec.traits.has_pods:
+            others = {await self._admin_address(node) for node in self.spec.nodes}
+        for other in others:
             await await_collection(self._admin, other, self.namespace)
         if MongoOptions.of(self.spec).shards:
             await self._cluster.split(self.namespace)
@@ -114,13 +133,13 @@ class MongoDBDeployment(Deployment, SavedStates):
     async def drop_namespace(self) -> None:
         from splitbrain.systems.mongodb.cluster import drop_collection
 
-        address = self.address(self.spec.nodes[0])
+        address = await self._admin_address(self.spec.nodes[0])
         await drop_collection(self._admin, address, self.namespace)
 
     async def server_settings(self) -> Mapping[str, str]:
         from splitbrain.systems.mongodb.cluster import is_router
 
-        address = self.address(self.spec.nodes[0])
+        address = await self._admin_address(self.spec.nodes[0])
         return {
             "version": (await self._admin.run(address, "buildInfo"))["version"],
             "topology": "sharded" if await is_router(self._admin, address) else "replica set",

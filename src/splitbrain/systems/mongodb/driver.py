@@ -143,7 +143,8 @@ class Admin:
     and all later commands of that client hang.
     """
 
-    def __init__(self, timeout_s: float) -> None:
+    def __init__(self, timeout_s: float, *, discovers: bool = True) -> None:
+        self._discovers = discovers
         self._timeout_s = timeout_s
         self._clients: dict[str, Client] = {}
         self._commands: set[asyncio.Task[Any]] = set()
@@ -151,7 +152,8 @@ class Admin:
     def client(self, address: str) -> Client:
         """Return the client of a connection string, or of the one server at ``host:port``."""
         if address not in self._clients:
-            direct: dict[str, Any] = {} if "://" in address else {"directConnection": True}
+            discovers = self._discovers and "://" in address
+            direct: dict[str, Any] = {} if discovers else {"directConnection": True}
             self._clients[address] = client_of(address, self._timeout_s, **direct)
         return self._clients[address]
 

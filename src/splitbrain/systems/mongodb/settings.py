@@ -125,9 +125,9 @@ def reject_invalid_settings(spec: TestSpec) -> None:
             )
         if read_from == "follower" and len(spec.nodes) == 1 and not spec.has_endpoints:
             raise RequestError("option read-from=follower needs a secondary. Increase --nodes")
-        if (faults := spec.client_faults) and not options.shards:
+        if (router := _router(spec)) and not options.shards:
             raise Unsupported(
-                f"option read-from={read_from} cannot be combined with the fault {faults[0]!r}, "
+                f"option read-from={read_from} cannot be combined with {router}, "
                 "because clients then connect only to the primary. Remove one of them"
             )
     if spec.has_endpoints:
@@ -147,6 +147,13 @@ def reject_invalid_settings(spec: TestSpec) -> None:
         raise RequestError(
             f"a MongoDB replica set has at most 7 voting members, but --nodes is {len(spec.nodes)}"
         )
+
+
+def _router(spec: TestSpec) -> str:
+    """Name the part of the test that leads clients through local ports, or return ""."""
+    if spec.traits.has_pods:
+        return "--on kubernetes"
+    return f"the fault {spec.client_faults[0]!r}" if spec.client_faults else ""
 
 
 def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
@@ -176,9 +183,14 @@ def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
     has_tls = implies_tls and "false" not in (query.get("tls"), query.get("ssl"))
     checks_name = has_tls and enabled.isdisjoint(_ANY_HOST_NAME)
     is_local = re.fullmatch(r"((localhost|127\.0\.0\.1):\d+,?)+", parts["hosts"])
-    if (faults := spec.client_faults) and checks_name and not is_local:
+    if spec.traits.has_pods and not re.fullmatch(r"([^,]+:\d+(,|$))+", parts["hosts"]):
         raise Unsupported(
-            f"the fault {faults[0]!r} connects clients to a proxy on 127.0.0.1, which the "
+            f"--on kubernetes needs the port of each host in {url}. Write the URL as "
+            "mongodb://HOST:27017, with the name of a Service or a pod"
+        )
+    if (router := _router(spec)) and checks_name and not is_local:
+        raise Unsupported(
+            f"{router} connects clients to a proxy on 127.0.0.1, which the "
             "server's TLS certificate would not match. Add tlsAllowInvalidHostnames=true to the URL"
         )
     return parts

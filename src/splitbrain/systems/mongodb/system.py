@@ -19,6 +19,7 @@ from splitbrain import (
     Timeouts,
     Variations,
 )
+from splitbrain.systems.common.pods import has_several_pods
 from splitbrain.systems.mongodb import servers
 from splitbrain.systems.mongodb.deployment import MongoDBDeployment
 from splitbrain.systems.mongodb.settings import (
@@ -30,6 +31,8 @@ from splitbrain.systems.mongodb.settings import (
 
 _ELECTION: Final = "electionTimeoutMillis"
 _CATCH_UP: Final = "catchUpTimeoutMillis"
+_POD_ELECTION_S: Final = 6.0
+"""Three of these outlast MongoDB's default election timeout of 10 s, and the election."""
 _DEFAULT_TIMEOUT_MS: Final = 1000
 """Elections are 10 times as fast as by default."""
 
@@ -123,6 +126,8 @@ class MongoDBSystem(SystemUnderTest):
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         election_s = self.election_s * self.timeouts_ms(spec)[_ELECTION] / _DEFAULT_TIMEOUT_MS
+        if has_several_pods(spec):
+            election_s = _POD_ELECTION_S
         return Timeouts(election_s=election_s, operation_s=2 * self.election_s)
 
     def validate(self, spec: TestSpec) -> None:

@@ -4,19 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
-from itertools import cycle
 from typing import TYPE_CHECKING
 
 from splitbrain import QUERY_TIMEOUT_S, Dialect, Links, Setting
 from splitbrain.systems.common.options import require_own_single_server
+from splitbrain.systems.common.pods import has_several_pods
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.mysql import variables
-from splitbrain.systems.mysql.endpoints import MysqlServer, servers_of
+from splitbrain.systems.mysql.endpoints import MysqlServer, servers_by_url
+from splitbrain.systems.mysql.pods import ManagedReplicas, enabled_variables
 from splitbrain.systems.mysql.replication import FixedPrimary, Galera
 
 if TYPE_CHECKING:
+    from splitbrain.systems.common import sql_connection
     from splitbrain.systems.mysql.saved_data import SavedDatabases
     from splitbrain.systems.mysql.session import Connection
 
@@ -27,7 +29,8 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
     @cached_property
     def _existing(self) -> Mapping[str, tuple[str, MysqlServer]]:
         """The address and the credentials of each node's server in ``--endpoints``."""
-        return dict(zip(self.spec.nodes, cycle(servers_of(self.spec).items()), strict=False))
+        servers = servers_by_url(self.spec)
+        return {node: servers[self.address(node)] for node in self.spec.nodes if servers}
 
     def describe_server(self, node: str) -> str:
         if not self._existing:
@@ -54,6 +57,20 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
         if self.system.replication(self.spec) == "galera":
             return Galera(self)
         return FixedPrimary(self, self.system.credentials)
+
+    def replication_of_pods(self) -> Replication:
+        return ManagedReplicas(self)
+
+    async def term_at(self, connection: sql_connection.Connection) -> int:
+        return 0 if {"read_only", "wsrep_on"} & await enabled_variables(connection) else 1
+
+    async def server_settings(self) -> Mapping[str, str]:
+        settings = dict(await super().server_settings())
+        if has_several_pods(self.spec):
+            async with closing(await self.connect(self.spec.nodes[0])) as connection:
+                if await enabled_variables(connection) == {"log_bin"}:
+                    settings["replication"] = "asynchronous"
+        return settings
 
     async def create_namespace(self) -> None:
         await super().create_namespace()

@@ -48,6 +48,13 @@ def servers_of(spec: TestSpec) -> Mapping[str, MysqlServer]:
     return {endpoint.address: _server(endpoint) for endpoint in endpoints}
 
 
+def servers_by_url(spec: TestSpec) -> Mapping[str, tuple[str, MysqlServer]]:
+    """Return the address and the server of each URL in ``--endpoints``."""
+    return {
+        each.url: (each.address, _server(each)) for each in Endpoint.parse_all(spec, _SCHEMES)
+    }
+
+
 def _server(endpoint: Endpoint) -> MysqlServer:
     options = endpoint.options
     for name, value in options.items():

@@ -46,7 +46,9 @@ from splitbrain.systems.common.options import (
     reject_server_options,
     reject_value,
 )
+from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_several_pods
 from splitbrain.systems.common.sql_guarantees import (
+    AFTER_LOSS,
     FAULT_MODEL,
     SINGLE_KEYS,
     has_setting,
@@ -243,6 +245,8 @@ class MySqlSystem(SqlDatabase):
         return replication_of(spec)
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
+        if has_several_pods(spec):
+            return OPERATOR_TIMEOUTS
         if not replication_of(spec):
             return super().timeouts(spec)
         return Timeouts(
@@ -281,6 +285,8 @@ class MySqlSystem(SqlDatabase):
         level, replication = ISOLATION[isolation_of(spec)], replication_of(spec)
         if replication == _GALERA:
             level = level.replace("serializable", "snapshot-isolation")
+        if has_several_pods(spec) and reads_own_node(spec):
+            return level
         if spec.has_endpoints or _galera_reads_lag(spec):
             return f"strong-session-{level}"
         if replication not in ("", _GALERA) and reads_own_node(spec):
@@ -400,16 +406,8 @@ def cause_of(
     """
     if settings is None:
         settings = {} if spec.has_endpoints else _initial_settings(spec, replication)
-    if is_late(kind):
-        if has_setting(settings, "wsrep_on", "ON") and not reads_wait(
-            settings["wsrep_sync_wait"]
-        ):
-            return (
-                f"with wsrep_sync_wait={settings['wsrep_sync_wait']}, a Galera node serves "
-                "reads before it has applied the latest commits from other nodes"
-            )
-        if replication not in ("", _GALERA) and reads_own_node(spec):
-            return "read-from=eventual reads from replicas, which lag behind the primary"
+    if cause := _replication_cause(spec, kind, replication, settings):
+        return cause
     synced_late = has_setting(settings, "innodb_flush_log_at_trx_commit", "2")
     if kind in SINGLE_KEYS and synced_late and may_have_fault(spec, "power"):
         return (
@@ -451,6 +449,29 @@ def cause_of(
         return (
             "with isolation=repeatable-read, MySQL reads from a snapshot, but a write changes "
             "the newest version of its row and makes that version visible to the transaction"
+        )
+    return ""
+
+
+def _replication_cause(
+    spec: TestSpec, kind: str, replication: str, settings: Mapping[str, str]
+) -> str:
+    if is_late(kind):
+        if has_setting(settings, "wsrep_on", "ON") and not reads_wait(
+            settings["wsrep_sync_wait"]
+        ):
+            return (
+                f"with wsrep_sync_wait={settings['wsrep_sync_wait']}, a Galera node serves "
+                "reads before it has applied the latest commits from other nodes"
+            )
+        has_replicas = replication not in ("", _GALERA) or has_several_pods(spec)
+        if has_replicas and reads_own_node(spec):
+            return "read-from=eventual reads from replicas, which lag behind the primary"
+    is_loss = is_late(kind) or kind in AFTER_LOSS
+    if is_loss and has_setting(settings, "replication", "asynchronous"):
+        return (
+            "with asynchronous replication, a commit does not wait for any replica, so it may be "
+            "missing from a replica that is promoted"
         )
     return ""
 

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
+import time
 from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
 from splitbrain import Definite, Undetermined
-from splitbrain.systems.common.pods import connecting_to_pod
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.postgres.session import Connection
 
+_RETRY_S: Final = 0.25
 _NO_RESPONSE: Final = ("timeout", "connection-lost", "interrupted")
 
 
@@ -35,10 +37,21 @@ class ManagedStandbys(Replication):
 
     async def connect_for_reads(self, node: str) -> Connection:
         server = make_conninfo(self._servers.address(node), target_session_attrs="any")
-        with connecting_to_pod(node):
+        with self._servers.connecting_to_pod(node):
             return await Connection.open(server, self._servers.timeout_s)
 
     async def _open_primary(self, node: str, *, confirms: bool) -> Connection:
+        """Keep trying briefly, because a Service chooses a pod for each connection."""
+        deadline_s = time.monotonic() + self._servers.timeout_s
+        while True:
+            try:
+                return await self._try_endpoints(node, confirms=confirms)
+            except Definite as error:
+                if error.code == "no-login" or time.monotonic() > deadline_s:
+                    raise
+            await asyncio.sleep(_RETRY_S)
+
+    async def _try_endpoints(self, node: str, *, confirms: bool) -> Connection:
         """Prefer the client's own endpoint, so that both of two primaries would get clients."""
         errors = []
         for url in dict.fromkeys(map(self._servers.address, (node, *self.spec.nodes))):

@@ -52,6 +52,8 @@ _MARGIN_S: Final = 1.0
 
 
 class RabbitMQDeployment(Deployment, SavedStates):
+    routes_connections = True
+
     def __init__(self) -> None:
         from splitbrain.systems.rabbitmq.session import HEARTBEAT_S, Broker, Ledger
 

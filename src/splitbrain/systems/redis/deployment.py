@@ -19,6 +19,7 @@ from splitbrain import (
     maintenance,
     reads_own_node,
 )
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_several_pods
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.side_effects import allows_side_effects
 from splitbrain.systems.redis.options import RedisOptions, unless_older_than
@@ -26,7 +27,8 @@ from splitbrain.systems.redis.options import RedisOptions, unless_older_than
 if TYPE_CHECKING:
     from redis.asyncio import Connection
 
-    from splitbrain.systems.redis.connection import ReconnectingConnection
+    from splitbrain.systems.redis.connection import Open, ReconnectingConnection
+    from splitbrain.systems.redis.pods import PrimarySearch
 
 _QUERY_TIMEOUT_S: Final = 0.5
 _NOT_READ_BACK: Final = ("requirepass", "masterauth", "dir", "replicaof")
@@ -47,6 +49,8 @@ class RedisDeployment(Deployment):
         self._spares_primary = self._options.targets == ("follower",)
         self._nodes = {node.address: name for name, node in self.testbed.nodes.items()}
         self._endpoints = {endpoint.url: endpoint for endpoint in servers_of(self.spec)}
+        self.__monitors: dict[str, ReconnectingConnection] = {}
+        self.__searches: dict[str, PrimarySearch] = {}
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         from splitbrain.systems.redis.session import KvSession, LockSession, TxnSession
@@ -177,6 +181,29 @@ class RedisDeployment(Deployment):
 
     # --- existing servers -------------------------------------------------------------------------
 
+    async def _ask_pod(self, node: str, *arguments: str) -> Any:
+        from splitbrain.systems.redis.connection import ReconnectingConnection
+        from splitbrain.systems.redis.existing import connect_as
+
+        if node not in self.__monitors:
+            endpoint = self._endpoints[self.address(node)]
+            connect = partial(connect_as, endpoint, endpoint.address)
+            self.__monitors[node] = ReconnectingConnection(connect, ROLE_TIMEOUT_S)
+        return await self.__monitors[node].ask(*arguments)
+
+    async def term_of_pod(self, node: str) -> int:
+        """Prefer a primary that has replicas, because a restarted pod may begin as a primary."""
+        from splitbrain.systems.redis.connection import info_of
+
+        info = info_of(await self._ask_pod(node, "INFO", "replication"))
+        if info["role"] != "master":
+            return 0
+        return 1 if info.get("connected_slaves", "0") == "0" else 2
+
+    async def close(self) -> None:
+        for connection in self.__monitors.values():
+            await connection.close()
+
     def _first_endpoint(self) -> Endpoint:
         return next(iter(self._endpoints.values()))
 
@@ -207,6 +234,8 @@ class RedisDeployment(Deployment):
                 )
 
     async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
+        if has_several_pods(self.spec):  # any of them can become the primary
+            return {each.address for each in self._endpoints.values()}
         return {endpoint.address}
 
     async def drop_namespace(self) -> None:
@@ -229,8 +258,13 @@ class RedisDeployment(Deployment):
     ) -> ReconnectingConnection:
         from splitbrain.systems.redis.connection import ReconnectingConnection
         from splitbrain.systems.redis.existing import connect_as
+        from splitbrain.systems.redis.pods import PrimarySearch
 
-        connect = partial(connect_as, endpoint, endpoint.address)
+        connect: Open = partial(connect_as, endpoint, endpoint.address)
+        if has_several_pods(self.spec):
+            others = [each for each in self._endpoints.values() if each != endpoint]
+            search = PrimarySearch([endpoint, *others])
+            connect = self.__searches.setdefault(endpoint.url, search).connect
         return ReconnectingConnection(
             connect, timeout_s or self.timeout_s, retries=self._options.driver_retries
         )

@@ -137,6 +137,7 @@ class SentinelDeployment(RedisDeployment, SavedStates):
         if self._switchover is not None:
             tasks.append(self._switchover)
         await end_tasks(tasks)
+        await super().close()
 
 
 def _retrieve_exception(task: asyncio.Task[None]) -> None:

@@ -57,6 +57,7 @@ class ClusterDeployment(RedisDeployment):
 
     async def close(self) -> None:
         await self.cluster.close()
+        await super().close()
 
     async def _serves(self, node: str) -> bool:
         from splitbrain.systems.redis.connection import info_of
@@ -135,6 +136,20 @@ class ClusterDeployment(RedisDeployment):
         await self.cluster.migrate(node, self._stream, atomically=True)
 
     # --- an existing cluster, whose other servers the clients discover through the endpoints ------
+
+    async def term_of_pod(self, node: str) -> int:
+        """Order the primaries as ``leaders`` does."""
+        from splitbrain.systems.redis_cluster.connection import TXN_SLOT
+
+        lines = (await self._ask_pod(node, "CLUSTER", "NODES")).decode().splitlines()
+        [own] = (line.split() for line in lines if "myself" in line.split()[2])
+        epoch, _link, *slots = own[6:]
+        ranges = [each.split("-") for each in slots if not each.startswith("[")]
+        if any(int(bounds[0]) <= TXN_SLOT <= int(bounds[-1]) for bounds in ranges):
+            return 2 + int(epoch)
+        if not ranges:
+            return 0
+        return 1 if self._spares_primary else -1
 
     def _connection_to(self, endpoint: Endpoint, timeout_s: float = 0) -> ClusterConnection:
         from splitbrain.systems.redis.existing import connect_as

@@ -48,10 +48,13 @@ class S3Deployment(
 ):
     """Keeps a run's objects under a prefix that contains its namespace."""
 
+    routes_connections = True
+
     def __init__(self) -> None:
         self._existing = existing_buckets(self.spec)
         self._credentials: Any = None
         self._leftovers = Leftovers()
+        self._routes: dict[str, str] = {}
 
     def _bucket(self, node: str) -> Bucket:
         return self._existing[self.address(node)]
@@ -64,7 +67,13 @@ class S3Deployment(
         from splitbrain.systems.s3.connection import Connection
 
         timeout_s = max(self.timeout_s, _SETUP_TIMEOUT_S)
-        return Connection(bucket, self._credentials, timeout_s, retries=self.spec.has_endpoints)
+        return Connection(
+            bucket,
+            self._credentials,
+            timeout_s,
+            address=self._routes.get(bucket.address, ""),
+            retries=self.spec.has_endpoints,
+        )
 
     async def open_session(self, node: str, vocabulary: str) -> S3Session:
         from splitbrain.systems.s3.connection import Connection
@@ -87,6 +96,7 @@ class S3Deployment(
         self._credentials, region = await asyncio.to_thread(find_credentials, profile)
         for url, given in self._existing.items():
             bucket = self._existing[url] = replace(given, region=given.region or region)
+            self._routes[bucket.address] = await proxied(bucket.address)
             try:
                 await self._list(bucket)
             except Definite as error:

@@ -14,9 +14,11 @@ from splitbrain.contracts.deployment import (
     Deployment,
     LeaderCheck,
     SystemDescription,
+    connecting_to_pod,
     overridable_with_def,
     poll_leaders,
 )
+from splitbrain.contracts.endpoint_hosts import endpoints_by_node, shares_endpoints
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, Transactions
@@ -87,13 +89,17 @@ class SqlDeployment(Deployment[S]):
         """Connect a client of this node to the replica that it reads from."""
         return await self.connect(node)
 
+    def connecting_to_pod(self, node: str) -> contextlib.AbstractContextManager[None]:
+        """On Kubernetes, lead the connections that are opened in a ``with`` block to this pod."""
+        return connecting_to_pod(node)
+
     def dialect(self) -> Dialect:
         """Return the dialect of this run's servers. The default is the system's."""
         return self.system.dialect
 
     def describe_server(self, node: str) -> str:
         """Return the address of a node's server for use in messages."""
-        return self.address(node)
+        return endpoints_by_node(self.spec).get(node) or self.address(node)
 
     @cached_property
     def __addresses(self) -> Mapping[str, str]:
@@ -128,7 +134,8 @@ class SqlDeployment(Deployment[S]):
         reports_leaders = (
             isinstance(self, LeaderCheck) or type(self).leaders is not SqlDeployment.leaders
         )
-        if self.spec.has_endpoints or not reports_leaders:
+        has_own_addresses = self.spec.controls_servers and not shares_endpoints(self.spec)
+        if not (has_own_addresses and reports_leaders):
             return self.spec.nodes[0]
         for node in await call_plugin(self.leaders):
             return str(node)
@@ -268,9 +275,8 @@ class SqlDeployment(Deployment[S]):
             HostError: the table could not be dropped.
         """
         try:
-            async with closing(
-                await self.connect_for_writes(next(iter(self.__addresses)))
-            ) as connection:
+            node = await self.table_node() if self.spec.traits.has_pods else self.spec.nodes[0]
+            async with closing(await self.connect_for_writes(node)) as connection:
                 for statement in (
                     *self.__layout.first.rows.drop(self.spec),
                     *self.__layout.drop,
@@ -323,7 +329,9 @@ class SqlDeployment(Deployment[S]):
 
     async def __single_keys(self, node: str) -> Kv:
         """Open a session with the primary. With read-from=eventual, reads go to the node's server."""
-        primary = KvSession(await self.connect_for_writes(node), self.__layout)
+        connect = partial(self.connect_for_writes, node)
+        reconnect = connect if self.spec.traits.has_pods else None
+        primary = KvSession(await connect(), self.__layout, reconnect)
         if not self.reads_replicas:
             return primary
         try:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import Body, TxnOptions
@@ -19,18 +19,36 @@ from splitbrain.systems.sql.table import Table, text_of
 from splitbrain.systems.sql.upserts import Write, upsert
 
 T = TypeVar("T")
+_READ_ONLY: Final = "read-only"
 
 
 class KvSession:
-    """Implements ``contracts.workload.Kv``. At most one statement of an operation has an effect."""
+    """Implements ``contracts.workload.Kv``. At most one statement of an operation has an effect.
 
-    def __init__(self, connection: Connection, table: Table | Layout) -> None:
+    Args:
+        reconnect: opens a new connection after the server has become read-only.
+    """
+
+    def __init__(
+        self,
+        connection: Connection,
+        table: Table | Layout,
+        reconnect: Callable[[], Awaitable[Connection]] | None = None,
+    ) -> None:
+        self._reconnect = reconnect
         self._connection = connection
         self._layout = layout_of(table)
 
     async def _ask(self, statement: str, *values: object) -> Answer:
         await self._layout.pause()
-        return await self._connection.ask(statement, *values)
+        if self._reconnect and self._connection.closed:
+            self._connection = await self._reconnect()
+        try:
+            return await self._connection.ask(statement, *values)
+        except Definite as rejection:
+            if self._reconnect and rejection.code == _READ_ONLY:
+                await self._connection.close()
+            raise
 
     async def _try_insert(self, statement: str, *values: object) -> bool:
         """Execute a statement that inserts a row. Return False if the key already exists."""
@@ -134,7 +152,9 @@ class TxnSession(WithoutTimestamps):
             raise Definite(error.code, error.detail) from error
         except BaseException as failure:
             await self._roll_back(connection)
-            if isinstance(failure, Definite) and txn.depends_on_data:
+            if isinstance(failure, Definite) and failure.code == _READ_ONLY:
+                await self._disconnect()  # the address may lead to a new primary by now
+            elif isinstance(failure, Definite) and txn.depends_on_data:
                 await self._confirm(connection)
             raise
         start_s = time.monotonic()

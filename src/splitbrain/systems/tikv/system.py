@@ -1,6 +1,6 @@
 """The ``tikv`` system: an existing cluster (``--endpoints``), tested with splitbrain's own client.
 
-splitbrain does not control the cluster's processes, so it injects no faults. You can cause faults
+Except on Kubernetes, splitbrain injects no faults into the cluster. You can cause faults
 yourself while the test runs. The stores do not expose their internal records, and replicas are not
 compared. Invariants that depend on these are listed as not checked.
 

@@ -171,6 +171,8 @@ class OracleMySqlSystem(MySqlSystem):
     )
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
+        if spec.traits.has_pods:
+            return super().timeouts(spec)
         failover_s = FailoverOptions.of(spec).failover_after_s if replication_of(spec) else 0.0
         restart_s = 2.0
         election_s = _EXPEL_S if _is_group(spec) else restart_s + failover_s
