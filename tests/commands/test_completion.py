@@ -98,7 +98,7 @@ def test_tab_completes_the_command_line(name: str, tmp_path: Path) -> None:
     ("line", "expected"),
     [
         ("run kv --system zoo", ["zookeeper"]),
-        ("run kv --on ", ["docker", "local", "netns", "sim", "ssh"]),
+        ("run kv --on ", ["docker", "kubernetes", "local", "netns", "sim", "ssh"]),
         ("run kv --nemesis pause,par", ["pause,partition", "pause,partition-etcd"]),
         ("run kv --bug ack-on-app", ["ack-on-append"]),
         ("run kv -o check=rep", ["check=replicas"]),

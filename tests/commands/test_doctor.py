@@ -72,7 +72,7 @@ def assert_run_is_rejected(tmp_path: Path, message: str, **call_options: object)
 def test_summary_fits_on_one_screen(tmp_path: Path) -> None:
     completed = call(tmp_path, "doctor", tool=WITHOUT_PACKAGES)
     assert completed.returncode == 0, completed.stderr
-    assert "\n  docker  unavailable: " in completed.stdout
+    assert "\n  docker      unavailable: " in completed.stdout
     assert "postgres" in completed.stdout.partition("not installed  ")[2]
     features = [feature for feature, _, _ in diagnose(builtin())]
     worst_case = [

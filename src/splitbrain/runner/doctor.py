@@ -96,7 +96,7 @@ def summarize(rows: Sequence[Row]) -> list[str]:
             text = f"available, with all faults except {', '.join(unsupported)}"
         else:
             text = "available, with all faults"
-        lines += _wrap(f"  {name:11} ", text)
+        lines += _wrap(f"  {name:11} ", text, max_lines=1 if traits_of(name).has_pods else 2)
     lines += ["", "Systems (--system)"]
     for label, wanted in (("available", True), ("not installed", False)):
         if systems := [name for name, found in names("--system ").items() if found == wanted]:
