@@ -111,6 +111,12 @@ def test_every_fault_is_supported_on_some_substrate(name: str) -> None:
         fault, system = bundled_faults().nemeses[name], CATALOG.systems["patroni"]()
         assert fault.missing(spec(substrate="netns"), system) is None
         return
+    if name in ("delete", "evict"):
+        fault, system = bundled_faults().nemeses[name], CATALOG.systems["etcd"]()
+        pods_spec = spec(substrate="kubernetes")
+        assert fault.missing(pods_spec, system) is None
+        assert not CATALOG.substrates["kubernetes"]().why_not(pods_spec, name)
+        return
     if not kinds:  # an admin action of the system
         is_change_members = name == "change-members"
         options = {} if is_change_members else {"replicas": 3, "spares": 1}
