@@ -244,13 +244,13 @@ class Hunt:
         for reply in self._workers.give_up() or ():
             self._handle_reply(reply)
         self._triage.report_open_cases()
-        self._policy.finish()
         for failure in self._policy.unconfirmed():
             report = f"\nreport  {failure.directory}/report.html" if failure.directory else ""
             self._reporter.complain(
                 f"the hunt ended before it could confirm this failure: {failure.sentence}{report}"
             )
         self._state.save()
+        self._policy.finish(self._is_stopped)
 
     # --- scheduling -------------------------------------------------------------------------------
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import time
+from collections.abc import Callable, Sequence
 
 from splitbrain.campaigns.hunt.findings import Failure
 from splitbrain.campaigns.hunt.pods import HuntedPods
@@ -14,6 +15,8 @@ from splitbrain.runner.run import BrokenRun
 
 _POLL_S = 2.0
 _ERRORS_MAX = 3
+_OVERTIME_S = 120.0
+"""For how long after its time limit a hunt may wait for the pods."""
 
 
 class PodPolicy(RealPolicy):
@@ -64,6 +67,13 @@ class PodPolicy(RealPolicy):
             self._errors = 0
         return super().review(task, reply, failures)
 
-    def finish(self) -> None:
-        if not self.unsupported and (problem := self._pods.why_not_ready()):
-            self._state.complain(f"the cluster has not recovered yet: {problem}")
+    def finish(self, is_stopped: Callable[[], bool]) -> None:
+        """Wait for the pods, because a run that the time limit interrupts does not."""
+        state = self._state
+        end_s = min(state.seconds + self._pods.ready_s, state.request.seconds + _OVERTIME_S)
+        while not self.unsupported and (problem := self._pods.why_not_ready()):
+            if is_stopped() or state.seconds >= end_s:
+                state.complain(f"the cluster has not recovered yet: {problem}")
+                return
+            state.complain_once(f"waiting for the cluster, because {problem}")
+            time.sleep(_POLL_S)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Hashable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 
 from msgspec.structs import replace
 
@@ -103,8 +103,8 @@ class HuntPolicy(ABC):
         """Whether the next task can start now. Otherwise the hunt calls this again later."""
         return True
 
-    def finish(self) -> None:
-        """Called after the last run has ended."""
+    def finish(self, is_stopped: Callable[[], bool]) -> None:
+        """Called after the last run has ended. It may wait until the user stops the hunt."""
         return
 
     def is_awaited(self, task: Task) -> bool:

@@ -184,8 +184,9 @@ class Reductions:
             workers = max(_DEFAULT.concurrency, count)
         if workers < spec.concurrency:
             yield Reduction(setting="concurrency", value=workers, risk=0.3, dilutes=True)
-        if spec.rate_hz != _DEFAULT.rate_hz:
-            is_slower = not 0 < spec.rate_hz < _DEFAULT.rate_hz
+        is_slower = not 0 < spec.rate_hz < _DEFAULT.rate_hz
+        may_change = is_slower or not spec.traits.has_pods  # pods may serve other clients
+        if spec.rate_hz != _DEFAULT.rate_hz and may_change:
             risk = 0.6 if spec.rate_hz == 0 else 0.25
             yield Reduction(
                 setting="rate", value=_DEFAULT.rate_hz, risk=risk, dilutes=is_slower
