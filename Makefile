@@ -41,7 +41,7 @@ deep:
 	@$(MAKE) --keep-going --jobs 1 $(SHARDS:%=deep-%)
 
 deep-%: $(STAMP)
-	$(PYTEST) --suite $* --hypothesis-profile=explore --timeout=1200 $(PYTEST_OPTIONS)
+	$(PYTEST) --suite=$* --hypothesis-profile=explore --timeout=1200 $(PYTEST_OPTIONS)
 
 check: $(STAMP)
 	$(BIN)/ruff check .
