@@ -26,8 +26,8 @@ class RunOptions(Options, owner="run"):
     )
     election_seconds: float | None = option(
         None,
-        "Roughly how long an existing cluster takes to detect a failed node. Faults are timed in "
-        "multiples of this. The default depends on the system. Requires --endpoints.",
+        "Roughly how many seconds an existing cluster takes to detect a failed node. Faults are "
+        "timed in multiples of this. The default depends on the system. Requires --endpoints.",
         between=(0.1, 30),
     )
     ready_seconds: float = option(

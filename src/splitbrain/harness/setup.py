@@ -177,10 +177,10 @@ class Setup:
     async def open(self, stop: asyncio.Event | None) -> None:
         """Open the testbed, start the system and wait until it is ready."""
         test, spec = self.test, self.test.spec
-        self.testbed = await test.substrate.open(self.run)
+        self.testbed = testbed = await test.substrate.open(self.run)
         self._testbed_open = True
-        if provides(self.testbed, HasPods):
-            RELAY.set(self.testbed.route)  # for the run's task, and for all that it starts
+        if provides(testbed, HasPods):
+            RELAY.set(testbed.route)  # for the run's task, and for all that it starts
         random = self.run.random.child("system")
         self.running = await test.start_system(
             test.system, spec, self.testbed, random, LoopPacer(self.testbed)

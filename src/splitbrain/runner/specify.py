@@ -39,7 +39,8 @@ from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptio
 from splitbrain.substrates.ssh.hosts import choose_hosts
 
 _POD_SETTINGS = ("context", "namespace", "selector", "statefulset")
-_POD_RESTART_S = 20.0
+_POD_RESTART_S = 40.0
+_RESTARTS_PER_PLAY = 3
 
 
 def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
@@ -308,7 +309,9 @@ def _pod_options(values: Mapping[str, Any], given: Mapping[str, Scalar]) -> dict
 def _with_time_for_each_fault(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
     """Extend the default time limit, which is too short for the failovers of most operators."""
     interval_s = spec.nemesis_interval_s or 5 * election_s_of(system, spec)
-    needed_s = len(spec.sequences or spec.nemesis) * (2 * interval_s + _POD_RESTART_S)
+    restarts = _RESTARTS_PER_PLAY if spec.sequences else 1
+    each_s = 2 * interval_s + restarts * _POD_RESTART_S
+    needed_s = len(spec.sequences or spec.nemesis) * each_s
     return msgspec.structs.replace(spec, time_limit_s=max(spec.time_limit_s, needed_s))
 
 

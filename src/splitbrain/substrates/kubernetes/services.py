@@ -34,7 +34,7 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
 def _service(service: Object, all_slices: Iterable[Object]) -> Service:
     name, spec = service["metadata"]["name"], service["spec"]
     backends: set[str] = set()
-    ports_by_name = {}
+    ports_by_name: dict[str, int] = {}
     for each in all_slices:
         if each["metadata"].get("labels", {}).get(_SERVICE_LABEL) == name:
             backends.update(_addresses(each))

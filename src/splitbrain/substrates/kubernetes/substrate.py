@@ -59,7 +59,7 @@ class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
         return {**reasons, Fault.CLIENT_LINKS: NO_CLIENT_LINKS}
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
-        reasons = {}
+        reasons: dict[Fault, str] = {}
         for pod in _pods(spec):
             of_pod = dict.fromkeys(_LINK_KINDS, pod.why_no_link_faults())
             of_pod |= {Fault.KILL: pod.why_no_kills(), Fault.PAUSE: pod.why_no_signals()}

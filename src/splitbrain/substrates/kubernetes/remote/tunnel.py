@@ -156,10 +156,10 @@ class Tunnel:
         """Make the other end connect to the first host that exists. Return its error, or ""."""
         if not self._is_open:
             return "the tunnel is closed"
-        opening = self._openings[number] = asyncio.get_running_loop().create_future()
+        self._openings[number] = asyncio.get_running_loop().create_future()
         self.send(Frame.OPEN, number, json.dumps([hosts, port]).encode())
         try:
-            return await opening
+            return await self._openings[number]
         finally:
             del self._openings[number]
 
@@ -178,8 +178,10 @@ class Tunnel:
                         self._receive(frame, number, await self._reader.readexactly(size))
         finally:
             self._is_open = False
-            for waiter in (*self._dials, *self._openings.values()):
-                waiter.cancel()
+            for dial in self._dials:
+                dial.cancel()
+            for opening in self._openings.values():
+                opening.cancel()
             for connection in list(self.connections.values()):
                 connection.reset()
 
@@ -219,6 +221,7 @@ async def _serve_stdio(session: socket.socket) -> None:
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)
     stdout, _ = await loop.connect_write_pipe(asyncio.BaseProtocol, sys.stdout)
     tunnel = Tunnel(reader, stdout.write)
+    lease: asyncio.TimerHandle
 
     def renew_lease() -> None:
         nonlocal lease
