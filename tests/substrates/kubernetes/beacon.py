@@ -43,9 +43,14 @@ def send(sock):
         time.sleep(0.05)
 
 
+def crash(*_):
+    ctypes.string_at(0)
+
+
 def main():
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-    signal.signal(signal.SIGUSR1, lambda *_: ctypes.string_at(0))
+    signal.signal(signal.SIGUSR1, crash)
+    signal.signal(signal.SIGUSR2, lambda *_: signal.signal(signal.SIGTERM, crash))
     socketserver.ThreadingTCPServer.allow_reuse_address = True
     server = socketserver.ThreadingTCPServer(("", PORT), Handler)
     threading.Thread(target=server.serve_forever).start()

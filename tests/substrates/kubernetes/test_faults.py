@@ -157,14 +157,19 @@ def test_restarts_by_the_kubelet_are_not_crashes(new_beacons, tmp_path):
 
 def test_a_segmentation_fault_is_a_crash(beacons, tmp_path):
     async def segfault(play):
-        """Makes a beacon crash during another one's replacement."""
-        command = ("exec", "beacon-1", "--", "sh", "-c", "kill -USR1 1")
-        await asyncio.to_thread(beacons.kubectl, *command, check=False)
+        """Makes one beacon crash at once, and another when it is deleted."""
+        for pod, name in (("beacon-1", "USR1"), ("beacon-2", "USR2")):
+            command = ("exec", pod, "--", "sh", "-c", f"kill -{name} 1")
+            await asyncio.to_thread(beacons.kubectl, *command, check=False)
         await play.inject("delete", "beacon-2")
 
     result = play_once(beacons, tmp_path, segfault, "delete")
     assert result.verdict == "invalid"
     assert "SIGSEGV" in result.result.summary
+    assert result.result.checkers["node-crash"].stats["crashes"] == {
+        "beacon-1": 1,
+        "beacon-2": 1,
+    }
 
 
 def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):

@@ -2,8 +2,15 @@
 
 import pytest
 
+import splitbrain
 from splitbrain.substrates.kubernetes.exits import Circumstances, judge
-from splitbrain.substrates.kubernetes.pods import Container, Exit, Pod, by_node
+from splitbrain.substrates.kubernetes.pods import (
+    Container,
+    Exit,
+    Pod,
+    by_node,
+    is_deleted_in_back_off,
+)
 from splitbrain.substrates.kubernetes.services import Names
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {}}
@@ -41,6 +48,15 @@ def test_harmful_and_ineffective_faults_are_ruled_out(rule, changes, reason):
     assert reason in rule(pod(**changes))
 
 
+def test_kills_alone_never_delete_an_empty_dir():
+    with_empty_dir = pod(volumes=[CLAIM, {"name": "a", "emptyDir": {}}])
+    kills = splitbrain.TestSpec(workload="set", nemesis=("kill",))
+    deletions = splitbrain.TestSpec(workload="set", nemesis=("kill", "delete"))
+    assert is_deleted_in_back_off(pod(), kills)
+    assert not is_deleted_in_back_off(with_empty_dir, kills)
+    assert is_deleted_in_back_off(with_empty_dir, deletions)
+
+
 def test_nodes_have_names_that_outlast_their_pods():
     web = [pod(name, owner="ReplicaSet") for name in ("web-5d9-x7k", "web-6f4-b2c")]
     job = pod("backup-q8z", owner="Job", phase="Succeeded")
@@ -76,6 +92,9 @@ def test_only_names_in_the_namespace_lead_to_the_selected_pods():
     [
         (1, "readiness", {"had_faults": True}, "crash"),
         (1, "liveness", {}, "crash"),
+        (2, "liveness", {"was_stopped": True, "has_panicked": True}, "unclear"),
+        (139, "liveness", {"was_stopped": True}, "crash"),
+        (1, "liveness", {"is_new": True}, "unclear"),
         (139, "readiness", {"is_new": True, "was_ready": False, "was_cut_off": True}, "crash"),
         (2, "readiness", {"is_new": True, "was_ready": False, "has_panicked": True}, "crash"),
         (1, "liveness", {"was_stopped": True}, "restart"),

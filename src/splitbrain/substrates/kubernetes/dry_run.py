@@ -9,7 +9,7 @@ from splitbrain.substrates.kubernetes import permissions
 from splitbrain.substrates.kubernetes.kubectl import Kubectl
 from splitbrain.substrates.kubernetes.needs import Needs
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
-from splitbrain.substrates.kubernetes.pods import Pod
+from splitbrain.substrates.kubernetes.pods import Pod, is_deleted_in_back_off
 from splitbrain.substrates.kubernetes.selection import select
 
 
@@ -30,8 +30,8 @@ def _comments(spec: TestSpec, options: KubernetesOptions, needs: Needs) -> Itera
         yield f"  {node}: {_describe(pods[node], needs) if node in pods else 'no pod yet'}"
     faults = [name for name in dict.fromkeys(spec.fault_names) if name != "all"]
     yield f"Faults: {', '.join(faults) or 'none'}"
-    if "kill" in faults and options.back_off == "replace":
-        yield "  A killed pod with a persistent volume is deleted if the kubelet delays its restart."
+    if "kill" in faults and any(is_deleted_in_back_off(pod, spec) for pod in pods.values()):
+        yield "  A killed pod is deleted if the kubelet delays its restart."
     if needs.helpers or needs.relay:
         yield f"New pods in the namespace {options.helper_namespace}, from {options.helper_image}:"
     if needs.helpers:

@@ -9,6 +9,7 @@ from typing import Final
 from splitbrain.contracts.substrate_capabilities import API_SERVER
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.exits import (
+    FATAL_SIGNALS,
     STOP_CODES,
     Circumstances,
     describe_code,
@@ -65,7 +66,7 @@ class ExitWatch:
 
     def update(self, node: PodNode) -> None:
         pod = node.pod
-        if pod is None or pod.is_terminating:
+        if pod is None:
             return
         self._nodes_by_pod[pod.name] = node
         for container in pod.containers:
@@ -78,7 +79,8 @@ class ExitWatch:
                 node.log.note(
                     f"container {container.name} ended with {describe_code(end.code)}"
                 )
-                if end.id not in node.ended:
+                is_shutdown = pod.is_terminating and end.code not in FATAL_SIGNALS
+                if end.id not in node.ended and not is_shutdown:
                     self.pending += 1
                     self._context.tasks.start(self._judge(node, pod, container, end))
 

@@ -14,7 +14,7 @@ from splitbrain.substrates.kubernetes.pods import Container, Exit
 
 Judgment = Literal["crash", "restart", "unclear"]
 
-_FATAL_SIGNALS: Final = {
+FATAL_SIGNALS: Final = {
     132: "SIGILL",
     133: "SIGTRAP",
     134: "SIGABRT",
@@ -25,7 +25,7 @@ _FATAL_SIGNALS: Final = {
 STOP_CODES: Final = (0, 137, 143)
 """The usual exit codes after SIGTERM or SIGKILL."""
 _STARTUP_S: Final = 10.0
-"""A container without a readiness probe is taken to be starting for this long."""
+"""A container without a readiness probe may be starting for this long."""
 
 
 class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +60,7 @@ def judge(container: Container, end: Exit, known: Circumstances) -> tuple[Judgme
 
 
 def describe_code(code: int) -> str:
-    return f"signal {_FATAL_SIGNALS[code]}" if code in _FATAL_SIGNALS else f"exit code {code}"
+    return f"signal {FATAL_SIGNALS[code]}" if code in FATAL_SIGNALS else f"exit code {code}"
 
 
 def _judge_database(
@@ -73,15 +73,20 @@ def _judge_database(
             "unclear",
             "ran out of memory, either because of a bug or because its limit is too low",
         )
+    if end.code in FATAL_SIGNALS:
+        return "crash", exited
+    if known.was_stopped and known.has_panicked:
+        return "unclear", "logged a failure, and was stopped by the kubelet"
     if known.was_stopped:
         return "restart", "was stopped by the kubelet"
-    if end.code in _FATAL_SIGNALS:
-        return "crash", exited
     if known.was_cut_off:
         return "restart", f"{exited} while it could not reach the API server"
     if known.has_panicked:
         return "crash", exited
-    if known.is_new and _was_starting(container, end, known):
+    if container.probes.isdisjoint(("readiness", "startup")):
+        if known.is_new and end.lifetime_s < _STARTUP_S:
+            return "unclear", f"{exited}, and no readiness probe shows if it was still starting"
+    elif known.is_new and not known.was_ready:
         return "restart", f"{exited} while it was starting"
     if end.code in STOP_CODES:
         if known.had_faults and (may_be_stopped or end.code == 0):
@@ -90,9 +95,3 @@ def _judge_database(
     if may_be_stopped and known.had_faults:  # the kubelet drops events if a pod has many
         return "unclear", f"{exited}, either by itself or because a probe failed"
     return "crash", exited
-
-
-def _was_starting(container: Container, end: Exit, known: Circumstances) -> bool:
-    if container.probes.isdisjoint(("readiness", "startup")):
-        return end.lifetime_s < _STARTUP_S
-    return not known.was_ready

@@ -39,7 +39,7 @@ class Needs(msgspec.Struct, frozen=True, kw_only=True):
         options = KubernetesOptions.of(spec)
         faults = set(spec.fault_names) - {*spec.client_faults, "all"}  # as in heal-all
         has_custom = bool(faults - REPLACING_FAULTS - SIGNAL_FAULTS - LINK_FAULTS)
-        ends_back_off = "kill" in faults and options.back_off == "replace"
+        ends_back_off = "kill" in faults and options.back_off != "wait"
         return cls(
             helpers=bool(faults - REPLACING_FAULTS),
             agents=has_custom or bool(faults & LINK_FAULTS),

@@ -18,7 +18,7 @@ from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.helper import RESTORE_POD, Helper
 from splitbrain.substrates.kubernetes.kubectl import ApiError, path
 from splitbrain.substrates.kubernetes.logs import NodeLog
-from splitbrain.substrates.kubernetes.pods import Container, Pod
+from splitbrain.substrates.kubernetes.pods import Container, Pod, is_deleted_in_back_off
 from splitbrain.substrates.kubernetes.tasks import POLL_S
 from splitbrain.substrates.tools.agent import Agent
 
@@ -325,8 +325,8 @@ class PodNode(ReportsPanics, ReplacesPods):
             return
         # A StatefulSet that starts its pods in order may never recover if several are missing.
         async with self._replacement_lock:
-            may_delete = self.pod and not self.pod.why_no_deletion()
-            if context.options.back_off == "replace" and may_delete and self._is_backing_off():
+            may_delete = self.pod and is_deleted_in_back_off(self.pod, context.run.spec)
+            if may_delete and self._is_backing_off():
                 text = f"the killed pod {self.name} was deleted to end the kubelet's back-off"
                 context.record(self.name, "back-off", text)
                 await self.stop()

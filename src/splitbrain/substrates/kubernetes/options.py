@@ -24,10 +24,11 @@ class KubernetesOptions(Options):
     api_server: Literal["majority", "all"] = option(
         "majority", "Which pods can still reach the API server during a partition."
     )
-    back_off: Literal["replace", "wait"] = option(
-        "replace",
+    back_off: Literal["auto", "replace", "wait"] = option(
+        "auto",
         "What to do if the kubelet delays the restart of a killed container for more than 20 s. "
-        "With 'replace', a pod that has a persistent volume is deleted, which ends the delay.",
+        "With 'replace', a pod that has a persistent volume is deleted, which ends the delay. "
+        "With 'auto', a pod that also has an emptyDir is deleted only if other faults do that.",
     )
     disposable: bool = option(
         False, "Allow faults to delete pods that have no persistent volume, and so their data."

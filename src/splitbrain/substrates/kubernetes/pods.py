@@ -10,7 +10,10 @@ from typing import Final
 
 import msgspec
 
+from splitbrain.contracts.spec import TestSpec
 from splitbrain.substrates.kubernetes.kubectl import Object
+from splitbrain.substrates.kubernetes.needs import REPLACING_FAULTS
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
 
 _PERSISTENT_VOLUMES: Final = {"persistentVolumeClaim", "hostPath", "nfs", "iscsi", "fc"}
 _ORDINARY_RUNTIMES: Final = ("", "runc", "crun", "nvidia")
@@ -156,6 +159,16 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
                 "allow that, add --option kubernetes.disposable=true"
             )
         return ""
+
+
+def is_deleted_in_back_off(pod: Pod, spec: TestSpec) -> bool:
+    """Whether a killed pod may be replaced. A kill alone must not lose the data in an emptyDir."""
+    policy = KubernetesOptions.of(spec).back_off
+    if policy == "wait" or pod.why_no_deletion():
+        return False
+    if policy == "replace" or "emptyDir" not in pod.volumes.values():
+        return True
+    return not REPLACING_FAULTS.isdisjoint(spec.fault_names)
 
 
 def _family(metadata: Object) -> str:

@@ -93,6 +93,7 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
             self.nodes[name] = PodNode(name, pod, context, self._has_faults, replacement_lock)
         self.net = PodNet(self.nodes, context)
         await self._routes.check_endpoints()
+        self._record_spared_containers(pods)
         self._record_own_pods()
         await gather_all((self._routes.open(), self._start_helpers(pods), self._follow(pods)))
 
@@ -104,6 +105,14 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
                 f"this test needs permissions that the context {context.options.context} does not "
                 f"have: {', '.join(map(str, denied))}. To print roles that grant them, add --dry-run"
             )
+
+    def _record_spared_containers(self, pods: Mapping[str, Pod]) -> None:
+        chosen = self._context.options.container
+        others = {each.name for pod in pods.values() for each in pod.containers} - {chosen}
+        if chosen and others:
+            spared = ", ".join(sorted(others))
+            text = f"kills, pauses and crashes in containers other than {chosen}: {spared}"
+            self._context.record(None, "unselected", text)
 
     def _record_own_pods(self) -> None:
         context, options = self._context, self._context.options
