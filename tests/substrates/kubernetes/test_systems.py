@@ -7,7 +7,7 @@ import pytest
 import splitbrain
 
 pytestmark = pytest.mark.deep
-PLUGIN = str(Path(__file__).with_name("redis_plugin.py"))
+PLUGIN = str(Path(__file__).parents[2] / "compat/redis_plugins.py")
 ONE_ROUND = {"sequence-rounds": 1}
 
 

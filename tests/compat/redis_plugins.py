@@ -1,4 +1,4 @@
-"""Plugins for Redis whose blocking methods connect to the addresses that they are given."""
+"""A current and an old plugin for Redis, whose blocking methods connect to the given addresses."""
 
 import asyncio
 import json
