@@ -172,6 +172,19 @@ def test_a_segmentation_fault_is_a_crash(beacons, tmp_path):
     }
 
 
+def test_a_service_does_not_hide_pods_that_share_no_data(beacons, tmp_path):
+    assert beacons.run(tmp_path, endpoints="beacon:7000", time_limit=8).verdict == "invalid"
+    beacons.kubectl(
+        "expose",
+        "service/beacon",
+        "--name=sticky",
+        "--port=7000",
+        "--session-affinity=ClientIP",
+    )
+    with pytest.raises(splitbrain.HostError, match="all clients to one pod"):
+        beacons.run(tmp_path, endpoints="sticky:7000")
+
+
 def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):
     beacons.kubectl("create", "pdb", "all", "--selector=app=beacon", "--min-available=3")
     before = beacons.pods()

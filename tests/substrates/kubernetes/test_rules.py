@@ -3,7 +3,7 @@
 import pytest
 
 import splitbrain
-from splitbrain.substrates.kubernetes.exits import Circumstances, judge
+from splitbrain.substrates.kubernetes.exits import Circumstances, classify
 from splitbrain.substrates.kubernetes.pods import (
     Container,
     Exit,
@@ -107,5 +107,5 @@ def test_only_names_in_the_namespace_lead_to_the_selected_pods():
 )
 def test_exits(code, probe, known, expected):
     container = Container(name="db", probes=frozenset({probe}))
-    judgment, _ = judge(container, Exit(id="a", code=code), Circumstances(**known))
+    judgment, _ = classify(container, Exit(id="a", code=code), Circumstances(**known))
     assert judgment == expected

@@ -12,8 +12,8 @@ from splitbrain.substrates.kubernetes.exits import (
     FATAL_SIGNALS,
     STOP_CODES,
     Circumstances,
+    classify,
     describe_code,
-    judge,
 )
 from splitbrain.substrates.kubernetes.kubectl import Object, path
 from splitbrain.substrates.kubernetes.net import PodNet
@@ -28,10 +28,10 @@ _AFTERMATH_S: Final = 15.0
 
 
 class ExitWatch:
-    """Collects the circumstances of each exit, for ``exits.judge``.
+    """Collects the circumstances of each exit, for ``exits.classify``.
 
     Attributes:
-        pending: the number of exits that have not been judged yet.
+        pending: the number of exits that have not been classified yet.
     """
 
     def __init__(self, nodes: Mapping[str, PodNode], net: PodNet, context: Context) -> None:
@@ -43,7 +43,7 @@ class ExitWatch:
         containers = [container for pod in pods for container in pod.containers]
         self._original = {container.id for container in containers}
         self._ready = set(self._original)
-        self._judged = {end.id for container in containers for end in container.exits}
+        self._classified = {end.id for container in containers for end in container.exits}
         self._stops_ns: dict[tuple[str, str], int] = {}
         """When the kubelet began to stop a container, by its pod's UID and its field path."""
         self._nodes_by_pod = {node.pod.name: node for node in nodes.values() if node.pod}
@@ -73,23 +73,25 @@ class ExitWatch:
             if container.is_ready:
                 self._ready.add(container.id)
             for end in container.exits:
-                if end.id in self._judged:
+                if end.id in self._classified:
                     continue
-                self._judged.add(end.id)
+                self._classified.add(end.id)
                 node.log.note(
                     f"container {container.name} ended with {describe_code(end.code)}"
                 )
                 is_shutdown = pod.is_terminating and end.code not in FATAL_SIGNALS
                 if end.id not in node.ended and not is_shutdown:
                     self.pending += 1
-                    self._context.tasks.start(self._judge(node, pod, container, end))
+                    self._context.tasks.start(self._classify(node, pod, container, end))
 
-    async def _judge(self, node: PodNode, pod: Pod, container: Container, end: Exit) -> None:
+    async def _classify(self, node: PodNode, pod: Pod, container: Container, end: Exit) -> None:
         context = self._context
         crash = node.crash(describe_code(end.code), await node.log_tail())
         if end.code not in STOP_CODES or not node.is_held:  # the end of a pause is urgent
             await asyncio.sleep(_EVIDENCE_S)
-        judgment, text = judge(container, end, self._circumstances(node, pod, container, end))
+        judgment, text = classify(
+            container, end, self._circumstances(node, pod, container, end)
+        )
         if container not in node.targets(pod):
             judgment, text = "restart", f"ended with {describe_code(end.code)}"
         if judgment == "crash":

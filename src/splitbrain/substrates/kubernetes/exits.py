@@ -50,9 +50,9 @@ class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
     has_panicked: bool = False
 
 
-def judge(container: Container, end: Exit, known: Circumstances) -> tuple[Judgment, str]:
+def classify(container: Container, end: Exit, known: Circumstances) -> tuple[Judgment, str]:
     """Return the judgment, and a description that can follow the container's name."""
-    judgment, text = _judge_database(container, end, known)
+    judgment, text = _classify_database(container, end, known)
     if judgment == "crash" and not known.is_database:
         advice = "To name the database's container, add --option kubernetes.container=NAME"
         return "unclear", f"{text}, but it may be a sidecar. {advice}"
@@ -63,11 +63,10 @@ def describe_code(code: int) -> str:
     return f"signal {FATAL_SIGNALS[code]}" if code in FATAL_SIGNALS else f"exit code {code}"
 
 
-def _judge_database(
+def _classify_database(
     container: Container, end: Exit, known: Circumstances
 ) -> tuple[Judgment, str]:
     exited = f"ended with {describe_code(end.code)}"
-    may_be_stopped = not container.probes.isdisjoint(("liveness", "startup"))
     if end.reason == "OOMKilled":
         return (
             "unclear",
@@ -83,6 +82,15 @@ def _judge_database(
         return "restart", f"{exited} while it could not reach the API server"
     if known.has_panicked:
         return "crash", exited
+    return _classify_unexplained(container, end, known)
+
+
+def _classify_unexplained(
+    container: Container, end: Exit, known: Circumstances
+) -> tuple[Judgment, str]:
+    """Without direct evidence, the container's probes determine which causes are possible."""
+    exited = f"ended with {describe_code(end.code)}"
+    may_be_stopped = not container.probes.isdisjoint(("liveness", "startup"))
     if container.probes.isdisjoint(("readiness", "startup")):
         if known.is_new and end.lifetime_s < _STARTUP_S:
             return "unclear", f"{exited}, and no readiness probe shows if it was still starting"

@@ -43,6 +43,13 @@ class Routes:
                 break
             await asyncio.sleep(1)
         for host in self._hosts:
+            service = names.service(host)
+            if service and service.ip and service.is_sticky and len(self._nodes) > 1:
+                raise HostError(
+                    f"the Service {host} would send all clients to one pod, because of its "
+                    "sessionAffinity or internalTrafficPolicy. That can hide a split brain. "
+                    "List the pods in --endpoints instead"
+                )
             problem = names.why_unrelated(host)
             if problem and not context.options.indirect:
                 raise HostError(

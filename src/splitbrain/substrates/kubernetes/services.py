@@ -23,12 +23,14 @@ class Service(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         ip: its cluster IP, or "" if it is headless.
         backends: the addresses behind it, whether or not they are ready.
-        target_ports: the pods' port for each of its own.
+        target_ports: the pods' port for each port of the Service.
+        is_sticky: whether it sends all connections from one address to the same pod.
     """
 
     ip: str
     backends: frozenset[str]
     target_ports: Mapping[int, int]
+    is_sticky: bool
 
 
 def _service(service: Object, all_slices: Iterable[Object]) -> Service:
@@ -43,6 +45,8 @@ def _service(service: Object, all_slices: Iterable[Object]) -> Service:
     return Service(
         ip="" if ip == "None" else ip,
         backends=frozenset(backends),
+        is_sticky=spec.get("sessionAffinity") == "ClientIP"
+        or spec.get("internalTrafficPolicy") == "Local",
         target_ports={
             port["port"]: ports_by_name.get(port.get("name", ""), port["port"])
             for port in spec.get("ports", ())

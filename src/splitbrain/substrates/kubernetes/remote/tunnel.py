@@ -16,6 +16,7 @@ import json
 import socket
 import struct
 import sys
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -145,6 +146,7 @@ class Tunnel:
         self._reader = reader
         self._write = write
         self._is_open = True
+        self._turns: Counter[str] = Counter()
         self._openings: dict[int, asyncio.Future[str]] = {}
         self._dials: set[asyncio.Task[None]] = set()
 
@@ -198,21 +200,31 @@ class Tunnel:
 
     async def _dial(self, number: int, hosts: Sequence[str], port: int) -> None:
         loop = asyncio.get_running_loop()
-        problem = "the pod has no address"
-        for host in hosts:
+        problem = "it has no address"
+        for address in await self._addresses(hosts):
             connecting = loop.create_connection(
-                lambda: _ServerConnection(self, number), host, port
+                lambda: _ServerConnection(self, number), address, port
             )
             try:
                 await asyncio.wait_for(connecting, _CONNECT_S)
-            except (socket.gaierror, UnicodeError):
-                problem = "the cluster's DNS does not have this name"
-            except (TimeoutError, OSError) as error:
-                problem = str(error) or f"no response within {_CONNECT_S:g} s"
-                break
-            else:
                 return
+            except (OSError, asyncio.TimeoutError) as error:  # noqa: UP041 - they differ before 3.11
+                problem = str(error) or f"no response within {_CONNECT_S:g} s"
         self.send(Frame.RESET, number, problem.encode())
+
+    async def _addresses(self, hosts: Sequence[str]) -> list[str]:
+        """Resolve the first host that exists. Its addresses take turns at coming first.
+
+        The resolver's own order would lead all clients of a headless Service to the same pod.
+        """
+        for host in hosts:
+            with contextlib.suppress(socket.gaierror, UnicodeError):
+                records = await asyncio.get_running_loop().getaddrinfo(host, None)
+                addresses = sorted({str(record[4][0]) for record in records})
+                self._turns[host] += 1
+                first = self._turns[host] % len(addresses)
+                return addresses[first:] + addresses[:first]
+        return []
 
 
 async def _serve_stdio(session: socket.socket) -> None:
