@@ -204,7 +204,7 @@ def verdict_text(
     elif result.verdict == VALID:
         injected = bands_of(history, faults)
         if spec is not None and spec.traits.has_pods:  # a pod that is down cannot be struck
-            injected = [band for band in injected if band.effect != "masked"]
+            injected = tuple(band for band in injected if band.effect != "masked")
         lines += _injected_lines(injected)
         if pod_lines:
             lines += pod_lines
