@@ -64,8 +64,10 @@ def endpoint_hosts(spec: TestSpec) -> list[str]:
 
 def own_endpoints(spec: TestSpec) -> dict[str, str]:
     """Return the addresses that name a single pod, by its node."""
+    if not spec.traits.has_pods:
+        return {}
     own: dict[str, str] = {}
-    for address in _addresses(spec) if spec.traits.has_pods else ():
+    for address in _addresses(spec):
         host, *others = _hosts_in(address)
         name = host.partition(".")[0]
         if name in spec.nodes and not others:

@@ -890,7 +890,9 @@ class _Driver:
                 self._interpreter.record_event(op, self._now())
 
     def _record_pod_events(self) -> None:
-        for node, value in self._pods.pod_events() if self._pods is not None else ():
+        if self._pods is None:
+            return
+        for node, value in self._pods.pod_events():
             op = Op(process=NEMESIS, type="info", f=POD_EVENT, node=node, value=value)
             self._interpreter.record_event(op, self._now())
 

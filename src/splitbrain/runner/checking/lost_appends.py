@@ -1,7 +1,7 @@
 """Names the lost writes of an ``append`` run that has violated a level with current reads.
 
 At such a level, a missing append is already an anomaly, so the workload has no durability checker.
-However, the isolation checker cannot tell most losses from stale reads, and may report hundreds as
+However, the isolation checker takes most losses for stale reads, and may report hundreds as
 a single cycle. The repeated final reads can. Only invalid results change, so no verdict does.
 """
 

@@ -1,4 +1,4 @@
-"""Probes TCP servers that have no agent of their own, such as the API server of Kubernetes."""
+"""Probes TCP servers that run no agent, such as the API server of Kubernetes."""
 
 from __future__ import annotations
 

@@ -24,7 +24,7 @@ class Context:
     Attributes:
         ready_s: how long a pod may take to become ready.
         crashes: the crashes that the driver has not collected yet.
-        pod_events: likewise, the nodes and values of the history's ``pod-event`` operations.
+        pod_events: the node and the value of each ``pod-event`` that it has not collected yet.
     """
 
     def __init__(self, run: RunInfo) -> None:

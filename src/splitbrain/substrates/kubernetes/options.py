@@ -83,7 +83,7 @@ class KubernetesOptions(Options):
                 )
         if self.helper_namespace == self.namespace:
             raise RequestError(
-                f"the helper pods need a namespace of their own, but {self.namespace} contains "
+                f"the helper pods need a separate namespace, but {self.namespace} contains "
                 "the database. Choose another with --option kubernetes.helper-namespace=NAME"
             )
         if not self.context:

@@ -97,10 +97,12 @@ class Roster:
             self._seen_ns.setdefault(pod.uid, self._context.time_ns())
 
     def _assign(self) -> None:
+        if not self._nodes:  # the test has not started yet
+            return
         for node in self._nodes.values():
             if node.pod is not None:
                 self._update(node, self._pods.get(node.uid))
-        for pod in self._pods.values() if self._nodes else ():
+        for pod in self._pods.values():
             if pod.uid not in self._assigned and not (pod.is_finished or pod.is_terminating):
                 self._place(pod)
 
