@@ -112,7 +112,7 @@ def test_almost_full_redis_requires_consent(run, tmp_path, wait_for):
 
 @pytest.mark.skipif(ETCD is None, reason=MISSING)
 def test_almost_full_etcd_requires_consent(run, tmp_path):
-    with etcd(tmp_path / "data", "--quota-backend-bytes=4000000", wait=True) as address:
+    with etcd(tmp_path / "data", "--quota-backend-bytes=4000000") as address:
         assert_stopped(run("etcd", f"http://{address}"), "quota")
         assert run("etcd", f"http://{address}", *ALLOW).exit_code == 0
 

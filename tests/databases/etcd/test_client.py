@@ -29,14 +29,8 @@ def address(tmp_path_factory):
         yield address
 
 
-async def connect(address):
-    member = Member(address, Access(timeout_s=5))
-    for _ in range(200):
-        with contextlib.suppress(Definite, Undetermined):
-            await KvSession(member, serializable=False).get("ready")
-            break
-        await asyncio.sleep(0.05)
-    return member
+def connect(address):
+    return Member(address, Access(timeout_s=5))
 
 
 CONFLICTS = {
@@ -60,7 +54,7 @@ def test_commit_conflicts_only_with_writes_to_the_scanned_range(case, address):
     concurrent_write, limit = {**CONFLICTS, **HARMLESS}[case]
 
     async def main():
-        member = await connect(address)
+        member = connect(address)
         # Another client's keys, which sort just before and after the session's prefix.
         other_session = KvSession(member, serializable=False)
         for key in ("run", "run:", "run;a"):
@@ -94,7 +88,7 @@ def test_commit_conflicts_only_with_writes_to_the_scanned_range(case, address):
 
 def test_transaction_reads_its_own_writes(address):
     async def main():
-        member = await connect(address)
+        member = connect(address)
         session = TxnSession(member, "own:")
 
         async def fill(txn):
@@ -127,7 +121,7 @@ def test_write_that_exceeds_the_quota_may_still_be_applied(tmp_path):
     """
 
     async def refused_and_stored(address):
-        member = await connect(address)
+        member = connect(address)
         session = KvSession(member, serializable=False)
         refused = []
 
@@ -171,7 +165,7 @@ def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
     spec = TestSpec(workload="register", nodes=("n1", "n2"), nemesis=("pause",))
 
     async def main():
-        await (await connect(address)).close()
+        await (connect(address)).close()
         existing = msgspec.structs.replace(spec, options={"endpoints": f"http://{address}"})
         return await DeployedCluster(EtcdSystem(), existing, None).settings()
 
@@ -195,7 +189,7 @@ def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
 def test_lock_is_held_while_its_lease_is_renewed(address):
     async def main():
         first, second = [
-            LockSession(await connect(address), timeout_s=2, lease_s=2) for _ in range(2)
+            LockSession(connect(address), timeout_s=2, lease_s=2) for _ in range(2)
         ]
         await first.acquire("x")
         deadline = asyncio.get_running_loop().time() + 3.5

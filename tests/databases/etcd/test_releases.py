@@ -41,7 +41,7 @@ def test_user_does_not_need_permission_for_the_status(invoke, monkeypatch, tmp_p
         return await ask(self, request, **options)
 
     monkeypatch.setattr(member.Member, "ask", restricted)
-    with etcd(tmp_path / "data", wait=True) as address:
+    with etcd(tmp_path / "data") as address:
         flags = ("--system", "etcd", "--endpoints", f"http://{address}", "--time-limit", 1)
         result = invoke("run", "register", *flags)
     assert result.exit_code == 0, result.output

@@ -54,9 +54,8 @@ def test_partitioned_follower_serves_stale_reads(tool):
 @pytest.mark.skipif(shutil.which("etcdctl") is None, reason="apt install etcd-client")
 def test_existing_cluster_is_left_unchanged(tool, tmp_path):
     cert, key = certificate(tmp_path, "server")
-    flags = "--cert-file", str(cert), "--key-file", str(key)
 
-    with etcd(tmp_path / "data", *flags, scheme="https") as address:
+    with etcd(tmp_path / "data", cert=cert, key=key) as address:
 
         def ctl(*args):
             argv = [

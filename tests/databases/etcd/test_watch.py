@@ -16,6 +16,7 @@ needs_etcd = pytest.mark.skipif(ETCD is None, reason=MISSING)
 
 def run(tool, *args):
     completed = tool.call("run", "watch", "--system", "etcd", "--seed", 1, "--json", *args)
+    assert completed.returncode in (0, 1), completed.stdout + completed.stderr
     return json.loads(completed.stdout)
 
 
