@@ -161,15 +161,18 @@ def test_replay_repeats_an_attempt_of_the_command(project, tmp_path_factory):
 
 
 @pytest.mark.deep
-def test_django_rolls_back_and_reports_each_attempt(project):
-    pytest.importorskip("pytest_django")
+def test_django_rolls_back_and_reports_each_attempt(project, tmp_path_factory):
+    # In the shared environment, the plugin would add its fixtures to every test.
+    packages = tmp_path_factory.mktemp("django")
+    pip = (sys.executable, "-m", "pip", "install", "--no-compile", "--target", packages)
+    subprocess.run((*pip, "django>=5,<6", "pytest-django>=4,<5"), check=True)
     (project / "settings.py").write_text(
         'DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3"}}\n'
         'INSTALLED_APPS = ["django.contrib.contenttypes", "django.contrib.auth"]\n'
     )
     (project / "outcomes.py").rename(project / "shared.py")
     (project / "outcomes.py").write_text(DJANGO)
-    texts = outcomes(project, "--ds=settings", "-o", "pythonpath=.")
+    texts = outcomes(project, "--ds=settings", "-o", "pythonpath=.", PYTHONPATH=str(packages))
     for name, text in texts.items():
         assert re.match(EXPECTED[name.partition("_")[0]], text), (name, text)
 
