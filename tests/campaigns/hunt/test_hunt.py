@@ -146,6 +146,7 @@ def hunt(
     watcher: Any = None,
     chooser: Any = None,
     nemesis: tuple[str, ...] = (),
+    options: Any = (),
     **request_fields: Any,
 ) -> Any:
     """Run a hunt in which each run takes one second. The seeds are 1, 2, 3 and so on."""
@@ -155,7 +156,13 @@ def hunt(
     def configuration(choice: ConfigurationChoice) -> TestSpec:
         now_s[0] += choice.seed > 0
         seed = choice.seed and now_s[0]
-        return TestSpec(workload="register", substrate=substrate, seed=seed, nemesis=nemesis)
+        return TestSpec(
+            workload="register",
+            substrate=substrate,
+            seed=seed,
+            nemesis=nemesis,
+            options=dict(options),
+        )
 
     hunt_result = Hunt(
         HuntRequest(directory=directory, seconds=seconds, seed=1, **request_fields),
@@ -308,6 +315,16 @@ def test_finding_on_real_nodes_is_gone_after_all_retries_pass(
     tries = [task.spec == finding.spec for task in workers.tasks]
     assert tries[:5] == [True] * 5
     assert sum(tries) == 6, "this hunt's first configuration is the same spec"
+
+
+@pytest.mark.parametrize("option", ["endpoints", "compose", "containers", "hosts"])
+def test_hunt_does_not_touch_the_servers_of_an_earlier_hunt(tmp_path, option):
+    for servers in ("old", "new"):
+        workers = Scripted({})
+        settings = {"substrate": "local", "options": {option: servers}}
+        result, _ = hunt(tmp_path, workers, seconds=20, first=True, shrink=False, **settings)
+        assert result.exit_code == 1
+        assert {task.spec.options[option] for task in workers.tasks} == {servers}
 
 
 def test_selftest_resumes_from_its_earlier_results(tmp_path: Path) -> None:

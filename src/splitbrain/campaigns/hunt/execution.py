@@ -198,6 +198,7 @@ class Hunt:
             self._state,
             self._policy,
             self._follow_ups,
+            example=self._example,
             reporter=reporter,
             catalogs=catalogs,
             show_progress=self._show_progress,
@@ -209,7 +210,7 @@ class Hunt:
         Raises:
             HostError: the workers cannot continue. The results so far have been saved.
         """
-        self._triage.retry_earlier_findings(self._example)
+        self._triage.retry_earlier_findings()
         saved_s = 0.0
         while not self._is_over():
             try:

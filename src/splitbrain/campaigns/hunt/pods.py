@@ -77,4 +77,4 @@ class HuntedPods:
 
 def _location_of(spec: TestSpec) -> tuple[object, ...]:
     options = map(spec.options.get, KubernetesOptions.declarations())
-    return spec.nodes, RunOptions.of(spec).endpoints, *options
+    return spec.nodes, *options

@@ -96,7 +96,7 @@ class HuntPolicy(ABC):
         return self._state.seconds < self._state.request.seconds
 
     def may_repeat(self, spec: TestSpec) -> bool:
-        """Whether this hunt may run the test of an earlier hunt's finding."""
+        """Whether this hunt may run an earlier hunt's test, which has the same servers."""
         return True
 
     def are_nodes_ready(self) -> bool:

@@ -25,6 +25,7 @@ from splitbrain.campaigns.hunt.tasks import Reply, Run, Task, command_of
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import node_settings
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -43,12 +44,14 @@ class Triage:
         policy: HuntPolicy,
         follow_ups: FollowUps,
         *,
+        example: TestSpec,
         reporter: HuntReporter,
         catalogs: Catalogs,
         show_progress: Callable[[], None],
     ) -> None:
         self._state = state
         self._policy = policy
+        self._example = example
         self._follow_ups = follow_ups
         self._reporter = reporter
         self._catalogs = catalogs
@@ -57,14 +60,19 @@ class Triage:
         """The number of retries that passed, by finding key."""
         self.reported: set[str] = set()
 
-    def retry_earlier_findings(self, example: TestSpec) -> None:
+    def retry_earlier_findings(self) -> None:
         """Queue a retry of each earlier finding that has the same target."""
-        target = _target_of(example)
+        target = _target_of(self._example)
         for finding in self._state.total.findings.values():
             has_same_target = _target_of(finding.spec) == target
-            if has_same_target and not finding.gone and self._policy.may_repeat(finding.spec):
+            if has_same_target and not finding.gone and self._may_repeat(finding.spec):
                 small = finding.small
                 self._state.retry(finding, finding.spec if small is None else small.spec)
+
+    def _may_repeat(self, spec: TestSpec) -> bool:
+        """A hunt must not touch servers that only an earlier hunt was given."""
+        has_same_servers = _servers_of(spec) == _servers_of(self._example)
+        return has_same_servers and self._policy.may_repeat(spec)
 
     def handle_follow_up(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
         """Update the cases of a task. A rerun may also reveal new findings."""
@@ -138,7 +146,7 @@ class Triage:
             if self._is_handled(finding):
                 continue
             known = self._state.total.findings[finding.key]
-            if known.spec.substrate == spec.substrate and self._policy.may_repeat(known.spec):
+            if known.spec.substrate == spec.substrate and self._may_repeat(known.spec):
                 finding = known
             case = OpenCase(
                 finding=finding,
@@ -184,6 +192,10 @@ class Triage:
 
 def _target_of(spec: TestSpec) -> tuple[object, ...]:
     return spec.system, spec.substrate, spec.bugs, spec.load, OutsideOptions.of(spec).outside
+
+
+def _servers_of(spec: TestSpec) -> list[object]:
+    return [spec.builtin_options.get(name) for name in ("endpoints", *node_settings())]
 
 
 def _today() -> str:
