@@ -12,11 +12,9 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.kubernetes import permissions
 from splitbrain.substrates.kubernetes.kubectl import Kubectl
 from splitbrain.substrates.kubernetes.needs import Needs
-from splitbrain.substrates.kubernetes.options import KubernetesOptions
-from splitbrain.substrates.kubernetes.pods import Pod, by_node
+from splitbrain.substrates.kubernetes.options import READY_S, KubernetesOptions
+from splitbrain.substrates.kubernetes.pods import Pod, by_node, why_not_ready
 from splitbrain.substrates.kubernetes.selection import select
-
-_READY_S = 120.0
 
 
 class HuntedPods:
@@ -35,7 +33,7 @@ class HuntedPods:
         self._options = KubernetesOptions.of(example)
         self._kubectl = Kubectl(self._options.context)
         self._selection = select(self._options)
-        self.ready_s = RunOptions.of(example, ready_seconds=_READY_S).ready_seconds
+        self.ready_s = RunOptions.of(example, ready_seconds=READY_S).ready_seconds
 
     def require_permissions(self) -> None:
         """Raise HostError if any run of the hunt would be missing a permission."""
@@ -62,16 +60,10 @@ class HuntedPods:
             return str(error)
         controller = self._selection.controller
         pods = by_node(pod for pod in listed if controller in ("", pod.controller))
-        for node in self._spec.nodes:
-            pod = pods.pop(node, None)
-            if pod is None:
-                return f"the pod {node} does not exist"
-            is_running = all(container.is_running for container in pod.containers)
-            is_ready = pod.is_ready or not self._options.readiness
-            if pod.is_terminating or not (is_running and is_ready):
-                return f"the pod {pod.name} {pod.describe_state()}"
-        if pods:
-            return f"the selection also contains {', '.join(pod.name for pod in pods.values())}"
+        if problem := why_not_ready(pods, self._spec):
+            return problem
+        if added := [pod.name for node, pod in pods.items() if node not in self._spec.nodes]:
+            return f"the selection also contains {', '.join(added)}"
         return ""
 
 

@@ -3,19 +3,17 @@
 from __future__ import annotations
 
 import time
-from typing import Any, Final
+from typing import Any
 
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.substrates.kubernetes.helper import Helpers
 from splitbrain.substrates.kubernetes.kubectl import Kubectl
 from splitbrain.substrates.kubernetes.needs import Needs
-from splitbrain.substrates.kubernetes.options import KubernetesOptions
+from splitbrain.substrates.kubernetes.options import READY_S, KubernetesOptions
 from splitbrain.substrates.kubernetes.own_pods import OwnPods
 from splitbrain.substrates.kubernetes.tasks import Tasks
 from splitbrain.substrates.real.testbed import RunFiles
-
-_READY_S: Final = 120.0
 
 
 class Context:
@@ -31,7 +29,7 @@ class Context:
         self.run = run
         self.options = options = KubernetesOptions.of(run.spec)
         self.needs = Needs.of(run.spec)
-        self.ready_s = RunOptions.of(run.spec, ready_seconds=_READY_S).ready_seconds
+        self.ready_s = RunOptions.of(run.spec, ready_seconds=READY_S).ready_seconds
         self.kubectl = Kubectl(options.context, label=run.label)
         self.files = RunFiles(run)
         self.tasks = Tasks()

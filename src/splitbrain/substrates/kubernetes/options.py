@@ -10,6 +10,8 @@ from splitbrain.errors import RequestError
 
 IN_CLUSTER: Final = "in-cluster"
 """The context that stands for the service account of the pod in which splitbrain runs."""
+READY_S: Final = 120.0
+"""The default of ``ready-seconds`` for pods."""
 _NAME: Final = re.compile(r"[a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?")
 
 

@@ -232,5 +232,19 @@ def by_node(pods: Iterable[Pod]) -> dict[str, Pod]:
     return nodes
 
 
+def why_not_ready(pods: Mapping[str, Pod], spec: TestSpec) -> str:
+    """Return what a test has to wait for before it can use the result of ``by_node``, or ""."""
+    needs_readiness = KubernetesOptions.of(spec).readiness
+    for node in spec.nodes:
+        pod = pods.get(node)
+        if pod is None:
+            return f"the pod {node} does not exist"
+        is_running = all(container.is_running for container in pod.containers)
+        is_ready = pod.is_ready or not needs_readiness
+        if pod.is_terminating or not (is_running and is_ready):
+            return f"the pod {pod.name} {pod.describe_state()}"
+    return ""
+
+
 def _natural_order(name: str) -> str:
     return re.sub(r"\d+", lambda digits: digits[0].zfill(10), name)

@@ -8,7 +8,7 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.kubectl import Object
 from splitbrain.substrates.kubernetes.node import PodNode
-from splitbrain.substrates.kubernetes.pods import Pod, by_node
+from splitbrain.substrates.kubernetes.pods import Pod, by_node, why_not_ready
 from splitbrain.substrates.kubernetes.selection import Selection
 
 
@@ -46,16 +46,7 @@ class Roster:
         return {name: pods[name] for name in names}
 
     def _why_not_ready(self) -> str:
-        pods = by_node(self._pods.values())
-        for name in self._context.run.spec.nodes:
-            pod = pods.get(name)
-            if pod is None:
-                return f"the pod {name} does not exist"
-            is_running = all(container.is_running for container in pod.containers)
-            is_ready = pod.is_ready or not self._context.options.readiness
-            if pod.is_terminating or not (is_running and is_ready):
-                return f"the pod {pod.name} {pod.describe_state()}"
-        return ""
+        return why_not_ready(by_node(self._pods.values()), self._context.run.spec)
 
     def follow(
         self, nodes: Mapping[str, PodNode], on_update: Callable[[PodNode], None]
