@@ -79,6 +79,8 @@ def verdict(*ops, **expected):
         (event("back-off"), None, "the kubelet's back-off"),
         (event("replaced"), None, "1 pod was replaced"),
         (event("removed"), None, "other than splitbrain"),
+        (event("unclean-stop"), None, "ended by an error"),
+        (event("replaced", emptied=["wal"]), None, "new pods start with empty wal"),
         (event("unselected"), None, "skipped text of unselected"),
         (event("indirect"), None, "assumed text of indirect"),
     ],
@@ -87,6 +89,18 @@ def test_every_event_is_accounted_for(op, reason, phrase):
     found, text = verdict(op)
     assert found == reason
     assert phrase in text
+
+
+def test_a_play_states_that_its_killed_pod_came_back_early():
+    def play(begin_s):
+        return (
+            nemesis(begin_s, "sequence-step", sequence="lagging", variant=0),
+            nemesis(begin_s + 10, "sequence-step", sequence="lagging", problem=""),
+        )
+
+    for begin_s, overlaps in ((30, False), (45, True), (60, False)):
+        _, text = verdict(*play(begin_s), event("early-restart"), sequences=("lagging",))
+        assert ("skipped the steps that need a killed pod to stay down" in text) == overlaps
 
 
 def test_one_injection_must_be_mostly_free_of_gaps():

@@ -21,6 +21,7 @@ from splitbrain.checkers.bands import (
     observations,
     value_of,
 )
+from splitbrain.checkers.pod_events import POD_EVENT
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -62,22 +63,30 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
 def plays(history: History, bands: Sequence[Band] | None = None) -> tuple[PlayRecord, ...]:
     """Return the plays of a history in order. ``bands`` defaults to its fault intervals."""
     groups: list[list[Op]] = []
+    early_restarts_ns = []
     for op in history:
         if op.f == SEQUENCE_STEP and op.process == NEMESIS:
             if "variant" in value_of(op):
                 groups.append([op])
             elif groups:
                 groups[-1].append(op)
+        elif op.f == POD_EVENT and value_of(op).get("kind") == "early-restart":
+            early_restarts_ns.append(op.time_ns)
     if not groups:
         return ()
     if bands is None:
         bands = fault_bands(history)
     by_id = {band.id: band for band in bands}
-    return tuple(_record(events, by_id) for events in groups)
+    return tuple(_record(events, by_id, early_restarts_ns) for events in groups)
 
 
-def _record(events: Sequence[Op], bands: Mapping[str, Band]) -> PlayRecord:
+def _record(
+    events: Sequence[Op], bands: Mapping[str, Band], early_restarts_ns: Sequence[int]
+) -> PlayRecord:
     values = [value_of(op) for op in events]
+    omitted = [name for value in values for name in value.get("omitted", ())]
+    if any(events[0].time_ns <= time_ns <= events[-1].time_ns for time_ns in early_restarts_ns):
+        omitted.append("a killed pod to stay down")
     unmet_needs = (
         _unconfirmed(need, [bands[id_] for id_ in ids if id_ in bands])
         for need, ids in values[-1].get("faults", {}).items()
@@ -85,7 +94,7 @@ def _record(events: Sequence[Op], bands: Mapping[str, Band]) -> PlayRecord:
     return PlayRecord(
         sequence=str(values[0].get("sequence")),
         variant=values[0]["variant"],
-        omitted=tuple(name for value in values for name in value.get("omitted", ())),
+        omitted=tuple(omitted),
         begin_ns=events[0].time_ns,
         end_ns=events[-1].time_ns,
         steps=tuple(

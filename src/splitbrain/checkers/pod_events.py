@@ -6,7 +6,8 @@ The value of each ``pod-event`` has a ``text`` and one of these kinds:
 - ``unclear-exit``: a container exited, and may have crashed. It also has a ``log``.
 - ``joined``: a further pod joined the selection, and escaped all faults.
 - ``gap``: a new pod escaped the link fault with the id ``fault`` from ``begin_ns`` to ``end_ns``.
-- ``restart``, ``early-restart``, ``back-off``, ``replaced`` and ``removed``: these are only counted.
+- ``restart``, ``early-restart``, ``back-off``, ``replaced``, ``removed`` and ``unclean-stop``: these
+  are only counted. In ``replaced``, ``emptied`` has the volumes that lost their content.
 - ``unselected``: something that the test skipped.
 - ``indirect``: something that the test assumed.
 
@@ -37,7 +38,14 @@ EVENT_COUNTS: Final = "pod_events"
 """The key, in the checker's statistics, of the number of events of each kind."""
 
 _REASONS: Final = {"stuck": "pod-stuck", "unclear-exit": "pod-exit", "joined": "pod-joined"}
-_ROUTINE_KINDS: Final = ("restart", "early-restart", "back-off", "replaced", "removed")
+_ROUTINE_KINDS: Final = (
+    "restart",
+    "early-restart",
+    "back-off",
+    "replaced",
+    "removed",
+    "unclean-stop",
+)
 _KNOWN_KINDS: Final = frozenset({*_REASONS, *_ROUTINE_KINDS, "gap", "unselected", "indirect"})
 _PROBLEMS_MAX: Final = 20
 _DIRECT_LINKS: Final = (
@@ -55,6 +63,7 @@ class PodEvent(msgspec.Struct, frozen=True, kw_only=True):
     time_ns: int
     node: str | None
     log: tuple[str, ...] = ()
+    emptied: tuple[str, ...] = ()
     fault: str = ""
     begin_ns: int = -1
     end_ns: int = -1
@@ -93,6 +102,8 @@ class PodsChecker:
         if gaps:
             longest_ns = max(gap.end_ns - gap.begin_ns for gap in gaps)
             stats["longest_gap_s"] = round(longest_ns / 1e9, 3)
+        if emptied := {volume for event in events for volume in event.emptied}:
+            stats["emptied_volumes"] = sorted(emptied)
         assumed = _texts(events, "indirect")
         if any(band.fault == "partition" for band in bands):
             assumed.append(_DIRECT_LINKS)

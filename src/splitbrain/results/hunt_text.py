@@ -8,6 +8,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from splitbrain.checkers import outside_files
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
+from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput
 from splitbrain.results.text import and_list, plural
@@ -118,6 +119,8 @@ def tried_lines(hunt: HuntOutput) -> Iterator[str]:
         )
     if hunt.failovers:
         faults.append(plural(hunt.failovers, "failover"))
+    elif traits_of(hunt.substrate).has_pods:
+        faults.append("no failover was observed")
     yield from _rows("faults", faults)
     counted = {name: tally.counted for name, tally in hunt.sequences.items() if tally.counted}
     problems = (

@@ -19,6 +19,10 @@ _COUNTED: Final = {
     "removed": ("pod", "removed by something other than splitbrain"),
     "early-restart": ("killed pod", "restarted by the kubelet before the fault ended"),
     "restart": ("container", "restarted after an exit that was not a crash"),
+    "unclean-stop": (
+        "deleted container",
+        "ended by an error or by the end of the grace period",
+    ),
 }
 """For each kind of event, what is counted and what happened to it."""
 
@@ -66,6 +70,8 @@ def pod_texts(result: Result) -> list[str]:
     texts += [
         _passive(counts[kind], *words) for kind, words in _COUNTED.items() if kind in counts
     ]
+    if volumes := stats.get("emptied_volumes"):
+        texts.append(f"new pods start with empty {', '.join(volumes)} (emptyDir)")
     if "gap" in counts:
         texts.append(
             f"{plural(counts['gap'], 'gap')} of up to {stats['longest_gap_s']:.2f} s, in which a "

@@ -50,6 +50,7 @@ from splitbrain.checkers.saturation import saturation_lines
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
 from splitbrain.checkers.witness_keys import NOT_WRITTEN
+from splitbrain.contracts.endpoint_hosts import shares_endpoints
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.op import NEMESIS, Op
@@ -189,6 +190,7 @@ def verdict_text(
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
         lines += pod_lines
+        lines += _shared_endpoint_lines(spec, lines)
         lines += _crash_lines(anomalies)
         lines += _traceback_lines(anomalies[:2], history)
         lines += _kinds_lines(kinds, unclassified_count(result))
@@ -315,6 +317,14 @@ def _pod_lines(result: Result, events: Sequence[Mapping[str, Any]]) -> list[Line
     texts = pod_texts(result)
     leader = failover_text(events) if events else ""  # some callers do not read the events
     return [("leader", leader), *_labeled("pods", texts, len(texts))]
+
+
+def _shared_endpoint_lines(spec: TestSpec | None, lines: Sequence[Line]) -> list[Line]:
+    if spec is not None and shares_endpoints(spec) and any("via " in text for _, text in lines):
+        return [
+            ("note", "behind a Service, 'via' names a group of clients, not the serving pod")
+        ]
+    return []
 
 
 def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:

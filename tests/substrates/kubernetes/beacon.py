@@ -47,10 +47,16 @@ def crash(*_):
     ctypes.string_at(0)
 
 
+def panic(*_):
+    print("thread 'main' panicked at src/main.rs:1:1:\nthe log is closed", flush=True)
+    os._exit(101)
+
+
 def main():
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     signal.signal(signal.SIGUSR1, crash)
     signal.signal(signal.SIGUSR2, lambda *_: signal.signal(signal.SIGTERM, crash))
+    signal.signal(signal.SIGHUP, lambda *_: signal.signal(signal.SIGTERM, panic))
     socketserver.ThreadingTCPServer.allow_reuse_address = True
     server = socketserver.ThreadingTCPServer(("", PORT), Handler)
     threading.Thread(target=server.serve_forever).start()

@@ -75,6 +75,13 @@ def test_hunt_finds_the_lost_writes_of_asynchronous_patroni(patroni, command, tm
         assert "SPLITBRAIN" not in rules
 
 
+def test_a_hunt_without_findings_states_its_limits(beacons, command):
+    flags = beacons.flags(nemesis="partition", time_limit=4, minutes=0.8)
+    hunt = command("splitbrain", "hunt", "register", *flags, "--nemesis-interval=1")
+    assert "no failover was observed" in hunt.stdout
+    assert hunt.stderr.count("assumed: the pods reach each other directly") == 1
+
+
 def test_hunt_starts_no_run_without_permissions_or_ready_pods(
     beacons, command, monkeypatch, tmp_path
 ):

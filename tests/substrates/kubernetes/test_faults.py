@@ -19,13 +19,13 @@ pytestmark = pytest.mark.deep
 FAULTS = ("kill", "pause", "partition", "delay", "delete", "evict", "restart")
 
 
-def play_once(beacons, results, script, *faults, **settings):
+def play_once(beacons, results, script, *faults, options=(), **settings):
     return beacons.run(
         results,
         sequences=[splitbrain.sequence(needs=faults)(script)],
         nemesis=",".join(faults),
         time_limit=600,
-        options={"sequence-rounds": 1},
+        options={"sequence-rounds": 1, **dict(options)},
         **settings,
     )
 
@@ -149,7 +149,10 @@ def test_restarts_by_the_kubelet_are_not_crashes(new_beacons, tmp_path):
             await play.crash("beacon-1")
             await play.restart("beacon-1")
 
-    result = play_once(beacons, tmp_path, restarts_of_both_kinds, "pause", "kill")
+    options = {"kubernetes.back-off": "replace"}
+    result = play_once(
+        beacons, tmp_path, restarts_of_both_kinds, "pause", "kill", options=options
+    )
     assert result.verdict == "valid", result.sentence
     assert pod_events(result, "restart")
     assert pod_events(result, "back-off")
@@ -170,6 +173,23 @@ def test_a_segmentation_fault_is_a_crash(beacons, tmp_path):
         "beacon-1": 1,
         "beacon-2": 1,
     }
+
+
+def test_a_panic_during_a_deletion_is_unclear_unless_it_is_expected(beacons, tmp_path):
+    async def panic(play):
+        """Makes a beacon panic when it is deleted."""
+        command = ("exec", "beacon-1", "--", "sh", "-c", "kill -HUP 1")
+        await asyncio.to_thread(beacons.kubectl, *command)
+        await play.inject("delete", "beacon-1")
+
+    result = play_once(beacons, tmp_path, panic, "delete")
+    assert result.reason == "pod-exit", result.sentence
+    result = play_once(
+        beacons, tmp_path, panic, "delete", options={"expected-log": "is closed"}
+    )
+    assert result.verdict == "valid", result.sentence
+    assert [event["code"] for event in pod_events(result, "unclean-stop")] == [101]
+    assert "start with empty scratch" in str(result)
 
 
 def test_a_service_does_not_hide_pods_that_share_no_data(beacons, tmp_path):

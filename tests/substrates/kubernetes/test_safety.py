@@ -46,10 +46,10 @@ def helpers(namespace_name, monkeypatch, tmp_path):
 
 
 @contextlib.contextmanager
-def run_with_active_faults(beacons, helpers, tmp_path, kubeconfig):
+def run_with_active_faults(beacons, helpers, tmp_path, kubeconfig, *later):
     lines = [
         json.dumps({"time_ns": (number + 1) * 10**9, "id": str(number), **fault})
-        for number, fault in enumerate(SCHEDULE)
+        for number, fault in enumerate((*SCHEDULE, *later))
     ]
     (tmp_path / "faults.jsonl").write_text("\n".join(lines))
     flags = beacons.flags(
@@ -106,6 +106,43 @@ def test_faults_end_by_themselves(beacons, helpers, tmp_path, death):
         splitbrain("heal")
     assert own_pods(cluster, helpers) == {}
     assert splitbrain("heal") == "nothing to heal\n"
+
+
+@pytest.mark.parametrize("fault", ["delete", "evict", "restart"])
+def test_nothing_remains_after_a_kill_during_a_replacement(beacons, helpers, tmp_path, fault):
+    cluster = beacons.cluster
+    later = {"time_ns": 30 * 10**9, "f": f"start-{fault}", "targets": ["beacon-0"]}
+    patch = ("patch", "pod", "beacon-0", "--type=merge", "--patch")
+    beacons.kubectl(*patch, '{"metadata": {"finalizers": ["example.com/hold"]}}')
+    with run_with_active_faults(
+        beacons, helpers, tmp_path, cluster.kubeconfig, later
+    ) as process:
+        wait_until(lambda: "deletionTimestamp" in beacons.pods()["beacon-0"]["metadata"], fault)
+        began = time.monotonic()
+        kill_splitbrain(process)
+    beacons.kubectl(*patch, '{"metadata": {"finalizers": null}}')
+    wait_until(lambda: set(own_pods(cluster, helpers).values()) == {"Succeeded"}, "the helpers")
+    print(f"the helpers had ended {time.monotonic() - began:.1f} s after the kill")
+    beacons.wait_until_ready()
+    assert beacons.with_rules() == beacons.paused() == []
+    splitbrain("heal")
+
+
+def test_an_unnamed_context_must_be_confirmed(beacons, tmp_path):
+    flags = beacons.flags(time_limit=3, results_dir=tmp_path)
+    flags.remove(f"--context={beacons.cluster.context}")
+    for answer, exit_code in ((b"\n", 2), (b"y\n", 0)):
+        keyboard, terminal = os.openpty()
+        os.write(keyboard, answer)
+        command = [*SPLITBRAIN, "run", "register", *flags]
+        done = subprocess.run(
+            command, stdin=terminal, capture_output=True, text=True, check=False
+        )
+        os.close(keyboard)
+        os.close(terminal)
+        assert f"of the context {beacons.cluster.context}? [y/N]" in done.stderr
+        assert done.returncode == exit_code, done.stdout + done.stderr
+        assert (tmp_path / "latest").exists() == (exit_code == 0)
 
 
 def test_heal_removes_what_killed_helpers_have_left(beacons, helpers, tmp_path):

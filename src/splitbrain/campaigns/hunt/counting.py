@@ -9,6 +9,8 @@ from splitbrain.campaigns.hunt.findings import Failure, HuntTotals, Tally, playe
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
 from splitbrain.checkers import outside_files
+from splitbrain.checkers.observations import unchecked
+from splitbrain.checkers.pod_events import EVENT_COUNTS, PODS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import MISPLACED_DATA, WORKER_LOST
 from splitbrain.runner.result import RunResult
@@ -58,10 +60,11 @@ def totals_of(
 
 
 def warnings_of(reply: Reply) -> Iterator[str]:
-    """Explain why a run tested nothing, if the user may be able to correct that."""
+    """Explain why a run tested little or nothing, if the user may be able to correct that."""
     run, observation = reply.value, reply.observation
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
+        yield from _pod_warnings(run)
     if observation and observation.obstacle and not observation.unimplemented:
         yield f"no operation succeeded in a run: {observation.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:
@@ -78,6 +81,17 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
         yield f"{outside_files.recovered_text(names[:1])}. Store the data in node.data_dir."
     elif names := stats.get("written_outside"):
         yield outside_files.written_text(names[:1])
+
+
+def _pod_warnings(run: RunResult) -> Iterator[str]:
+    """Repeat the limits in a run's verdict, because a hunt does not print valid runs."""
+    if not run.spec.traits.has_pods or PODS not in run.result.checkers:
+        return
+    pods = run.result.checkers[PODS]
+    yield from (f"assumed: {text}" for text in pods.assumed)
+    yield from (f"skipped: {text}" for text in unchecked(pods))
+    if "early-restart" in pods.stats.get(EVENT_COUNTS, ()):
+        yield "the kubelet restarted a killed pod before the fault ended"
 
 
 def unknown_reason(run: RunResult, observation: Observation | None) -> str:

@@ -52,7 +52,6 @@ def _describe(pod: Pod, needs: Needs) -> str:
     containers = ", ".join(container.name for container in pod.containers)
     machine = pod.machine or "no machine"
     text = f"{pod.name} on {machine} {pod.describe_state()}; containers: {containers}"
-    scratch = [name for name, kind in pod.volumes.items() if kind == "emptyDir"]
-    if scratch and (needs.deletion or needs.eviction):
-        text += f"; a replacement starts with empty {', '.join(scratch)}"
+    if pod.empty_dirs and (needs.deletion or needs.eviction):
+        text += f"; a replacement starts with empty {', '.join(pod.empty_dirs)}"
     return text

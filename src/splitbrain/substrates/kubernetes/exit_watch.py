@@ -9,6 +9,7 @@ from typing import Final
 from splitbrain.contracts.substrate_capabilities import API_SERVER
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.exits import (
+    CLEAN_CODES,
     FATAL_SIGNALS,
     STOP_CODES,
     Circumstances,
@@ -79,10 +80,19 @@ class ExitWatch:
                 node.log.note(
                     f"container {container.name} ended with {describe_code(end.code)}"
                 )
-                is_shutdown = pod.is_terminating and end.code not in FATAL_SIGNALS
-                if end.id not in node.ended and not is_shutdown:
-                    self.pending += 1
-                    self._context.tasks.start(self._classify(node, pod, container, end))
+                if end.id not in node.ended:
+                    self._on_exit(node, pod, container, end)
+
+    def _on_exit(self, node: PodNode, pod: Pod, container: Container, end: Exit) -> None:
+        if not pod.is_terminating or end.code in FATAL_SIGNALS:
+            self.pending += 1
+            self._context.tasks.start(self._classify(node, pod, container, end))
+        elif end.code not in CLEAN_CODES and container in node.targets(pod):
+            text = (
+                f"the container {container.name} of {node.name} ended with "
+                f"{describe_code(end.code)} when its pod was deleted"
+            )
+            self._context.record(node.name, "unclean-stop", text, code=end.code)
 
     async def _classify(self, node: PodNode, pod: Pod, container: Container, end: Exit) -> None:
         context = self._context

@@ -22,7 +22,8 @@ FATAL_SIGNALS: Final = {
     136: "SIGFPE",
     139: "SIGSEGV",
 }
-STOP_CODES: Final = (0, 137, 143)
+CLEAN_CODES: Final = (0, 143)
+STOP_CODES: Final = (*CLEAN_CODES, 137)
 """The usual exit codes after SIGTERM or SIGKILL."""
 _STARTUP_S: Final = 10.0
 """A container without a readiness probe may be starting for this long."""

@@ -7,15 +7,17 @@ from __future__ import annotations
 
 import contextlib
 import re
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Callable
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
-from splitbrain.checkers.log_failures import DistinctFailures, without_colors
+from splitbrain.checkers.log_failures import without_colors
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.kubectl import ApiError, path
 from splitbrain.substrates.kubernetes.pods import Container, Pod
+from splitbrain.substrates.real.log_watch import FailureScan, LoggedFailure
 
 _EARLIER_LINES: Final = 100
 """How much is copied of what a container wrote before the test."""
@@ -30,17 +32,19 @@ class NodeLog:
 
     Attributes:
         tail: the latest lines of its containers, without timestamps.
-        failures: the logged panics and failed assertions that have not been collected yet.
-        failure_ns: when each container last logged one, by its name.
+        failure_ns: when each container last logged a panic or a failed assertion, by its name.
     """
 
     def __init__(self, node: str, context: Context) -> None:
         self.tail: deque[str] = deque(maxlen=_TAIL_LINES)
-        self.failures: list[tuple[str, str]] = []
         self.failure_ns: dict[str, int] = {}
         self._context = context
         self._file = open(context.files.log(node), "a", encoding="utf-8", buffering=1)  # noqa: SIM115
-        self._distinct = DistinctFailures()
+        self._node = node
+        self._scans = defaultdict[tuple[str, bool], FailureScan](
+            partial(FailureScan, context.run.log_failures)
+        )
+        """The keys are a container's name, and whether its pod was shutting down."""
         self._pod: Pod | None = None
         self._copies: list[_ContainerCopy] = []
 
@@ -57,9 +61,20 @@ class NodeLog:
         for copy in self._copies:
             await copy.copy_earlier()
             self._context.tasks.start(copy.follow())
-        self.failures.clear()
-        self.failure_ns.clear()
-        self._distinct = DistinctFailures()
+        self._scans.clear()
+
+    def take_failures(self, *, is_last: bool) -> list[LoggedFailure]:
+        """Return the new failures. Those during a shutdown may be harmless, and become events."""
+        failures = []
+        for (container, is_shutdown), scan in self._scans.items():
+            for message, lines in scan.take(is_last=is_last):
+                if is_shutdown:
+                    text = f"{self._node} logged a failure while its pod was being deleted"
+                    self._context.record(self._node, "unclear-exit", text, log=list(lines))
+                else:
+                    self.failure_ns[container] = self._context.time_ns()
+                    failures.append((message, lines))
+        return failures
 
     def update(self, pod: Pod | None) -> None:
         if pod is not None and (self._pod is None or self._pod.uid != pod.uid):
@@ -73,22 +88,18 @@ class NodeLog:
     def _use(self, pod: Pod) -> None:
         self._pod = pod
         self._copies = [
-            _ContainerCopy(self._context, pod.name, container, self._write)
+            _ContainerCopy(self._context, pod.name, container, partial(self._write, pod.uid))
             for container in (*pod.init_containers, *pod.containers)
         ]
 
-    def _write(self, container: str, timestamp: str, text: str) -> None:
+    def _write(self, uid: str, container: str, timestamp: str, text: str) -> None:
         prefix = f"[{container}] " if len(self._copies) > 1 else ""
         self._file.write(f"{timestamp} {prefix}{text}\n")
         line = without_colors(text[:_LINE_MAX])
         self.tail.append(prefix + line)
-        is_running = self._pod is not None and not self._pod.is_terminating
-        if not is_running or self._context.options.container not in ("", container):
-            return
-        if message := self._context.run.log_failures.message(line):
-            self.failure_ns[container] = self._context.time_ns()
-            if not self._distinct.is_full and self._distinct.add(message):
-                self.failures.append((message, line))
+        if self._context.options.container in ("", container):
+            is_shutdown = self._pod is None or self._pod.uid != uid or self._pod.is_terminating
+            self._scans[container, is_shutdown].add(line)
 
 
 class _ContainerCopy:
@@ -131,9 +142,8 @@ class _ContainerCopy:
             if self._is_gone:
                 return
             self._copied_id = self._container.id
-            if (
-                self._container.restarts > self._restarts
-            ):  # it may have ended before it was seen
+            if self._container.restarts > self._restarts:
+                # The previous instance may have ended before it was seen.
                 self._restarts = self._container.restarts
                 await self._copy(previous="true")
             await self._context.kubectl.stream(self._url(follow="true"), self._on_line)

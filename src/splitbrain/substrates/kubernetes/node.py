@@ -176,8 +176,8 @@ class PodNode(ReportsPanics, ReplacesPods):
         return tuple(self.log.tail)[-lines:]
 
     def panics(self, *, is_last: bool = False) -> Sequence[NodeCrash]:
-        failures, self.log.failures = self.log.failures, []
-        return [self.crash(message, (line,)) for message, line in failures]
+        failures = self.log.take_failures(is_last=is_last)
+        return [self.crash(message, lines) for message, lines in failures]
 
     def crash(self, reason: str, log: Sequence[str]) -> NodeCrash:
         return NodeCrash(

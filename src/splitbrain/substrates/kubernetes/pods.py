@@ -114,6 +114,11 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
             has_other_networks="k8s.v1.cni.cncf.io/networks" in metadata.get("annotations", {}),
         )
 
+    @property
+    def empty_dirs(self) -> list[str]:
+        """The volumes that are deleted with the pod."""
+        return [name for name, kind in self.volumes.items() if kind == "emptyDir"]
+
     def describe_state(self) -> str:
         """Describe what a pod that is not ready is waiting for."""
         if self.is_terminating:
@@ -166,7 +171,7 @@ def is_deleted_in_back_off(pod: Pod, spec: TestSpec) -> bool:
     policy = KubernetesOptions.of(spec).back_off
     if policy == "wait" or pod.why_no_deletion():
         return False
-    if policy == "replace" or "emptyDir" not in pod.volumes.values():
+    if policy == "replace" or not pod.empty_dirs:
         return True
     return not REPLACING_FAULTS.isdisjoint(spec.fault_names)
 

@@ -118,7 +118,14 @@ class Roster:
                 node.created_ns = self._seen_ns[pod.uid]
                 node.log.note(f"new pod {pod.name}")
                 text = f"{node.name} has a new pod"
-                self._context.record(node.name, "replaced", text, pod=pod.name, uid=pod.uid)
+                self._context.record(
+                    node.name,
+                    "replaced",
+                    text,
+                    pod=pod.name,
+                    uid=pod.uid,
+                    emptied=pod.empty_dirs,
+                )
                 self._update(node, pod)
                 return
         if pod.ips:

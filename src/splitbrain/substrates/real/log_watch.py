@@ -10,41 +10,62 @@ from splitbrain.checkers.node_crash import LOG_LINES_MAX
 _READ_BYTES = 1 << 20
 _LINE_MAX = 2000
 
+LoggedFailure = tuple[str, tuple[str, ...]]
+"""The message and the first lines of a failure."""
+
+
+class FailureScan:
+    """Finds the distinct failures in a log that arrives in parts.
+
+    A failure is returned one call of ``take`` after its first line has appeared, so that the lines
+    that follow it, such as a stack trace, are included.
+    """
+
+    def __init__(self, failures: LogFailures) -> None:
+        self._failures = failures
+        self._lines: list[str] = []
+        self._held_count = 0
+        self._seen = DistinctFailures()
+
+    def add(self, text: str) -> None:
+        """Add one or more complete lines, without colors."""
+        if self._lines or self._failures.may_be_in(text):
+            self._lines += (line[:_LINE_MAX].rstrip("\r") for line in text.split("\n"))
+
+    def take(self, *, is_last: bool = False) -> list[LoggedFailure]:
+        lines, self._lines = self._lines, []
+        found = []
+        for number, line in enumerate(lines):
+            if self._seen.is_full:
+                break
+            if not (message := self._failures.message(line, *lines[number + 1 : number + 2])):
+                continue
+            if number >= self._held_count and not is_last:
+                self._lines = lines[number:]
+                break
+            if self._seen.add(message):
+                found.append((message, tuple(lines[number : number + LOG_LINES_MAX])))
+        self._held_count = len(self._lines)
+        return found
+
 
 class LogWatch:
-    """Follows the part of a log that one incarnation of a node writes.
-
-    A failure is returned one read after its first line has appeared, so that the lines that follow
-    it, such as a stack trace, are included.
+    """Follows the part of a log file that one incarnation of a node writes.
 
     Args:
         offset: the size of the log when the incarnation was started.
     """
 
     def __init__(self, path: str, offset: int, failures: LogFailures) -> None:
-        self._path, self._offset, self._failures = path, offset, failures
+        self._path, self._offset = path, offset
         self._partial_line = b""
-        self._held: list[str] = []
-        self._seen = DistinctFailures()
+        self._scan = FailureScan(failures)
 
-    def read(self, *, is_last: bool = False) -> list[tuple[str, tuple[str, ...]]]:
-        """Return the message and the first lines of each new failure."""
-        lines, held_count = self._held, len(self._held)
+    def read(self, *, is_last: bool = False) -> list[LoggedFailure]:
+        """Return the new failures."""
         for text in self._new_texts(is_last=is_last):
-            if lines or self._failures.may_be_in(text):
-                lines += (line[:_LINE_MAX].rstrip("\r") for line in text.split("\n"))
-        self._held, found = [], []
-        for number, line in enumerate(lines):
-            if self._seen.is_full:
-                break
-            if not (message := self._failures.message(line, *lines[number + 1 : number + 2])):
-                continue
-            if number >= held_count and not is_last:
-                self._held = lines[number:]
-                break
-            if self._seen.add(message):
-                found.append((message, tuple(lines[number : number + LOG_LINES_MAX])))
-        return found
+            self._scan.add(text)
+        return self._scan.take(is_last=is_last)
 
     def _new_texts(self, *, is_last: bool) -> Iterator[str]:
         """Yield the new complete lines in blocks. The last read includes an incomplete line."""
