@@ -102,6 +102,16 @@ def test_only_names_in_the_namespace_lead_to_the_selected_pods():
         (1, "readiness", {"is_new": True, "was_ready": False}, "restart"),
         (1, "liveness", {"had_faults": True}, "unclear"),
         (137, "readiness", {"had_faults": True}, "unclear"),
+        (1, "readiness", {"was_cut_off": True}, "unclear"),
+        (1, "readiness", {"was_cut_off": True, "is_new": True, "was_ready": False}, "restart"),
+        (1, "readiness", {"was_cut_off": True, "exits_without_api": True}, "restart"),
+        (1, "readiness", {"exits_without_api": True}, "crash"),
+        (
+            2,
+            "",
+            {"was_cut_off": True, "exits_without_api": True, "has_panicked": True},
+            "unclear",
+        ),
         (1, "readiness", {"is_database": False}, "unclear"),
     ],
 )

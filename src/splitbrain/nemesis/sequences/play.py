@@ -610,7 +610,8 @@ class Play:
         """End the faults that the given steps returned, or all faults if there is no argument."""
         ending = [fault for fault in self._faults.active if fault in faults or not faults]
         if names := ", ".join(dict.fromkeys(fault.injection.fault for fault in ending)):
-            self._record(text=f"ended {names}" if faults else "healed all faults")
+            healing = "began to heal" if self._has_pods else "healed"
+            self._record(text=f"ended {names}" if faults else f"{healing} all faults")
         await self._faults.stop(ending)
 
     # --- helpers ----------------------------------------------------------------------------------

@@ -132,6 +132,7 @@ class ExitWatch:
             was_ready=end.id in self._ready,
             was_stopped=is_after(stop_ns, since_ns),
             was_cut_off=any((node.name, API_SERVER) in period.links for period in cuts),
+            exits_without_api=self._context.options.exits_without_api,
             had_faults=had_node_faults or bool(self._net.periods_since(since_ns)),
             has_panicked=is_after(node.log.failure_ns.get(container.name), now_ns - _PANIC_NS),
         )

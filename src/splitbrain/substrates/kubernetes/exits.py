@@ -38,6 +38,7 @@ class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
         was_ready: whether it has ever been ready.
         was_stopped: whether an event shows that the kubelet stopped it.
         was_cut_off: whether its pod could recently not reach the API server.
+        exits_without_api: whether the user has declared that it then exits by design.
         had_faults: whether any fault was recently active.
         has_panicked: whether it has just logged a panic or a failed assertion.
     """
@@ -47,6 +48,7 @@ class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
     was_ready: bool = True
     was_stopped: bool = False
     was_cut_off: bool = False
+    exits_without_api: bool = False
     had_faults: bool = False
     has_panicked: bool = False
 
@@ -79,11 +81,23 @@ def _classify_database(
         return "unclear", "logged a failure, and was stopped by the kubelet"
     if known.was_stopped:
         return "restart", "was stopped by the kubelet"
-    if known.was_cut_off:
-        return "restart", f"{exited} while it could not reach the API server"
+    judgment, text = _classify_unexplained(container, end, known)
     if known.has_panicked:
-        return "crash", exited
-    return _classify_unexplained(container, end, known)
+        judgment, text = "crash", exited
+    if known.was_cut_off and judgment != "restart":
+        return _classify_cut_off(exited, known)
+    return judgment, text
+
+
+def _classify_cut_off(exited: str, known: Circumstances) -> tuple[Judgment, str]:
+    """A pod loses the API server together with its peers, and either loss may end a program."""
+    text = f"{exited} after it had lost the API server"
+    if known.exits_without_api and not known.has_panicked:
+        return "restart", text
+    text += ". To rule out that cause, add --option kubernetes.api-server=all"
+    if not known.has_panicked:
+        text += ". If the exit is by design, add --option kubernetes.exits-without-api=true"
+    return "unclear", text
 
 
 def _classify_unexplained(

@@ -26,6 +26,9 @@ class KubernetesOptions(Options):
     api_server: Literal["majority", "all"] = option(
         "majority", "Which pods can still reach the API server during a partition."
     )
+    exits_without_api: bool = option(
+        False, "Declare that the database exits by design when it cannot reach the API server."
+    )
     back_off: Literal["auto", "replace", "wait"] = option(
         "auto",
         "What to do if the kubelet delays the restart of a killed container for more than 20 s. "
