@@ -128,7 +128,8 @@ def test_states_match_an_enumeration_of_all_orders(seed):
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(100, 120))
-def test_states_match_an_enumeration_of_all_orders_for_more_seeds(seed):
+def test_states_match_an_enumeration_of_all_orders_for_more_seeds(seed, monkeypatch):
+    monkeypatch.setattr(module, "STRINGS_MAX", module.CONFIGURATIONS_MAX)
     test_states_match_an_enumeration_of_all_orders(seed)
 
 
