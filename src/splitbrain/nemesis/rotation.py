@@ -66,7 +66,7 @@ class RotationOptions(Options, owner="nemesis"):
         "Comma-separated list of node roles. Random faults target each listed role in turn. "
         f"The roles are {', '.join(ROLES)}, and any that the system defines. 'store' is one "
         "node that serves clients, 'stores' is all such nodes, and 'busy' is a node in the "
-        "middle of a change such as an election.",
+        "middle of a change such as an election. Partitions follow the option shapes instead.",
     )
     quiet: float | None = option(
         None,
