@@ -695,8 +695,8 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     "pod-exit": UnknownReason(
         "a container exited, and it is unclear whether the database crashed",
         "check the pod's log and events in the report; if a memory limit or a liveness probe "
-        "ended the container, relax it, and if a logged failure is harmless, exempt it with the "
-        "option `expected-log`",
+        "ended the container, relax it; declare an intended exit with the option "
+        "`kubernetes.expected-exit`, and a harmless panic with `expected-log`",
     ),
     "pod-joined": UnknownReason(
         "a pod joined the selection during the test, and escaped its faults",

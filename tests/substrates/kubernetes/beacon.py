@@ -52,7 +52,13 @@ def panic(*_):
     os._exit(101)
 
 
+def give_up(*_):
+    print("lost the lease", flush=True)
+    os._exit(1)
+
+
 def main():
+    signal.signal(signal.SIGINT, give_up)
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     signal.signal(signal.SIGUSR1, crash)
     signal.signal(signal.SIGUSR2, lambda *_: signal.signal(signal.SIGTERM, crash))

@@ -192,6 +192,22 @@ def test_a_panic_during_a_deletion_is_unclear_unless_it_is_expected(beacons, tmp
     assert "start with empty scratch" in str(result)
 
 
+def test_an_exit_during_a_partition_is_unclear_unless_it_is_expected(beacons, tmp_path):
+    async def give_up(play):
+        """Makes an isolated beacon exit."""
+        await play.isolate("beacon-1")
+        command = ("exec", "beacon-1", "--", "sh", "-c", "kill -INT 1")
+        await asyncio.to_thread(beacons.kubectl, *command, check=False)
+        await play.writes(2, "beacon-0")
+
+    result = play_once(beacons, tmp_path, give_up, "partition")
+    assert result.reason == "pod-exit", result.sentence
+    options = {"kubernetes.expected-exit": "lost the l.ase"}
+    result = play_once(beacons, tmp_path, give_up, "partition", options=options)
+    assert result.verdict == "valid", result.sentence
+    assert pod_events(result, "restart")
+
+
 def test_a_service_does_not_hide_pods_that_share_no_data(beacons, tmp_path):
     assert beacons.run(tmp_path, endpoints="beacon:7000", time_limit=8).verdict == "invalid"
     beacons.kubectl(

@@ -23,7 +23,7 @@ from splitbrain.substrates.kubernetes.pods import Container, Exit, Pod
 
 _EVIDENCE_S: Final = 2.0
 """The time for a container's last lines and events to arrive."""
-_PANIC_NS: Final = 10 * 10**9
+_LAST_LINES_NS: Final = 10 * 10**9
 _AFTERMATH_S: Final = 15.0
 """How long after a fault a probe can fail, or a program can give up, because of it."""
 
@@ -132,7 +132,11 @@ class ExitWatch:
             was_ready=end.id in self._ready,
             was_stopped=is_after(stop_ns, since_ns),
             was_cut_off=any((node.name, API_SERVER) in period.links for period in cuts),
-            exits_without_api=self._context.options.exits_without_api,
             had_faults=had_node_faults or bool(self._net.periods_since(since_ns)),
-            has_panicked=is_after(node.log.failure_ns.get(container.name), now_ns - _PANIC_NS),
+            has_panicked=is_after(
+                node.log.failure_ns.get(container.name), now_ns - _LAST_LINES_NS
+            ),
+            is_expected=is_after(
+                node.log.expected_ns.get(container.name), now_ns - _LAST_LINES_NS
+            ),
         )

@@ -38,9 +38,9 @@ class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
         was_ready: whether it has ever been ready.
         was_stopped: whether an event shows that the kubelet stopped it.
         was_cut_off: whether its pod could recently not reach the API server.
-        exits_without_api: whether the user has declared that it then exits by design.
         had_faults: whether any fault was recently active.
         has_panicked: whether it has just logged a panic or a failed assertion.
+        is_expected: whether it has just logged a line that matches the option ``expected-exit``.
     """
 
     is_database: bool = True
@@ -48,9 +48,9 @@ class Circumstances(msgspec.Struct, frozen=True, kw_only=True):
     was_ready: bool = True
     was_stopped: bool = False
     was_cut_off: bool = False
-    exits_without_api: bool = False
     had_faults: bool = False
     has_panicked: bool = False
+    is_expected: bool = False
 
 
 def classify(container: Container, end: Exit, known: Circumstances) -> tuple[Judgment, str]:
@@ -81,23 +81,16 @@ def _classify_database(
         return "unclear", "logged a failure, and was stopped by the kubelet"
     if known.was_stopped:
         return "restart", "was stopped by the kubelet"
+    if known.is_expected:
+        return "restart", f"{exited} after an expected line"
     judgment, text = _classify_unexplained(container, end, known)
     if known.has_panicked:
         judgment, text = "crash", exited
-    if known.was_cut_off and judgment != "restart":
-        return _classify_cut_off(exited, known)
+    if known.was_cut_off and judgment == "crash":
+        # The pod lost the API server together with its peers, and either loss may end a program.
+        advice = "To rule out that cause, add --option kubernetes.api-server=all"
+        return "unclear", f"{exited} after it had lost the API server. {advice}"
     return judgment, text
-
-
-def _classify_cut_off(exited: str, known: Circumstances) -> tuple[Judgment, str]:
-    """A pod loses the API server together with its peers, and either loss may end a program."""
-    text = f"{exited} after it had lost the API server"
-    if known.exits_without_api and not known.has_panicked:
-        return "restart", text
-    text += ". To rule out that cause, add --option kubernetes.api-server=all"
-    if not known.has_panicked:
-        text += ". If the exit is by design, add --option kubernetes.exits-without-api=true"
-    return "unclear", text
 
 
 def _classify_unexplained(
@@ -109,8 +102,8 @@ def _classify_unexplained(
     if container.probes.isdisjoint(("readiness", "startup")):
         if known.is_new and end.lifetime_s < _STARTUP_S:
             return "unclear", f"{exited}, and no readiness probe shows if it was still starting"
-    elif known.is_new and not known.was_ready:
-        return "restart", f"{exited} while it was starting"
+    elif known.is_new and not known.was_ready and end.code not in STOP_CODES:
+        return "unclear", f"{exited} while it was starting"
     if end.code in STOP_CODES:
         if known.had_faults and (may_be_stopped or end.code == 0):
             return "restart", f"{exited} after a fault"

@@ -33,11 +33,13 @@ class NodeLog:
     Attributes:
         tail: the latest lines of its containers, without timestamps.
         failure_ns: when each container last logged a panic or a failed assertion, by its name.
+        expected_ns: when each last logged a line that matches the option ``expected-exit``.
     """
 
     def __init__(self, node: str, context: Context) -> None:
         self.tail: deque[str] = deque(maxlen=_TAIL_LINES)
         self.failure_ns: dict[str, int] = {}
+        self.expected_ns: dict[str, int] = {}
         self._context = context
         self._file = open(context.files.log(node), "a", encoding="utf-8", buffering=1)  # noqa: SIM115
         self._node = node
@@ -62,6 +64,7 @@ class NodeLog:
             await copy.copy_earlier()
             self._context.tasks.start(copy.follow())
         self._scans.clear()
+        self.expected_ns.clear()
 
     def take_failures(self, *, is_last: bool) -> list[LoggedFailure]:
         """Return the new failures. Those during a shutdown may be harmless, and become events."""
@@ -97,6 +100,9 @@ class NodeLog:
         self._file.write(f"{timestamp} {prefix}{text}\n")
         line = without_colors(text[:_LINE_MAX])
         self.tail.append(prefix + line)
+        expected = self._context.options.expected_exit
+        if expected and re.search(expected, line):
+            self.expected_ns[container] = self._context.time_ns()
         if self._context.options.container in ("", container):
             is_shutdown = self._pod is None or self._pod.uid != uid or self._pod.is_terminating
             self._scans[container, is_shutdown].add(line)

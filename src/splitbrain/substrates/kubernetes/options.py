@@ -26,8 +26,10 @@ class KubernetesOptions(Options):
     api_server: Literal["majority", "all"] = option(
         "majority", "Which pods can still reach the API server during a partition."
     )
-    exits_without_api: bool = option(
-        False, "Declare that the database exits by design when it cannot reach the API server."
+    expected_exit: str = option(
+        "",
+        "A regular expression for log lines after which a container exits by design, for example "
+        "because it cannot reach a peer or the API server.",
     )
     back_off: Literal["auto", "replace", "wait"] = option(
         "auto",
@@ -91,6 +93,13 @@ class KubernetesOptions(Options):
                 f"the helper pods need a separate namespace, but {self.namespace} contains "
                 "the database. Choose another with --option kubernetes.helper-namespace=NAME"
             )
+        try:
+            re.compile(self.expected_exit)
+        except re.error as error:
+            raise RequestError(
+                f"invalid regular expression {self.expected_exit!r} for the option "
+                f"kubernetes.expected-exit: {error.msg}"
+            ) from None
         if not self.context:
             raise RequestError(
                 "--on kubernetes injects faults into running pods, so it requires the name of "
