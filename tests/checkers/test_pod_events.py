@@ -72,6 +72,7 @@ def verdict(*ops, **expected):
         (event("stuck", log=["no such member"]), "pod-stuck", "its log shows: no such member"),
         (event("unclear-exit"), "pod-exit", "memory limit"),
         (event("joined"), "pod-joined", "narrow --selector"),
+        (event("rival-leaders"), "pod-leaders", "split brain"),
         (event("novel"), "pod-event", "text of novel"),
         (event("gap"), "pod-event", "needs begin_ns"),
         (event("restart"), None, "pods 1 container was restarted"),

@@ -703,6 +703,11 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "let any scaling or rollout finish before the test; if the pod is not part of the "
         "database, narrow `--selector`",
     ),
+    "pod-leaders": UnknownReason(
+        "a failover never finished, so the final reads may have seen data that will be discarded",
+        "check the pods' logs for a split brain; if the demotion is only slow, raise the option "
+        "`recovery-seconds`",
+    ),
     "pod-gap": UnknownReason(
         "new pods escaped a network fault for most of its time",
         "make faults last longer with `--nemesis-interval`, or run longer with `--time-limit`",

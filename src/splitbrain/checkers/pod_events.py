@@ -5,13 +5,14 @@ The value of each ``pod-event`` has a ``text`` and one of these kinds:
 - ``stuck``: a pod never recovered. ``log`` has the end of its output.
 - ``unclear-exit``: a container exited, and may have crashed. It also has a ``log``.
 - ``joined``: a further pod joined the selection, and escaped all faults.
+- ``rival-leaders``: several pods still claimed to lead when the final reads began.
 - ``gap``: a new pod escaped the link fault with the id ``fault`` from ``begin_ns`` to ``end_ns``.
 - ``restart``, ``early-restart``, ``back-off``, ``replaced``, ``removed`` and ``unclean-stop``: these
   are only counted. In ``replaced``, ``emptied`` has the volumes that lost their content.
 - ``unselected``: something that the test skipped.
 - ``indirect``: something that the test assumed.
 
-The first three make the verdict unknown, as does any kind that is not listed here.
+The first four make the verdict unknown, as does any kind that is not listed here.
 """
 
 from __future__ import annotations
@@ -37,7 +38,12 @@ PODS: Final = "pods"
 EVENT_COUNTS: Final = "pod_events"
 """The key, in the checker's statistics, of the number of events of each kind."""
 
-_REASONS: Final = {"stuck": "pod-stuck", "unclear-exit": "pod-exit", "joined": "pod-joined"}
+_REASONS: Final = {
+    "stuck": "pod-stuck",
+    "unclear-exit": "pod-exit",
+    "joined": "pod-joined",
+    "rival-leaders": "pod-leaders",
+}
 _ROUTINE_KINDS: Final = (
     "restart",
     "early-restart",

@@ -47,6 +47,9 @@ class Controls(Protocol):
     def invoke_fault(self, op: Op) -> asyncio.Future[Op]:
         """Record a nemesis operation, and run it concurrently with all others."""
 
+    async def await_cluster(self) -> bool:
+        """On Kubernetes, wait for the pods. Return False if several keep claiming to lead."""
+
     def record_step(self, value: Mapping[str, Any]) -> None:
         """Record an event of a fault sequence. See ``checkers.plays``."""
 

@@ -73,6 +73,7 @@ from splitbrain.harness.phases import (
     scheduled_faults,
     without_rate,
 )
+from splitbrain.harness.pod_failovers import PodFailovers
 from splitbrain.harness.restarts import RestartCheck
 from splitbrain.harness.saturation import SaturationMeter
 from splitbrain.harness.setup import Interrupted, Setup
@@ -219,6 +220,9 @@ class _Driver:
         self._now = setup.testbed.time_ns
         self._is_real_time = not self._spec.is_simulated
         self._pods = setup.testbed if provides(setup.testbed, HasPods) else None
+        self._failovers = None
+        if self._pods is not None and len(self._spec.nodes) > 1:
+            self._failovers = PodFailovers(setup, self._pods)
         self._meter = SaturationMeter()
         self._completions: deque[tuple[int, Op]] = deque()
         self._waker: asyncio.Future[None] | None = None
@@ -255,6 +259,7 @@ class _Driver:
         self._phase = "start"
         self._ready_ns: int | None = None
         self._heal_failed = False
+        self._has_had_faults = False
         self._has_ended = False
         """Whether the workers were stopped. A client that ignored this must not add events."""
         self._progress = progress
@@ -309,13 +314,26 @@ class _Driver:
         else:
             remaining = await self._main()
         await self._heal()
-        await self._await_pods(is_last=False)
+        await self.await_cluster()
+        self._record_rival_leaders()
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
         await self._await_pods(is_last=True)
         # A fault that was not healed can keep a node out, for example by having removed it.
         if not (self._is_stopped or self._heal_failed):
             await self._find_stuck_nodes(restarts, recovered_by_ns)
+
+    async def await_cluster(self) -> bool:
+        await self._await_pods(is_last=False)
+        if self._failovers is None or not self._has_had_faults:
+            return True
+        await self._failovers.settle(lambda: self._is_stopped)
+        return not self._failovers.rival_leaders
+
+    def _record_rival_leaders(self) -> None:
+        if self._failovers is not None and (leaders := self._failovers.rival_leaders):
+            text = f"{' and '.join(leaders)} each claimed to be the leader after the faults"
+            self._record_event(POD_EVENT, {"kind": "rival-leaders", "text": text})
 
     async def _await_pods(self, *, is_last: bool) -> None:
         if self._pods is not None:
@@ -374,11 +392,14 @@ class _Driver:
             min_end_ns=min_end_ns,
             write_awaited_until_ns=self._first_write_deadline_ns(now_ns),
         )
+        tasks = [self._director] if self._director else []
+        if self._failovers is not None:
+            tasks.append(self._loop.create_task(self._failovers.watch(), name="failovers"))
         # Operations that are still waiting for their effect must not delay the heal phase.
         try:
             await self._execute(campaign, await_concurrent=False)
         finally:
-            await end_tasks([self._director] if self._director else [])
+            await end_tasks(tasks)
         ended_campaign = self._interpreter.generator
         assert isinstance(ended_campaign, Campaign)
         return ended_campaign
@@ -633,6 +654,8 @@ class _Driver:
                     "operations complete instantly. Limit the rate of operations, or make "
                     "the client's operations take time"
                 )
+            if self._failovers is not None:
+                self._failovers.replace_clients(interpreter, self._workers)
             action = interpreter.poll(now)
             kind = type(action)
             if kind is Invoke or kind is Pseudo:
@@ -699,6 +722,7 @@ class _Driver:
     def _finish_nemesis_op(self, invocation: Op | None, event: Op) -> None:
         """Update the active faults and record the fault after a nemesis operation completes."""
         self._open_faults.observe(event)
+        self._has_had_faults = True
         self._heal_failed |= event.f == "heal-all" and event.error is not None
         self._record_fault(invocation, event)
         self._open_faults.forget_one_shots(self._nemesis_functions)

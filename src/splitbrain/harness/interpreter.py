@@ -200,8 +200,13 @@ class Interpreter:
         self._free_mask |= 1 << (thread + 1)
         self._update_generator(event)
         if event.type == "info" and thread != NEMESIS and invocation.f not in PSEUDO:
-            self._processes = self._context().with_new_process(thread).processes
+            self.replace_process(thread)
         return event
+
+    def replace_process(self, thread: int) -> None:
+        """Give an idle thread a new process."""
+        self._processes = self._context().with_new_process(thread).processes
+        self._offer = None
 
     def release(self, thread: int) -> None:
         """Free a thread before its operation completes. Use ``report`` to complete it later."""

@@ -225,6 +225,8 @@ class ClientWorker(Worker):
         super().__init__(thread, on_finished, on_failure)
         self.node = node
         self.client: Client | None = None
+        self.is_outdated = False
+        """Whether the next operation gets a new client."""
         self._factory = factory
         self._proxy = proxy
         self._on_start = on_start
@@ -256,6 +258,9 @@ class ClientWorker(Worker):
                 await client.close()
 
     async def _invoke(self, op: Op) -> Op:
+        if self.is_outdated:
+            self.is_outdated = False
+            await self.close()
         client = self.client
         if client is None:
             try:

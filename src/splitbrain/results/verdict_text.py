@@ -321,9 +321,7 @@ def _pod_lines(result: Result, events: Sequence[Mapping[str, Any]]) -> list[Line
 
 def _shared_endpoint_lines(spec: TestSpec | None, lines: Sequence[Line]) -> list[Line]:
     if spec is not None and shares_endpoints(spec) and any("via " in text for _, text in lines):
-        return [
-            ("note", "behind a Service, 'via' names a group of clients, not the serving pod")
-        ]
+        return [("note", "with a shared endpoint, 'via' names a group of clients, not a pod")]
     return []
 
 

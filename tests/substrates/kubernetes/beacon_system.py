@@ -2,8 +2,9 @@
 
 import json
 import socket
+from contextlib import closing
 
-from splitbrain import SystemUnderTest, split_address
+from splitbrain import Deployment, SystemUnderTest, split_address
 
 
 class Client:
@@ -32,4 +33,11 @@ class Beacon(SystemUnderTest):
     client = Client
 
 
-SYSTEMS = {"beacon": Beacon}
+class LedBeacon(Beacon):
+    class Deployment(Deployment):
+        def is_leader(self, node):
+            with closing(Client(self.address(node), 2)) as client:
+                return client.get("is-leader")
+
+
+SYSTEMS = {"beacon": Beacon, "led-beacon": LedBeacon}

@@ -3,6 +3,7 @@
 import asyncio
 import itertools
 import re
+import textwrap
 
 import pytest
 
@@ -219,6 +220,48 @@ def test_a_service_does_not_hide_pods_that_share_no_data(beacons, tmp_path):
     )
     with pytest.raises(splitbrain.HostError, match="all clients to one pod"):
         beacons.run(tmp_path, endpoints="sticky:7000")
+
+
+def test_final_reads_do_not_use_connections_from_before_a_failover(beacons, tmp_path):
+    label = "statefulset.kubernetes.io/pod-name"
+    beacons.kubectl(
+        "expose",
+        "service/beacon",
+        "--name=primary",
+        "--port=7000",
+        f"--selector={label}=beacon-0",
+    )
+
+    async def failover(play):
+        """Points the Service at a pod without data, while the old connections stay open."""
+        await play.inject("pause", "beacon-2")
+        change = ("set", "selector", "service/primary", f"{label}=beacon-1")
+        await asyncio.to_thread(beacons.kubectl, *change)
+
+    result = play_once(beacons, tmp_path, failover, "pause", endpoints="primary:7000")
+    assert result.verdict == "invalid", result.sentence
+    assert "3 of the 3 pods" in pod_events(result, "unselected")[0]["text"]
+
+
+def test_two_leaders_after_the_faults_are_not_valid(beacons, tmp_path):
+    def promote(pod):
+        script = textwrap.dedent("""
+            import socket
+            sock = socket.create_connection(("127.0.0.1", 7000))
+            sock.sendall(b'["is-leader", true]\\n')
+            sock.recv(10)
+        """)
+        beacons.kubectl("exec", pod, "--", "python3", "-c", script)
+
+    async def split_brain(play):
+        """Promotes a second leader."""
+        await play.inject("pause", "beacon-2")
+        await asyncio.to_thread(promote, "beacon-1")
+
+    promote("beacon-0")
+    settings = {"system": "led-beacon", "options": {"recovery-seconds": 5}}
+    result = play_once(beacons, tmp_path, split_brain, "pause", **settings)
+    assert result.reason == "pod-leaders", result.sentence
 
 
 def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):

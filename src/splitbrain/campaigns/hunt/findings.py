@@ -36,6 +36,7 @@ STUCK: Mapping[str, str] = {
     "no-answer": "earned",
     NOT_RECOVERED: REPLICAS,
     "pod-stuck": "pods",
+    "pod-leaders": "pods",
 }
 """The failure kinds of a cluster that did not recover, mapped to their checkers.
 

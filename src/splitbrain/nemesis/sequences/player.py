@@ -134,8 +134,8 @@ class Player:
             self._controls.record_step({"sequence": name, **fields})
 
         if provides(testbed := self._run.testbed, HasPods):
-            await testbed.await_pods(lambda: False, is_last=False)
-            if not all(map(testbed.is_ready, stage.nodes)):
+            has_settled = await self._controls.await_cluster()
+            if not (has_settled and all(map(testbed.is_ready, stage.nodes))):
                 return False
         if self._is_slow:
             await self._await_ready_nodes()

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from splitbrain.contracts.endpoint_hosts import endpoint_hosts
+from splitbrain.contracts.endpoint_hosts import endpoint_hosts, own_endpoints
 from splitbrain.errors import HostError
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.kubectl import path
@@ -61,6 +61,15 @@ class Routes:
             elif count := names.unselected_backends(host):
                 text = f"no fault applied to {count} of the pods behind the Service {host}"
                 context.record(None, "unselected", text)
+
+    def record_indirect_nodes(self) -> None:
+        count = len(self._nodes) - len(own_endpoints(self._context.run.spec))
+        if count and len(self._nodes) > 1:
+            text = (
+                f"a check that every pod serves clients, because --endpoints has no separate "
+                f"address for {count} of the {len(self._nodes)} pods"
+            )
+            self._context.record(None, "unselected", text)
 
     async def _read_names(self) -> Names:
         namespace, get = self._context.options.namespace, self._context.kubectl.get

@@ -93,6 +93,7 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
             self.nodes[name] = PodNode(name, pod, context, self._has_faults, replacement_lock)
         self.net = PodNet(self.nodes, context)
         await self._routes.check_endpoints()
+        self._routes.record_indirect_nodes()
         self._record_spared_containers(pods)
         self._record_own_pods()
         await gather_all((self._routes.open(), self._start_helpers(pods), self._follow(pods)))

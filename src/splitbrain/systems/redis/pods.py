@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import contextlib
-from collections import deque
+import time
 from collections.abc import Iterable
+from typing import Final
 
 from redis.asyncio import Connection
 from redis.exceptions import RedisError, ResponseError
@@ -12,15 +13,26 @@ from redis.exceptions import RedisError, ResponseError
 from splitbrain import Endpoint
 from splitbrain.systems.redis.existing import connect_as
 
+_AVOIDANCE_S: Final = 10.0
+
 
 class PrimarySearch:
-    """Searches the endpoints, any of which may lead to a replica after a failover."""
+    """Searches the endpoints, any of which may lead to a replica after a failover.
+
+    The first endpoint is preferred, so that both of two primaries get clients. One that has recently
+    not responded comes last, because it could use up the time of every operation.
+    """
 
     def __init__(self, endpoints: Iterable[Endpoint]) -> None:
-        self._endpoints = deque(endpoints)
+        self._endpoints = tuple(endpoints)
+        self._failed_at: dict[str, float] = {}
 
     async def connect(self) -> Connection:
-        *others, last = self._endpoints
+        earliest = time.monotonic() - _AVOIDANCE_S
+        *others, last = sorted(
+            self._endpoints,
+            key=lambda each: max(earliest, self._failed_at.get(each.url, earliest)),
+        )
         for endpoint in others:
             with contextlib.suppress(RedisError):
                 return await self._try(endpoint)
@@ -31,9 +43,9 @@ class PrimarySearch:
         try:
             connection = await connect_as(endpoint, endpoint.address)
             await _reject_replica(connection)
-        except BaseException:  # after a timeout, the next search must also begin elsewhere
-            self._endpoints.remove(endpoint)
-            self._endpoints.append(endpoint)
+        except BaseException as error:
+            if not isinstance(error, ResponseError):
+                self._failed_at[endpoint.url] = time.monotonic()
             if connection is not None:
                 await connection.disconnect(nowait=True)
             raise
