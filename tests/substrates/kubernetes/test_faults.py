@@ -203,6 +203,7 @@ def test_an_exit_during_a_partition_is_unclear_unless_it_is_expected(beacons, tm
 
     result = play_once(beacons, tmp_path, give_up, "partition")
     assert result.reason == "pod-exit", result.sentence
+    assert "lost the lease" in pod_events(result, "unclear-exit")[0]["log"]
     options = {"kubernetes.expected-exit": "lost the l.ase"}
     result = play_once(beacons, tmp_path, give_up, "partition", options=options)
     assert result.verdict == "valid", result.sentence

@@ -6,6 +6,8 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from msgspec.structs import replace
+
 from splitbrain.contracts.substrate_capabilities import API_SERVER
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.exits import (
@@ -21,9 +23,10 @@ from splitbrain.substrates.kubernetes.net import PodNet
 from splitbrain.substrates.kubernetes.node import PodNode
 from splitbrain.substrates.kubernetes.pods import Container, Exit, Pod
 
-_EVIDENCE_S: Final = 2.0
+_EVIDENCE_S: Final = 3.0
 """The time for a container's last lines and events to arrive."""
 _LAST_LINES_NS: Final = 10 * 10**9
+_LOG_LINES: Final = 20
 _AFTERMATH_S: Final = 15.0
 """How long after a fault a probe can fail, or a program can give up, because of it."""
 
@@ -96,9 +99,10 @@ class ExitWatch:
 
     async def _classify(self, node: PodNode, pod: Pod, container: Container, end: Exit) -> None:
         context = self._context
-        crash = node.crash(describe_code(end.code), await node.log_tail())
+        crash = node.crash(describe_code(end.code), ())
         if end.code not in STOP_CODES or not node.is_held:  # the end of a pause is urgent
             await asyncio.sleep(_EVIDENCE_S)
+        crash = replace(crash, log=node.log.tail(_LOG_LINES, until=end.finished_at))
         judgment, text = classify(
             container, end, self._circumstances(node, pod, container, end)
         )

@@ -31,13 +31,12 @@ class NodeLog:
     """The log of one node.
 
     Attributes:
-        tail: the latest lines of its containers, without timestamps.
         failure_ns: when each container last logged a panic or a failed assertion, by its name.
         expected_ns: when each last logged a line that matches the option ``expected-exit``.
     """
 
     def __init__(self, node: str, context: Context) -> None:
-        self.tail: deque[str] = deque(maxlen=_TAIL_LINES)
+        self._tail: deque[tuple[str, str]] = deque(maxlen=_TAIL_LINES)
         self.failure_ns: dict[str, int] = {}
         self.expected_ns: dict[str, int] = {}
         self._context = context
@@ -52,6 +51,11 @@ class NodeLog:
 
     def close(self) -> None:
         self._file.close()
+
+    def tail(self, count: int, *, until: str = "") -> tuple[str, ...]:
+        """Return the containers' latest lines. All lines from the second ``until`` are included."""
+        lines = [line for timestamp, line in self._tail if not until or timestamp < until]
+        return tuple(lines[-count:])
 
     def note(self, text: str) -> None:
         """Add a line that does not come from a container."""
@@ -99,7 +103,7 @@ class NodeLog:
         prefix = f"[{container}] " if len(self._copies) > 1 else ""
         self._file.write(f"{timestamp} {prefix}{text}\n")
         line = without_colors(text[:_LINE_MAX])
-        self.tail.append(prefix + line)
+        self._tail.append((timestamp, prefix + line))
         expected = self._context.options.expected_exit
         if expected and re.search(expected, line):
             self.expected_ns[container] = self._context.time_ns()

@@ -173,7 +173,7 @@ class PodNode(ReportsPanics, ReplacesPods):
         )
 
     async def log_tail(self, lines: int = 20) -> Sequence[str]:
-        return tuple(self.log.tail)[-lines:]
+        return self.log.tail(lines)
 
     def panics(self, *, is_last: bool = False) -> Sequence[NodeCrash]:
         failures = self.log.take_failures(is_last=is_last)

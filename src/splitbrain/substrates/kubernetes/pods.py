@@ -25,12 +25,14 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         code: the exit code, or 128 plus the number of the signal.
         reason: the kubelet's reason, such as ``OOMKilled``.
+        finished_at: the time in UTC, as in ``2027-01-01T12:00:00Z``, or "" if it is unknown.
     """
 
     id: str
     code: int
     reason: str = ""
     lifetime_s: float = 0.0
+    finished_at: str = ""
 
 
 class Container(msgspec.Struct, frozen=True, kw_only=True):
@@ -218,6 +220,7 @@ def _exit(end: Object) -> Exit:
         code=end["exitCode"],
         reason=end.get("reason", ""),
         lifetime_s=lifetime_s,
+        finished_at=end.get("finishedAt") or "",
     )
 
 
