@@ -189,7 +189,7 @@ def _run(argv: list[str], text: str = "") -> str:
             argv,
             input=text,
             capture_output=True,
-            text=True,
+            encoding="utf-8",  # in the mounts of a Kubernetes node, no other codec can be imported
             timeout=_TIMEOUT_S,
             check=False,
             env=_environment(),
