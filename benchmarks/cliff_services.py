@@ -330,6 +330,12 @@ class FencedLock(Lock):
 class Semaphore(Lock):
     locks, permits = 2, 2
 
+    def damage(self, request, value):
+        """Release a permit that was never granted. A leaked one might not be missed."""
+        if request.f == "acquire":
+            return Response("fail")
+        return None
+
 
 # --- transactions -------------------------------------------------------------------------------
 
