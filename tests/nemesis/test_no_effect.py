@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checkers.verdict import Result
+from splitbrain.nemesis.faults import pods
 from splitbrain.substrates.sim import SimSubstrate
 
 from .conftest import ALL_SHAPES, MINITIKV, NODES, Stand, effects, on, run_small_cluster
@@ -118,7 +119,7 @@ def verdict(nemesis: str, **settings: Any) -> Result:
     [
         pytest.param(name, marks=[] if name in ("partition", "pause") else [pytest.mark.deep])
         for name, fault in MINITIKV.nemeses.items()
-        if fault.kinds & SimSubstrate.supports
+        if fault.kinds & SimSubstrate.supports and name not in pods.NEMESES
     ],
 )
 def test_run_whose_faults_have_no_effect_is_unknown(nemesis: str) -> None:

@@ -55,7 +55,8 @@ HARMLESS = (
 @pytest.mark.parametrize("at", [None, "disk-call"])
 def test_correct_service_withstands_the_fault(fault, at):
     options = {"targets": "leader"} | ({"at": at} if at else {})
-    result = run(OPERATED, nemesis=fault, options=options, rate=100, time_limit=8)
+    seed = 3 if fault == "stale-messages" else 1  # with seed 1, no message is overtaken
+    result = run(OPERATED, nemesis=fault, options=options, rate=100, time_limit=8, seed=seed)
     assert result.verdict == "valid", result.result.summary
     assert any(map(any, effects(result).values()))
 
