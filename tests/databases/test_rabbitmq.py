@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import gc
 import json
 import os
 import signal
@@ -41,6 +42,17 @@ from splitbrain.systems.rabbitmq.system import (  # noqa: E402
 needs_rabbitmq = pytest.mark.skipif(
     find_program("rabbitmq-server") is None, reason="apt install rabbitmq-server"
 )
+
+
+@pytest.fixture(autouse=True)
+def collect_futures(request):
+    """Finalize the futures that aiormq abandons when it loses a connection.
+
+    Each logs a traceback. If that interrupts ``ast.parse``, Python 3.11.2 raises SystemError.
+    """
+    yield
+    if "server" in request.fixturenames:
+        gc.collect()
 
 
 @pytest.fixture(scope="module")
