@@ -704,7 +704,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "database, narrow `--selector`",
     ),
     "pod-leaders": UnknownReason(
-        "a failover never finished, so the final reads may have seen data that will be discarded",
+        "several pods still claimed to be the leader during the final reads",
         "check the pods' logs for a split brain; if the demotion is only slow, raise the option "
         "`recovery-seconds`",
     ),
