@@ -315,7 +315,7 @@ class _Driver:
             remaining = await self._main()
         await self._heal()
         await self.await_cluster()
-        self._record_rival_leaders()
+        self._record_failover_limits()
         recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
         await self._final(remaining)
         await self._await_pods(is_last=True)
@@ -330,8 +330,12 @@ class _Driver:
         await self._failovers.settle(lambda: self._is_stopped)
         return not self._failovers.rival_leaders
 
-    def _record_rival_leaders(self) -> None:
-        if self._failovers is not None and (leaders := self._failovers.rival_leaders):
+    def _record_failover_limits(self) -> None:
+        if self._failovers is None or not self._has_had_faults:
+            return
+        for text in self._failovers.skipped_steps():
+            self._record_event(POD_EVENT, {"kind": "unselected", "text": text})
+        if leaders := self._failovers.rival_leaders:
             text = f"{' and '.join(leaders)} each claimed to be the leader after the faults"
             self._record_event(POD_EVENT, {"kind": "rival-leaders", "text": text})
 

@@ -7,7 +7,7 @@ deposed leader that still has the lost writes, or never return to a pod that has
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
 from splitbrain.contracts.endpoint_hosts import own_endpoints
@@ -80,6 +80,13 @@ class PodFailovers:
                     break
             await asyncio.sleep(_POLL_S)
         self._mark(self._test.spec.nodes)
+
+    def skipped_steps(self) -> Iterator[str]:
+        """Describe what ``settle`` cannot do in this test."""
+        if not self._has_one_leader:
+            yield "waiting for deposed leaders to step down, because there are several leaders"
+        if not self._may_replace:
+            yield "reconnecting after faults, so clients may have stayed with a deposed leader"
 
     def replace_clients(self, interpreter: Interpreter, workers: Mapping[int, Worker]) -> None:
         """Replace the marked clients that are idle. A new session needs a new process number."""

@@ -66,6 +66,13 @@ def test_serializable_reads_of_etcd_are_stale(etcd, run_on):
     assert len(set(leaders_of(result))) > 1
 
 
+def test_the_verdict_states_that_watchers_keep_their_connections(etcd, run_on):
+    faults = {"nemesis": "pause", "nemesis_interval": 2, "time_limit": 8}
+    result = run_on(etcd, "watch", system="etcd", endpoints="http://etcd-client", **faults)
+    assert result.verdict == "valid", str(result)
+    assert "reconnecting after faults" in str(result)
+
+
 @splitbrain.sequence(needs=("kill", "delete"))
 async def kill_and_delete(play):
     """Kills the only pod's server, and then deletes the pod."""
