@@ -3,11 +3,15 @@
 #define _GNU_SOURCE
 #include <assert.h>
 #include <errno.h>
+#include <linux/futex.h>
+#include <poll.h>
 #include <pthread.h>
 #include <signal.h>
 #include <stdatomic.h>
 #include <stdint.h>
 #include <stdio.h>
+#include <stdlib.h>
+#include <sys/syscall.h>
 #include <sys/timerfd.h>
 #include <sys/wait.h>
 #include <time.h>
@@ -61,8 +65,17 @@ static void *wait_for_deadlines(void *argument) {
     }
 }
 
+/* The tracer must not end this call, although its registers resemble those of a futex wait. */
+static void *poll_forever(void *unused) {
+    struct pollfd files[FUTEX_WAIT_BITSET] = {0};
+    struct timespec until = at(now(CLOCK_REALTIME));
+    syscall(SYS_poll, files, FUTEX_WAIT_BITSET, -1, &until, 0, FUTEX_BITSET_MATCH_ANY);
+    abort();
+}
+
 int main(void) {
     pthread_t thread;
+    pthread_create(&thread, NULL, poll_forever, NULL);
     for (long kind = 0; kind < WAITERS; kind++)
         pthread_create(&thread, NULL, wait_for_deadlines, (void *)kind);
     for (int count = 0; count < 2; count++) pthread_create(&thread, NULL, read_monotonic, NULL);

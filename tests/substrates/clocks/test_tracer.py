@@ -89,6 +89,10 @@ def torment(program: Path, *, owns_processes: bool) -> None:
             if not owns_processes:
                 tracer.detach()
                 assert "TracerPid:\t0\n" in Path(f"/proc/{busy.pid}/status").read_text()
+                # After a pause, the kernel continues the delayed wait as restart_syscall.
+                os.kill(busy.pid, signal.SIGSTOP)
+                os.waitpid(busy.pid, os.WUNTRACED)
+                os.kill(busy.pid, signal.SIGCONT)
             assert ask(b"?")[0] == 0
     finally:
         busy.kill()

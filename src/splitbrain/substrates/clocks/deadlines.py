@@ -18,12 +18,13 @@ from splitbrain.env.skewed_clock import Skew
 from splitbrain.substrates.clocks import ptrace
 from splitbrain.substrates.clocks.stub import MONOTONIC_CLOCKS, WALL_CLOCKS
 
-_GETTIMEOFDAY, _TIME, _FUTEX = 96, 201, 202
+_GETTIMEOFDAY, _TIME, _FUTEX, _RESTART_SYSCALL = 96, 201, 202, 219
 _CLOCK_GETTIME, _CLOCK_NANOSLEEP, _TIMERFD_SETTIME = 228, 230, 286
 _ABSOLUTE = 1
-_FUTEX_COMMAND, _FUTEX_REALTIME = 0x7F, 0x100
-_FUTEX_LOCK_PI = 6
-_ABSOLUTE_FUTEXES = (_FUTEX_LOCK_PI, 9, 11, 13)
+_FUTEX_COMMAND, _FUTEX_PRIVATE, _FUTEX_REALTIME = 0x7F, 0x80, 0x100
+_FUTEX_LOCK_PI, _FUTEX_WAIT_BITSET = 6, 9
+_FUTEX_MATCH_ANY = 0xFFFFFFFF
+_ABSOLUTE_FUTEXES = (_FUTEX_LOCK_PI, _FUTEX_WAIT_BITSET, 11, 13)
 """``LOCK_PI``, ``WAIT_BITSET``, ``WAIT_REQUEUE_PI`` and ``LOCK_PI2``."""
 _DIRECT_CLOCKS = (0, 1, 4, 5, 6, 7)
 """The clocks that the vDSO provides without a system call."""
@@ -106,6 +107,10 @@ def restart_if_interrupted(tid: int) -> None:
     and would fail some other waits with EINTR.
     """
     registers = ptrace.get_registers(tid)
+    if _is_resumed_futex_wait(tid, registers):
+        registers.rax = 0  # a spurious wakeup, after which the program waits again
+        ptrace.set_registers(tid, registers)
+        return
     if registers.orig_rax == _FUTEX and registers.rsi & _FUTEX_COMMAND in _ABSOLUTE_FUTEXES:
         was_interrupted = registers.rax == _RESTART_WITH_OLD_DEADLINE
     else:
@@ -115,6 +120,25 @@ def restart_if_interrupted(tid: int) -> None:
     if was_interrupted:
         registers.rax = _RESTART
         ptrace.set_registers(tid, registers)
+
+
+def _is_resumed_futex_wait(tid: int, registers: ptrace.Registers) -> bool:
+    """Whether the interrupted call continues a futex wait that has an absolute deadline.
+
+    After a pause or an ignored signal, the kernel continues a futex wait, a sleep or a ``poll`` as
+    ``restart_syscall``. Only the arguments then show which call it was.
+    """
+    if registers.orig_rax != _RESTART_SYSCALL or registers.rax != _RESTART_WITH_OLD_DEADLINE:
+        return False
+    command = registers.rsi & ~(_FUTEX_PRIVATE | _FUTEX_REALTIME)
+    if command != _FUTEX_WAIT_BITSET or registers.r9 & 0xFFFFFFFF != _FUTEX_MATCH_ANY:
+        return False
+    # A futex wait continues only while the futex has the expected value.
+    expected = struct.pack("<I", registers.rdx & 0xFFFFFFFF)
+    try:
+        return ptrace.read(tid, registers.rdi, len(expected)) == expected
+    except OSError:
+        return False
 
 
 def seccomp_filter(*, clock_reads: bool) -> bytes:
