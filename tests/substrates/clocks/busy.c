@@ -19,6 +19,7 @@
 
 enum { WAITERS = 4 };
 static atomic_long latest, waits[WAITERS];
+static atomic_bool spins; /* After the input "s", the threads that read a clock do not sleep. */
 
 static long now(clockid_t clock) {
     struct timespec t;
@@ -34,7 +35,7 @@ static void *read_monotonic(void *unused) {
         long before = latest, value = now(CLOCK_MONOTONIC);
         assert(value >= before);
         atomic_compare_exchange_strong(&latest, &before, value);
-        if (count % 2000 == 0) usleep(100);
+        if (count % 2000 == 0 && !spins) usleep(100);
     }
 }
 
@@ -80,6 +81,7 @@ int main(void) {
         pthread_create(&thread, NULL, wait_for_deadlines, (void *)kind);
     for (int count = 0; count < 2; count++) pthread_create(&thread, NULL, read_monotonic, NULL);
     for (int c; (c = getchar()) != EOF; fflush(stdout)) {
+        spins = c == 's';
         long fewest = waits[0];
         for (int kind = 1; kind < WAITERS; kind++)
             if (waits[kind] < fewest) fewest = waits[kind];

@@ -47,6 +47,11 @@ def test_the_first_instructions_of_other_kernels_are_relocated(function, copy) -
     assert relocate(bytes.fromhex(function), 0x1000, 0x2000) == expected
 
 
+def pause(pid: int) -> None:
+    os.kill(pid, signal.SIGSTOP)
+    os.waitpid(pid, os.WUNTRACED)
+
+
 def torment(program: Path, *, owns_processes: bool) -> None:
     """Change the clocks of ``busy.c`` many times. An existing process is also released each time."""
     busy = subprocess.Popen([program], stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0)
@@ -65,11 +70,23 @@ def torment(program: Path, *, owns_processes: bool) -> None:
         method(*arguments)
         tracer.publish()
 
+    def slow_down_while_paused() -> None:
+        """A thread that is paused inside the vDSO must not return the true time afterward."""
+        ask(b"s")
+        time.sleep(0.02)
+        pause(busy.pid)
+        tracer.attach(busy.pid)
+        change(clock.drift, time.monotonic_ns(), -0.9)
+        time.sleep(0.02)
+        os.kill(busy.pid, signal.SIGCONT)
+
     try:
         ask(b"?")
         if owns_processes:  # a sleep for a deadline that was not converted would never end
             clock.advance_to(time.monotonic_ns(), HOUR_S * 10**9)
-        for _ in range(8):
+        for number in range(8):
+            if number % 2 and not owns_processes:
+                slow_down_while_paused()
             tracer.attach(busy.pid)
             change(clock.jump, HOUR_S * 10**9)
             assert ask(b"r")[0] == 1
@@ -90,8 +107,7 @@ def torment(program: Path, *, owns_processes: bool) -> None:
                 tracer.detach()
                 assert "TracerPid:\t0\n" in Path(f"/proc/{busy.pid}/status").read_text()
                 # After a pause, the kernel continues the delayed wait as restart_syscall.
-                os.kill(busy.pid, signal.SIGSTOP)
-                os.waitpid(busy.pid, os.WUNTRACED)
+                pause(busy.pid)
                 os.kill(busy.pid, signal.SIGCONT)
             assert ask(b"?")[0] == 0
     finally:

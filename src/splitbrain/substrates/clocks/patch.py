@@ -8,7 +8,7 @@ import mmap
 import os
 import signal
 import struct
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 
 from splitbrain.substrates.clocks import ptrace, stub
 from splitbrain.substrates.clocks.stub import PAGE_BYTES, Page
@@ -38,10 +38,14 @@ _NAME_OFFSET, _FILTER_OFFSET = 1024, 1088
 _JUMP_RANGE = (1 << 31) - (1 << 20)
 _USER_SPACE_END = 0x7FFFFFFFF000
 _HEADER_BYTES = 64
+_ALL_SIGNALS = (1 << 64) - 1
+_SIGTRAP_BIT = 1 << (signal.SIGTRAP - 1)
+_STEPS_MAX = 10_000
+"""A time function needs about 100 steps, but the vDSO's ``getrandom`` can need any number."""
 
 
 class _Caller:
-    """Makes system calls in a thread that is in a ``PTRACE_EVENT_STOP``."""
+    """Executes system calls and single instructions in a thread that is in a ``PTRACE_EVENT_STOP``."""
 
     def __init__(self, tid: int, instruction: int, wait: Wait) -> None:
         self._tid = tid
@@ -51,16 +55,23 @@ class _Caller:
 
     @contextlib.contextmanager
     def borrowed(self) -> Iterator[None]:
-        """Block the thread's signals, and restore its whole state afterward.
+        """Block the thread's signals, and restore its whole state afterward."""
+        registers = ptrace.get_registers(self._tid)
+        try:
+            with self.without_signals():
+                yield
+        finally:
+            ptrace.set_registers(self._tid, registers)
+
+    @contextlib.contextmanager
+    def without_signals(self, *, allowed: int = 0) -> Iterator[None]:
+        """Block the thread's signals, except for those in the mask ``allowed``.
 
         The thread ends in the same kind of stop, where the kernel restarts an interrupted call.
         """
         tid = self._tid
-        registers, mask = (
-            ptrace.get_registers(tid),
-            ptrace.get_word(ptrace.GET_SIGNAL_MASK, tid),
-        )
-        ptrace.set_signal_mask(tid, (1 << 64) - 1)
+        mask = ptrace.get_word(ptrace.GET_SIGNAL_MASK, tid)
+        ptrace.set_signal_mask(tid, _ALL_SIGNALS & ~allowed)
         try:
             yield
         finally:
@@ -68,7 +79,6 @@ class _Caller:
                 ptrace.call(ptrace.INTERRUPT, tid)
                 if ptrace.event_of(self._resume(ptrace.CONTINUE)) == ptrace.EVENT_STOP:
                     break
-            ptrace.set_registers(tid, registers)
             ptrace.set_signal_mask(tid, mask)
             if self._must_stop:
                 os.kill(tid, signal.SIGSTOP)
@@ -87,13 +97,21 @@ class _Caller:
             raise OSError(-result, f"{os.strerror(-result)} (system call {number})")
         return result
 
-    def _resume(self, request: int) -> int:
+    def step(self) -> None:
+        """Execute one instruction."""
+        # A stop request can be reported before the trap, which must not reach the program.
+        while True:
+            status = self._resume(ptrace.SINGLE_STEP, expected=signal.SIGTRAP)
+            if not ptrace.event_of(status) and os.WSTOPSIG(status) == signal.SIGTRAP:
+                return
+
+    def _resume(self, request: int, *, expected: int = ptrace.SYSCALL_STOP) -> int:
         ptrace.call(request, self._tid)
         status = self._wait(self._tid)
         stop_signal = 0 if ptrace.event_of(status) else os.WSTOPSIG(status)
         if stop_signal == signal.SIGSTOP:  # it cannot be blocked, so it is sent again later
             self._must_stop = True
-        elif stop_signal not in (0, ptrace.SYSCALL_STOP):
+        elif stop_signal not in (0, expected):
             raise OSError(f"a system call was answered with signal {stop_signal}")
         return status
 
@@ -112,12 +130,15 @@ def install(tids: list[int], table: bytes, seccomp_filter: bytes, wait: Wait) ->
     # A thread in a system call cannot be in a restartable sequence, which must not be disturbed.
     tid = max(tids, key=lambda each: ptrace.get_registers(each).orig_rax >= 0)
     vdso, maps = own_vdso(), mappings(tid)
-    base = find_vdso(maps).start
+    mapping = find_vdso(maps)
+    base = mapping.start
     if ptrace.read(tid, base, _HEADER_BYTES) != vdso.image[:_HEADER_BYTES]:
         raise OSError("it is not a 64-bit x86 program")
-    _leave_entry_points(tids, base, wait)
+    instruction = base + vdso.image.index(SYSCALL)
+    for each in tids:
+        _leave_vdso(each, mapping, _Caller(each, instruction, wait))
     code = _free_address(maps, base)
-    caller = _Caller(tid, base + vdso.image.index(SYSCALL), wait)
+    caller = _Caller(tid, instruction, wait)
     with caller.borrowed():
         flags = mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS | _MAP_FIXED_NOREPLACE
         caller.call(_MMAP, code, 2 * PAGE_BYTES, mmap.PROT_READ | mmap.PROT_EXEC, flags, -1)
@@ -152,16 +173,23 @@ def installed_page(tid: int) -> bytes | None:
     return None
 
 
-def _leave_entry_points(tids: Iterable[int], base: int, wait: Wait) -> None:
-    """Advance any thread that is stopped inside the bytes that the jumps will overwrite."""
-    entries = [base + own_vdso().symbols[name] for name in stub.ENTRY_POINTS]
-    for tid in tids:
-        while any(0 < ptrace.get_registers(tid).rip - each < JUMP_BYTES for each in entries):
-            mask = ptrace.get_word(ptrace.GET_SIGNAL_MASK, tid)
-            ptrace.set_signal_mask(tid, (1 << 64) - 1 - (1 << signal.SIGTRAP - 1))
-            ptrace.call(ptrace.SINGLE_STEP, tid)
-            wait(tid)
-            ptrace.set_signal_mask(tid, mask)
+def _leave_vdso(tid: int, vdso: Mapping, caller: _Caller) -> None:
+    """Let a thread finish the time function in which it has stopped.
+
+    Otherwise it could continue in the bytes that the jumps overwrite. It could also return the true
+    time after a slow clock has fallen behind, so that its next reading would go backward.
+    """
+
+    def is_inside() -> bool:
+        return bool(vdso.start <= ptrace.get_registers(tid).rip < vdso.end)
+
+    if not is_inside():
+        return
+    with caller.without_signals(allowed=_SIGTRAP_BIT):
+        for _ in range(_STEPS_MAX):
+            caller.step()
+            if not is_inside():
+                return
 
 
 def _free_address(maps: list[Mapping], near: int) -> int:
