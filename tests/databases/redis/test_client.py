@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 
+from splitbrain import Endpoint, split_address
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
@@ -23,6 +24,7 @@ from splitbrain.systems.redis import RedisSystem, node
 pytest.importorskip("redis", reason="pip install redis")
 
 from splitbrain.systems.redis.connection import ReconnectingConnection, connected, settings_of
+from splitbrain.systems.redis.pods import PrimarySearch
 from splitbrain.systems.redis.session import KvSession, TxnSession
 
 pytestmark = pytest.mark.processes
@@ -42,6 +44,7 @@ def free_address() -> str:
 
 class Server:
     def __init__(self, program: str, data: Any, config: Any) -> None:
+        self.program = program
         self.address = free_address()
         addresses = {"n1": node.NodeAddresses(server=self.address)}
         for name, text in node.files(
@@ -189,6 +192,41 @@ async def lost_replies(server: Server) -> None:
 
 def test_command_without_a_reply_has_an_unknown_outcome(server: Server) -> None:
     server.run(lost_replies)
+
+
+def endpoint_of(server: Server) -> Endpoint:
+    host, port = split_address(server.address)
+    return Endpoint(url=f"redis://{server.address}", scheme="redis", host=host, port=port)
+
+
+async def failover(first: Server, *, second: Server) -> None:
+    search = PrimarySearch([endpoint_of(first), endpoint_of(second)])
+
+    async def chosen_address() -> str:
+        connection = await search.connect()
+        await connection.disconnect()
+        return f"{connection.host}:{connection.port}"
+
+    await await_server(first)
+    assert await chosen_address() == first.address
+    await first.connect().ask("REPLICAOF", *split_address(free_address()))
+    assert await chosen_address() == second.address
+    await first.connect().ask("REPLICAOF", "NO", "ONE")
+    assert await chosen_address() == first.address
+    first.process.send_signal(signal.SIGSTOP)
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(chosen_address(), 0.2)
+    assert await chosen_address() == second.address
+
+
+def test_search_skips_replicas_and_silent_pods(server, tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("REDISCLI_AUTH", PASSWORD)
+    first = Server(server.program, tmp_path, tmp_path)
+    try:
+        first.run(partial(failover, second=server))
+    finally:
+        first.process.kill()
+        first.process.wait()
 
 
 async def transactions(server: Server) -> None:

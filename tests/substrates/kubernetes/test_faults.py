@@ -264,6 +264,12 @@ def test_two_leaders_after_the_faults_are_not_valid(beacons, tmp_path):
     result = play_once(beacons, tmp_path, split_brain, "pause", **settings)
     assert result.reason == "pod-leaders", result.sentence
 
+    # The next run begins with both leaders, as a sharded system would.
+    result = play_once(beacons, tmp_path, split_brain, "pause", **settings)
+    assert result.verdict == "valid", result.sentence
+    skipped = [event["text"] for event in pod_events(result, "unselected")]
+    assert any("there are several leaders" in text for text in skipped)
+
 
 def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):
     beacons.kubectl("create", "pdb", "all", "--selector=app=beacon", "--min-available=3")
