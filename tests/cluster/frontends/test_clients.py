@@ -201,37 +201,38 @@ def history(store: Path) -> Sequence[dict[str, Any]]:
     )
 
 
-@pytest.mark.deep
-@pytest.mark.processes
-def test_workloads_satisfy_snapshot_isolation_when_a_store_is_killed(
-    up: Up, tmp_path: Path
-) -> None:
+def workloads_on(up: Up) -> dict[str, tuple[str, ...]]:
     level = ("--level", "snapshot-isolation")
     mysql = ("--system", "mysql", "--endpoints", f"mysql://ann@127.0.0.1:{up.mysql}")
     mysql += ("--option", "isolation=repeatable-read")
     mongo = ("--client-program", f"{sys.executable} {MONGO_CLIENT}")
     mongo += ("--endpoints", f"127.0.0.1:{up.mongo}")
-    tests = {
+    return {
         "append": ("append", *mysql, *level),
         "bank": ("bank", *mysql),
         "mongo": ("append", *mongo, *level),
     }
-    stores = {name: tmp_path / name for name in tests}
-    with contextlib.ExitStack() as stack:
-        runs = {
-            name: stack.enter_context(run(up, stores[name], *arguments))
-            for name, arguments in tests.items()
-        }
+
+
+@pytest.mark.deep
+@pytest.mark.processes
+@pytest.mark.parametrize("name", ["append", "bank", "mongo"])
+def test_workloads_satisfy_snapshot_isolation_when_a_store_is_killed(
+    name: str, tmp_path: Path
+) -> None:
+    store = tmp_path / "store"
+    with (
+        running(tmp_path / "state", "--stores", "3", "--pds", "1") as up,
+        run(up, store, *workloads_on(up)[name]) as process,
+    ):
         deadline_s = time.monotonic() + 60
-        while any(len(history(store)) < 40 for store in stores.values()):
+        while len(history(store)) < 40:
             assert time.monotonic() < deadline_s
             time.sleep(0.1)
-        for store in stores.values():
-            mark.begin(next(store.glob("*/*/history.jsonl")).parent, "kill")
+        mark.begin(next(store.glob("*/*/history.jsonl")).parent, "kill")
         up.kill("n1")
-        for name, process in runs.items():
-            output, _ = process.communicate(timeout=120)
-            assert (process.returncode, "VALID: " in output) == (0, True), (name, output)
+        output, _ = process.communicate(timeout=120)
+    assert (process.returncode, "VALID: " in output) == (0, True), output
 
 
 async def stores_of_region(up: Up, region: str) -> list[int]:
