@@ -419,6 +419,21 @@ def test_a_drain_that_repeats_or_drops_its_response_is_not_a_loss(outcome, verdi
     assert run(Unreliable, "queue").verdict == verdict
 
 
+@pytest.mark.parametrize(("takes_effect", "verdict"), [(False, "valid"), (True, "unknown")])
+def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
+    class Electing(Session):
+        async def drain(self, queue):
+            is_witness = int(queue.partition("-")[2]) >= FIRST_KEY
+            if is_witness and 1 < self.store.now() < SECONDS + 5:
+                if takes_effect:
+                    await self.put(queue, [])
+                raise Undetermined("timeout")
+            return await super().drain(queue)
+
+    finished = run(Electing, "queue")
+    assert finished.verdict == verdict, str(finished)
+
+
 @pytest.mark.parametrize(("until_s", "verdict"), [(9, "valid"), (1000, "unknown")])
 def test_kafka_reads_each_node_until_it_returns_the_last_offset(until_s, verdict):
     class Lagging(Session):

@@ -262,6 +262,7 @@ class WitnessKeys:
         """Read a key on one node after another, until it is found or lost, or time runs out."""
         operations = plan.operations(witness.key)
         pause_s = _FIRST_PAUSE_S
+        may_be_consumed = False
         while not self._is_stopped():
             # Only the reads of one round count, so that each of them follows the whole wait.
             witness.misses = []
@@ -274,14 +275,17 @@ class WitnessKeys:
                     witness.error = ""
                     return
                 if completion.type == "ok":
+                    if may_be_consumed:
+                        return  # an earlier read may have removed the value, so it is undecided
                     value = _value_of(completion)
                     returned = f"returned {excerpt(value)}, not {excerpt(operations.result)}"
                     read = WitnessRead(self._nodes[worker], self._now_ns(), returned)
                     witness.misses.append(read)
                 else:
                     witness.error = _error_of(completion)
-                may_be_consumed = plan.reads_consume and completion.type == "info"
-                if record.is_lost(witness) or may_be_consumed:
+                if plan.reads_consume and completion.type == "info":
+                    may_be_consumed = True
+                if record.is_lost(witness):
                     return
             if witness.waited_s >= max(_READ_S, plan.catch_up_s or 0.0):
                 return
