@@ -41,7 +41,7 @@ _HEADER_BYTES = 64
 _ALL_SIGNALS = (1 << 64) - 1
 _SIGTRAP_BIT = 1 << (signal.SIGTRAP - 1)
 _STEPS_MAX = 10_000
-"""A time function needs about 100 steps, but the vDSO's ``getrandom`` can need any number."""
+"""This is ample for a time function, but the vDSO's ``getrandom`` can need more."""
 
 
 class _Caller:
