@@ -419,8 +419,11 @@ def test_a_drain_that_repeats_or_drops_its_response_is_not_a_loss(outcome, verdi
     assert run(Unreliable, "queue").verdict == verdict
 
 
-@pytest.mark.parametrize(("takes_effect", "verdict"), [(False, "valid"), (True, "unknown")])
-def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
+@pytest.mark.parametrize(
+    ("takes_effect", "version", "verdict"),
+    [(False, 4, "valid"), (True, 4, "unknown"), (False, 3, "unknown")],
+)
+def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, version, verdict):
     class Electing(Session):
         async def drain(self, queue):
             is_witness = int(queue.partition("-")[2]) >= FIRST_KEY
@@ -430,7 +433,7 @@ def test_a_drain_with_an_unknown_outcome_is_retried(takes_effect, verdict):
                 raise Undetermined("timeout")
             return await super().drain(queue)
 
-    finished = run(Electing, "queue")
+    finished = run(Electing, "queue", options={"sim-version": version})
     assert finished.verdict == verdict, str(finished)
 
 

@@ -284,6 +284,8 @@ class WitnessKeys:
                 else:
                     witness.error = _error_of(completion)
                 if plan.reads_consume and completion.type == "info":
+                    if not plan.repeats_reads:
+                        return
                     may_be_consumed = True
                 if record.is_lost(witness):
                     return
