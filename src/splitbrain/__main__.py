@@ -14,10 +14,13 @@ import sys
 from typing import NoReturn
 
 _CANNOT = 4
+_NEW_OBJECTS_PER_COLLECTION = 20_000
+"""With Python's default, a tenth of the startup is spent on scanning the imported modules."""
 
 
 def main() -> NoReturn:
     """Run the command line and exit the process."""
+    gc.set_threshold(_NEW_OBJECTS_PER_COLLECTION)
     if sys.argv[1:2] == ["check"]:
         _tune_for_check()
     if sys.platform == "win32":

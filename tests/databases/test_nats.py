@@ -42,9 +42,9 @@ def test_only_in_memory_storage_loses_messages(tool, storage, nodes, verdict):
 def test_server_too_old_for_sync_always_is_rejected(monkeypatch):
     monkeypatch.setattr("splitbrain.systems.installation.find_program", lambda name: name)
     spec = TestSpec(workload="queue", substrate="local", options={"sync-interval": "always"})
-    monkeypatch.setattr(nats, "_version", lambda program: (2, 10, 0))
+    monkeypatch.setattr(nats.Installation, "version", lambda _: ("nats-server:", (2, 10, 0)))
     nats.NatsSystem().validate(spec)
-    monkeypatch.setattr(nats, "_version", lambda program: (2, 9, 10))
+    monkeypatch.setattr(nats.Installation, "version", lambda _: ("nats-server:", (2, 9, 10)))
     with pytest.raises(
         NotInstalled, match=r"NATS 2\.10 or later, but this machine has 2\.9\.10"
     ):

@@ -41,14 +41,17 @@ class Table(Mapping[str, T]):
         self._name = name
         self._packages = packages
         self._found: dict[str, T] = {}
+        self._missing: set[str] = set()
         self._imported: dict[tuple[str, ...], Mapping[str, Mapping[str, T]]] = {}
 
     def __getitem__(self, name: str) -> T:
-        if name not in self._found:
+        if name not in self._found and name not in self._missing:
             for module in chain(self._namesakes(name), self._modules(_systems())):
                 if name in (entries := self._entries(module)):
                     self._found[name] = entries[name]
                     break
+            else:
+                self._missing.add(name)
         return self._found[name]
 
     def __iter__(self) -> Iterator[str]:
@@ -125,8 +128,9 @@ def _children(package: str) -> tuple[str, ...]:
     return tuple(f"{package}.{module.name}" for module in pkgutil.iter_modules(path))
 
 
-def _systems() -> list[str]:
-    return sorted(_children("systems"), key=ON_DEMAND.__contains__)
+@cache
+def _systems() -> tuple[str, ...]:
+    return tuple(sorted(_children("systems"), key=ON_DEMAND.__contains__))
 
 
 def _title(module: str) -> str:

@@ -324,7 +324,8 @@ class Options:
     def of(cls, source: TestSpec | Mapping[str, Any], /, **defaults: Any) -> Self:
         """Read the options from a spec or a mapping. Keyword arguments override declared defaults."""
         options = cls.__new__(cls)
-        vars(options)["_values"] = {**cls.named(**defaults), **cls._visible(source)}
+        named_defaults = cls.named(**defaults) if defaults else {}
+        vars(options)["_values"] = {**named_defaults, **cls._visible(source)}
         return options
 
     @classmethod

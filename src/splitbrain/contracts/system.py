@@ -6,6 +6,7 @@ import inspect
 import re
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, Final, Protocol, runtime_checkable
 
@@ -165,7 +166,8 @@ def has_program(system: SystemUnderTest | type[SystemUnderTest]) -> bool:
     return inspect.getattr_static(system, "program") is not SystemUnderTest.program
 
 
-def declared_options(system: type[SystemUnderTest]) -> dict[str, Option]:
+@lru_cache  # planning a hunt looks up thousands of options
+def declared_options(system: type[SystemUnderTest]) -> Mapping[str, Option]:
     """Return the options and server settings of a system and its base classes, by their keys."""
     options: dict[str, Option] = {}
     for base in reversed(system.__mro__):

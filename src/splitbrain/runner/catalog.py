@@ -73,6 +73,9 @@ _CHECKERS = (
 _MODEL_MODULES = dict.fromkeys(
     ("list-append", "rw-register", "predicate"), "checkers.isolation.checker"
 )
+_CHECKS = Table[Factory](
+    "CHECKS", "workloads", hints={"replicas": "systems.minitikv.workloads.replicas"}
+)
 
 COMMON_CHECKERS = frozenset(
     {"undecodable", "node-crash", "earned", "availability", "unhandled", "stats"}
@@ -400,10 +403,9 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
         )
     if spec.workload in catalog.plugin_workloads and not _may_inherit_witness_keys(workload):
         workload = msgspec.structs.replace(workload, witness_keys=None)
-    checks = Table[Factory]("CHECKS", "workloads")
     for check in dict.fromkeys(RunOptions.of(spec).check):
-        if check != NO_CHECK and check in checks:
-            workload = checks[check](workload, spec)
+        if check != NO_CHECK and check in _CHECKS:
+            workload = _CHECKS[check](workload, spec)
     return workload
 
 

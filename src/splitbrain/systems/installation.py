@@ -7,6 +7,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Final
 
 from splitbrain.contracts.binaries import BinariesOptions
@@ -66,23 +67,33 @@ class Installation:
             Unsupported: the program cannot run, or prints no version.
         """
         try:
-            result = subprocess.run(
-                [program, "--version"],
-                capture_output=True,
-                text=True,
-                errors="replace",
-                timeout=_VERSION_TIMEOUT_S,
-            )
-        except (OSError, subprocess.TimeoutExpired) as error:
+            status = os.stat(shutil.which(program) or program)
+        except OSError as error:
             raise Unsupported(f"cannot run {program} --version: {error}") from None
-        number = re.search(r"\d+(\.\d+)+", result.stdout)
-        if number is None:
-            output = " ".join((result.stdout + result.stderr).split()) or "nothing"
-            raise Unsupported(
-                f"{program} --version printed {output} instead of a version. Check that the "
-                "program works on this machine"
-            )
-        return result.stdout.split()[0], tuple(map(int, number[0].split(".")))
+        return _version(program, (status.st_dev, status.st_ino, status.st_ctime_ns))
+
+
+@lru_cache
+def _version(program: str, _identity: tuple[int, ...]) -> tuple[str, tuple[int, ...]]:
+    """Run the program, unless its file is unchanged. Planning a hunt needs it hundreds of times."""
+    try:
+        result = subprocess.run(
+            [program, "--version"],
+            capture_output=True,
+            text=True,
+            errors="replace",
+            timeout=_VERSION_TIMEOUT_S,
+        )
+    except (OSError, subprocess.TimeoutExpired) as error:
+        raise Unsupported(f"cannot run {program} --version: {error}") from None
+    number = re.search(r"\d+(\.\d+)+", result.stdout)
+    if number is None:
+        output = " ".join((result.stdout + result.stderr).split()) or "nothing"
+        raise Unsupported(
+            f"{program} --version printed {output} instead of a version. Check that the "
+            "program works on this machine"
+        )
+    return result.stdout.split()[0], tuple(map(int, number[0].split(".")))
 
 
 def find_in(directory: str, names: Sequence[str]) -> str | None:

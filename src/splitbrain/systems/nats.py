@@ -12,7 +12,6 @@ import contextlib
 import json
 import logging
 import re
-import subprocess
 import time
 from collections.abc import Callable, Mapping, Sequence
 from http.client import HTTPConnection
@@ -180,20 +179,15 @@ def _quoted(text: str) -> str:
     return f'"{escaped}"'
 
 
-def _version(program: str) -> tuple[int, ...]:
-    """Parse the version that the program prints, such as ``nats-server: v2.10.1``."""
-    version = subprocess.run(
-        [program, "--version"], capture_output=True, text=True, check=False
-    )
-    return tuple(map(int, re.findall(r"\d+", version.stdout)[:3]))
-
-
 def _since(*version: int) -> Callable[[TestSpec], bool]:
     """Return a condition that holds if the server is known to have at least this version."""
 
     def holds(spec: TestSpec) -> bool:
         program = Installation(spec).find("nats-server")
-        return bool(spec.uses_local_programs and program and _version(program) >= version)
+        if program is None or not spec.uses_local_programs:
+            return False
+        _, installed = Installation.version(program)
+        return installed >= version
 
     return holds
 
@@ -290,7 +284,7 @@ class NatsSystem(SystemUnderTest):
         program = Installation(spec).find("nats-server")
         has_interval = NatsOptions.of(spec).sync_interval is not None
         if has_interval and program and spec.uses_local_programs:
-            version = _version(program)
+            _, version = Installation.version(program)
             if version < _SYNC_INTERVAL_SINCE:
                 raise NotInstalled(
                     "option sync-interval requires NATS 2.10 or later, but this machine has "

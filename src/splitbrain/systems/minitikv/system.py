@@ -210,8 +210,9 @@ class MinitikvSystem(SelfManaged, Instrumented):
             )
         check_client_options(spec, op_timeout_of(self, spec))
         check_outside(spec)
-        for node in spec.nodes:
-            self._plan(spec, node)
+        # The nodes of one role have the same settings, and each configuration checks all of them.
+        self.config(spec, stores_of(spec)[0])
+        self.pd_config(spec, members_of(spec)[0])
         check_installed(spec)
 
     def explain(
