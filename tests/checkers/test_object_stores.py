@@ -217,3 +217,14 @@ def test_only_an_upload_may_be_superseded_by_a_conditional_write(via, is_valid):
         Call(5, 6, "get", {}, 2),
     ]
     assert is_accepted(ObjectsChecker(linearizable=True), calls) == is_valid
+
+
+@pytest.mark.parametrize("condition", [{"if-match": 1}, {"if-none-match": 2}])
+def test_a_read_must_not_return_a_version_that_its_condition_excludes(condition):
+    calls = [
+        Call(1, 2, "put", {"version": 1, "size": 8}, None),
+        Call(3, 4, "put", {"version": 2, "size": 8}, None),
+        Call(5, 6, "get", condition, 2),
+    ]
+    result = ObjectsChecker(linearizable=True).check(history_of(calls), {}, Budget())
+    assert [anomaly.kind for anomaly in result.anomalies] == ["ignored-read-condition"]

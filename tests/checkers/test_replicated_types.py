@@ -78,3 +78,10 @@ def test_sum_is_valid_if_some_subset_of_indeterminate_adds_explains_it(
     )
     result = CounterChecker().check(scripted(", ".join(script)), {}, Budget())
     assert result.verdict == (VALID if right else INVALID)
+
+
+@pytest.mark.parametrize(("outcome", "kinds"), [("!", ["impossible-sum"]), ("?", [])])
+def test_an_early_read_cannot_include_a_failed_add(outcome: str, kinds: list[str]) -> None:
+    script = f"1 add{outcome} 5, 2 read 5, " + "1 add 1, " * 5 + "2 read 5"
+    result = CounterChecker().check(scripted(script), {}, Budget())
+    assert [anomaly.kind for anomaly in result.anomalies] == kinds

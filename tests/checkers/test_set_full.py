@@ -216,6 +216,7 @@ def test_stale_element_is_an_anomaly_only_in_a_linearizable_set() -> None:
             "never acknowledged, and its outcome is unknown. At 3.000 s, process 1 read a set",
         ),
         ("add 1, read [1 1]", "contained 2 copies of 1, but it was added only once"),
+        ("add! 1, add 1, read [1 1]", "contained 2 copies of 1"),
         ("add 1, read [1 2]", "contained 2, which no client tried to add"),
         (
             "add! 1, read [1]",

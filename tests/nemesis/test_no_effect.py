@@ -98,6 +98,11 @@ async def test_instant_scheduled_fault_is_proven_by_message_counts(
     assert set(proof) - {None} == {not inert}
 
 
+async def test_a_cut_that_no_message_met_is_not_proven(stand: Stand) -> None:
+    await stand.start("partition", cut=[["n1", "n2"]], proof=False)
+    assert effects(await stand.stop("partition")) == [None]
+
+
 @pytest.mark.parametrize("inert", [False, True])
 @on(topology="3dc", site_delay_ms=20)
 async def test_latency_between_sites_does_not_count_as_a_delay(stand: Stand, inert) -> None:

@@ -20,6 +20,7 @@ from splitbrain.errors import Unsupported
 from splitbrain.nemesis.rotation import Overrides, RotationFault, TurnPlan
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
+from splitbrain.runner.specify import make_spec
 from splitbrain.substrates.sim import SimSubstrate
 from tests.runs import run_stored
 
@@ -262,3 +263,12 @@ def test_drill_reports_the_line_of_an_invalid_option(
     assert f"{path}:11: " in line
     assert message in line
     assert code in (2, 4)
+
+
+@pytest.mark.parametrize(("rate", "is_outside"), [(0.5, True), (-0.5, True), (-0.01, False)])
+def test_a_scheduled_drift_beyond_the_fault_model_is_flagged(
+    rate: float, is_outside: bool
+) -> None:
+    faults = [(1, 2, "clock-drift", "n1", {"rate": rate})]
+    spec = make_spec({"workload": "register", "on": "sim", "faults": faults}, CATALOG)
+    assert (Fault.CLOCK_DRIFT in resolve(spec, CATALOG).outside) == is_outside

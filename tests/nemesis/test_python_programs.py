@@ -128,3 +128,11 @@ def test_recorded_schedule_strikes_at_the_same_events(system, nemesis, options):
 def test_event_that_never_occurs_makes_the_verdict_unknown():
     result = run(STORE, faults=[(0.5, 1, "kill", {"at": "log(never)"})], time_limit=1.5)
     assert "no fault was triggered by log(never)" in result.result.summary
+
+
+def test_occurrences_of_an_event_are_counted_on_each_node():
+    kills = [(1, 1.2, "kill", "n1"), (2, 2.2, "kill", "n2"), (3, 3.2, "kill", "n1")]
+    waiting = (0.5, 5, "pause", "all", {"at": "restart#2"})
+    result = run(OPERATED, faults=[waiting, *kills], rate=5, time_limit=5.5)
+    (strike,) = strikes(result)
+    assert strike["event"] == "n1 was restarted"

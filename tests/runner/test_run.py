@@ -3,12 +3,16 @@
 import hashlib
 
 import pytest
+from msgspec.structs import replace
 
+from splitbrain.checkers.earned import OVERDUE
 from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
+from splitbrain.history.history import History
 from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
+from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.substrates.sim.loop import Deadlock, SimLoop
 from tests.runs import run_in_memory, run_stored
 
@@ -58,3 +62,28 @@ def test_ctrl_c_is_not_masked_by_a_cleanup_error(monkeypatch):
     monkeypatch.setattr(SimLoop, "run", interrupted)
     with pytest.raises(KeyboardInterrupt):
         run_in_memory(TestSpec(workload="register", substrate="sim"), catalogs.builtin())
+
+
+@pytest.mark.parametrize(
+    ("option", "reason"), [("require-recovery", "no-answer"), ("strict-nodes", None)]
+)
+def test_only_require_recovery_forbids_an_operation_that_never_completed(option, reason):
+    catalog = catalogs.builtin()
+    spec = TestSpec(
+        workload="register",
+        substrate="sim",
+        nodes=("n1",),
+        time_limit_s=1,
+        options={option: True},
+    )
+    result = run_in_memory(spec, catalog)
+    ops = list(result.history)
+    reads = [op for op in ops if (op.f, op.type) == ("read", "ok")]
+    read = reads[len(reads) // 2]
+    ops[read.index] = replace(read, type="info", value=None, error=OVERDUE)
+    # A process cannot continue after an unknown outcome.
+    ops[read.index + 1 :] = [
+        replace(op, process=op.process + spec.concurrency) if op.process == read.process else op
+        for op in ops[read.index + 1 :]
+    ]
+    assert evaluate_run(catalogs.parts_of(result.spec, catalog), History(ops)).reason == reason

@@ -4,7 +4,7 @@ import itertools
 from dataclasses import replace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from splitbrain.campaigns.sweep.calls import (
@@ -14,10 +14,11 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     RaceChoice,
 )
-from splitbrain.campaigns.sweep.gaps import unswept_writes
+from splitbrain.campaigns.sweep.gaps import unswept_gap, unswept_writes
 from splitbrain.campaigns.sweep.idle import IdleCalls
 from splitbrain.campaigns.sweep.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.verdict import SweepFindings, conclude
 from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
 from splitbrain.errors import RequestError
@@ -159,6 +160,20 @@ def test_only_calls_that_a_fault_causes_get_a_second_fault():
     assert not plan.remaining
 
 
+def test_a_new_write_of_the_recovery_that_got_no_fault_makes_the_verdict_unknown():
+    settings = SweepSettings(faults=("lost-reply",))
+    plan = SweepPlan(settings, (), ())
+    plan.add_recordings([[call("COMMIT")]] * 2)
+    repair = call("COMMIT[repair]")
+    plan.add_recovery(plan.pop(), [struck(call("COMMIT")), repair])
+
+    assert repair in unswept_writes(plan.ledger, IdleCalls(), plan.depth)
+    findings = SweepFindings(gaps=[unswept_gap([repair])])
+    verdict, _, headline, _ = conclude(findings, plan, settings)
+    assert verdict == "unknown"
+    assert "COMMIT[repair]" in headline
+
+
 def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect():
     claim, note, charge = (
         call("COMMIT[claim]"),
@@ -291,6 +306,8 @@ EVENTS = {
 
 
 @given(st.lists(st.sampled_from(list(EVENTS)), max_size=5))
+@example(["early fault", "unknown action"])
+@example(["early fault", "fault", "unknown action"])
 def test_only_a_failed_assertion_is_invalid_and_every_other_problem_is_unknown(names):
     ops = []
     for process, kind, f, value in map(EVENTS.get, names):
