@@ -7,22 +7,30 @@ STAMP := $(VENV)/.installed-dev
 WORKERS := 3
 PYTEST = $(BIN)/pytest -n $(WORKERS) --dist worksteal
 PYTEST_OPTIONS :=
+COLLECT = $(BIN)/pytest --collect-only >/dev/null 2>&1
 SHARDS := properties bugs simulation processes campaigns installation containers kubernetes databases docs support published shipped shipped-nightly
+# Selects the cases of the deep tests: a day of the week from 1 to 7, or "all".  See tests/rotation.py.
+ROTATION := $(or $(ROTATION),$(shell date -u +%u))
 
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: env demo demo-docker test integration deep check bench docs reference screenshots clean
+.PHONY: env demo demo-docker test integration deep shards check bench docs reference screenshots clean
 
 env: $(STAMP)
 
 # The stem is the name of an extra in pyproject.toml, or "core" for none.
 $(VENV)/.installed-%: pyproject.toml constraints.txt setup.py $(shell find src -name '*.proto')
 	@echo "Installing splitbrain into $(VENV)"
-	@test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	@test -x $(BIN)/pip || $(BIN)/python -m ensurepip --default-pip >/dev/null  # uv leaves it out
-	@PIP_DISABLE_PIP_VERSION_CHECK=1 PIP_CONSTRAINT=$(CURDIR)/constraints.txt \
-		$(BIN)/pip install -q -e ".$(filter-out [core],[$*])"
+	@PYTHON=$(PYTHON) scripts/install.sh $(VENV) ".$(filter-out [core],[$*])"
+	@touch $@
+
+# Each of pytest's workers would otherwise compile all test modules itself, and each simulated Python program
+# would compile `guest`, because it writes no bytecode.  The test run reports any error.
+$(VENV)/.compiled: $(STAMP)
+	@echo "Compiling the tests"
+	@$(BIN)/python -m compileall -q src/splitbrain/guest
+	@$(COLLECT) tests/[a-h]*/ & $(COLLECT) tests/[i-z]*/ tests/test_*.py; wait
 	@touch $@
 
 demo: $(VENV)/.installed-core
@@ -34,14 +42,17 @@ demo-docker: $(VENV)/.installed-docker
 
 # `test` and `integration` always use the same examples and seeds.  `deep` also generates new ones.
 # tests/suites.py assigns the tests to these targets.
-test integration: $(STAMP)
+test integration: $(VENV)/.compiled
 	$(PYTEST) --suite $@ $(PYTEST_OPTIONS)
 
 deep:
-	@$(MAKE) --keep-going --jobs 1 $(SHARDS:%=deep-%)
+	@$(MAKE) --keep-going --jobs 1 $(SHARDS:%=deep-%) ROTATION=$(ROTATION)
 
-deep-%: $(STAMP)
-	$(PYTEST) --suite=$* --hypothesis-profile=explore --timeout=1200 $(PYTEST_OPTIONS)
+deep-%: $(VENV)/.compiled
+	$(PYTEST) --suite=$* --rotation=$(ROTATION) --hypothesis-profile=explore --timeout=1200 $(PYTEST_OPTIONS)
+
+shards:
+	@echo $(SHARDS)
 
 check: $(STAMP)
 	$(BIN)/ruff check .

@@ -13,14 +13,16 @@ import os
 import random
 import secrets
 import sys
-from collections.abc import Generator
+from collections.abc import Generator, Iterator
 from typing import Any
+from unittest import mock
 
 import hypothesis
 import pytest
 
 from splitbrain.errors import SplitbrainError
-from tests import suites
+from tests import costs, suites
+from tests.rotation import DAYS
 
 # In each of the many processes that import numpy, its threads would only spin.
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
@@ -50,6 +52,29 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         choices=("test", "integration", *suites.SHARDS),
         help="run only the tests of this make target, or of this shard of make deep",
     )
+    parser.addoption(
+        "--rotation",
+        default="all",
+        choices=("all", *(str(day + 1) for day in range(DAYS))),
+        help="in a shard of make deep, run only the cases of this day of the week",
+    )
+    parser.addoption(
+        "--costs",
+        choices=("show", "update"),
+        help="list the tests that are in the wrong suite for their cost, or move them",
+    )
+
+
+def pytest_terminal_summary(terminalreporter, config: pytest.Config) -> None:
+    if config.option.costs:
+        costs.review_suites(terminalreporter, config)
+
+
+def pytest_report_header(config: pytest.Config) -> list[str]:
+    rotation = config.option.rotation
+    if rotation == "all":
+        return []
+    return [f"rotation: {rotation} of {DAYS} (to repeat it, pass ROTATION={rotation} to make)"]
 
 
 @pytest.hookimpl(wrapper=True)
@@ -61,10 +86,26 @@ def pytest_collection_modifyitems(
         "[" in argument for argument in config.args
     )
     suites.mark_deep_cases(items, has_all_cases=not is_partial)
+    suites.mark_movable_tests(items)
     result = yield
     if config.option.suite:
-        suites.select(config, items, config.option.suite)
+        rotation = None if config.option.rotation == "all" else int(config.option.rotation)
+        selected = suites.select(items, config.option.suite, rotation)
+        config.hook.pytest_deselected(
+            items=[item for item in items if item.nodeid not in selected]
+        )
+        items[:] = [item for item in items if item.nodeid in selected]
     return result
+
+
+@pytest.fixture(autouse=True)
+def _without_cause_search(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Skip the search for the cause of a failed simulation, unless the test is marked ``causes``."""
+    if request.node.get_closest_marker("causes"):
+        yield
+        return
+    with mock.patch("splitbrain.runner.run.try_faults", return_value=()):
+        yield
 
 
 def _is_exploring(config: pytest.Config) -> bool:

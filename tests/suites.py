@@ -1,36 +1,23 @@
 """Assigns each test to a suite, and selects suites with one or more ``--suite NAME``.
 
 A test belongs to ``test`` (``make test``), to ``integration`` (``make integration``), or to one shard
-of ``make deep``. The shard ``properties`` also repeats the Hypothesis tests, with new examples.
+of ``make deep``. Its cost decides between the first two (see ``costs``). The shard ``properties`` also
+repeats the Hypothesis tests, with new examples.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from fnmatch import fnmatchcase
 
 import pytest
 
-INTEGRATION_MARKERS = {"integration", "docker", "ssh", "browser", "interop"}
-QUICK_PROCESSES = (
-    "commands/test_missing_fsync.py",
-    "harness/",
-    "substrates/sim/",
-    "substrates/lossy_disk/",
-)
-"""The tests with real processes that ``make test`` runs. The others are integration tests."""
-END_TO_END = (
-    "finds/",
-    "docs/",
-    "sim_campaign/",
-    "campaigns/drill/test_parallel.py",
-    "campaigns/drill/test_process.py",
-    "campaigns/hunt/test_programs.py",
-    "campaigns/test_shrink.py::test_lost_write_shrinks",
-    "env/test_invariants.py",
-    "cluster/store/test_under_faults.py",
-    "workloads/test_sabotage.py",
-)
-"""Integration tests that start no server: full-length simulations, and documented commands."""
+from tests.costs import FOLLOWS_COST, function_of, read_expensive
+from tests.rotation import cases_for
+
+INTEGRATION_MARKERS = {"docker", "ssh", "browser", "interop"}
+"""Even the shortest of these tests must first build an image, start a browser or install a client."""
+EXPENSIVE = read_expensive()
 SHARDS = (
     "properties",
     "bugs",
@@ -65,7 +52,7 @@ def mark_deep_cases(items: list[pytest.Item], *, has_all_cases: bool) -> None:
     patterns, matched = set(), set()
     for item in items:
         if marker := item.get_closest_marker("deep_except"):
-            test, case = item.nodeid.partition("[")[0], item.callspec.id
+            test, case = function_of(item.nodeid), item.callspec.id
             matches = {(test, pattern) for pattern in marker.args if fnmatchcase(case, pattern)}
             patterns |= {(test, pattern) for pattern in marker.args}
             matched |= matches
@@ -76,13 +63,22 @@ def mark_deep_cases(items: list[pytest.Item], *, has_all_cases: bool) -> None:
         raise pytest.UsageError(f"{test} has no case that matches deep_except({pattern!r})")
 
 
+def mark_movable_tests(items: list[pytest.Item]) -> None:
+    """Give a keyword to the tests whose suite follows their cost. Their reports inherit it."""
+    for item in items:
+        markers = {marker.name for marker in item.iter_markers()}
+        if markers.isdisjoint({"deep", "essential", *INTEGRATION_MARKERS}):
+            item.keywords[FOLLOWS_COST] = True
+
+
 def suite_of(item: pytest.Item) -> str:
     markers = {marker.name for marker in item.iter_markers()}
     path = item.nodeid.removeprefix("tests/")
     if "deep" not in markers:
-        starts_servers = "processes" in markers and not path.startswith(QUICK_PROCESSES)
-        is_slow = starts_servers or path.startswith(END_TO_END)
-        return "integration" if is_slow or markers & INTEGRATION_MARKERS else "test"
+        if markers & INTEGRATION_MARKERS:
+            return "integration"
+        is_expensive = function_of(item.nodeid) in EXPENSIVE and "essential" not in markers
+        return "integration" if is_expensive else "test"
     if path.startswith("substrates/kubernetes/"):
         return "kubernetes"
     if markers & {"docker", "ssh"}:
@@ -103,10 +99,16 @@ def suite_of(item: pytest.Item) -> str:
     return "bugs" if path.startswith("finds/") else "simulation"
 
 
-def select(config: pytest.Config, items: list[pytest.Item], suites: list[str]) -> None:
-    def is_selected(item: pytest.Item) -> bool:
-        is_repeated = "properties" in suites and item.get_closest_marker("hypothesis")
-        return bool(is_repeated) or suite_of(item) in suites
-
-    config.hook.pytest_deselected(items=[item for item in items if not is_selected(item)])
-    items[:] = filter(is_selected, items)
+def select(items: list[pytest.Item], suites: list[str], rotation: int | None) -> set[str]:
+    """Return the IDs of the tests in these suites. A rotation leaves out some deep cases."""
+    cases = defaultdict(list)
+    for item in items:
+        if (suite := suite_of(item)) in suites:
+            cases[suite, function_of(item.nodeid)].append(item.nodeid)
+        elif "properties" in suites and item.get_closest_marker("hypothesis"):
+            cases["properties", function_of(item.nodeid)].append(item.nodeid)
+    selected = set()
+    for (suite, _), nodeids in cases.items():
+        rotates = rotation is not None and suite in SHARDS
+        selected.update(cases_for(rotation, nodeids) if rotates else nodeids)
+    return selected

@@ -69,7 +69,7 @@ def test_interrupt_during_import_is_reported_as_an_interrupt(tmp_path: Path) -> 
 @pytest.mark.parametrize("raised", ["SystemExit(0)", "SystemExit('no such host')"])
 def test_plugin_cannot_choose_the_exit_code(raised: str, tmp_path: Path) -> None:
     (tmp_path / "own.py").write_text(PLUGIN.format(raised=raised))
-    arguments = "run mine --load own.py --on sim --time-limit 1 --seed 1"
+    arguments = "run mine --load own.py --on sim --nodes 1 --time-limit 1 --seed 1"
     result = run_python(
         tmp_path, "-m", "splitbrain", *arguments.split(), stdout=subprocess.DEVNULL
     )

@@ -357,7 +357,6 @@ def test_results_directory_is_set_by_flag_or_ini(pytester, name):
 
 
 @pytest.mark.deep
-@pytest.mark.integration
 def test_xdist_workers_share_the_base_seed_and_the_results_directory(pytester):
     pytester.makepyfile("""
 import pytest
@@ -399,7 +398,6 @@ def test_runs_are_recorded_as_junit_properties(pytester):
     assert '<property name="splitbrain_seed"' in text
 
 
-@pytest.mark.integration
 def test_documented_examples_pass(pytester):
     blocks = re.findall(r"```python\n(.*?)```", PAGES, flags=re.DOTALL)
     blocks = [block for block in blocks if "etcd" not in block]  # a deep test runs that one

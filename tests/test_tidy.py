@@ -1,4 +1,4 @@
-"""Repository conventions: docstrings, exports, file sizes and import layers."""
+"""Repository conventions: docstrings, exports and file sizes."""
 
 from __future__ import annotations
 
@@ -85,16 +85,3 @@ def test_constraints_contain_no_urls() -> None:
     text = (ROOT / "constraints.txt").read_text()
     assert "://" not in text
     assert "@" not in text
-
-
-def test_import_contracts_are_kept() -> None:
-    result = subprocess.run(
-        [str(ROOT / ".venv" / "bin" / "lint-imports")]
-        if (ROOT / ".venv" / "bin" / "lint-imports").exists()
-        else ["lint-imports"],
-        cwd=ROOT,
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    assert result.returncode == 0, result.stdout

@@ -5,21 +5,51 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 2 * * *"  # every shard of `make deep`, with the cases of that day of the week
   workflow_dispatch:
     inputs:
       shard:
-        description: A shard of `make deep` to run instead of the usual tests, such as databases
+        description: A shard of `make deep` to run instead of the usual tests, such as databases, or all
+        default: ""
+      rotation:
+        description: The shard's cases, as a day of the week from 1 to 7, or all. The default is today.
         default: ""
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.shard }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ github.event_name }}-${{ inputs.shard }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
+  plan:
+    runs-on: ubuntu-24.04
+    outputs:
+      shards: ${{ steps.shards.outputs.list }}
+    steps:
+      - uses: actions/checkout@v7
+        with:
+          persist-credentials: false
+
+      - name: List the shards. An empty name stands for the usual tests.
+        id: shards
+        env:
+          SHARDS: ${{ github.event_name == 'schedule' && 'all' || inputs.shard }}
+        run: |
+          if [ "$SHARDS" = all ]; then
+            SHARDS="$(make --silent shards)"
+          fi
+          echo "list=$(jq -cn 'env.SHARDS // "" | [splits(" ")]')" >>"$GITHUB_OUTPUT"
+
   test:
+    needs: plan
+    name: ${{ matrix.shard || 'test' }}
+    strategy:
+      fail-fast: false
+      matrix:
+        shard: ${{ fromJSON(needs.plan.outputs.shards) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     steps:
@@ -44,11 +74,12 @@ jobs:
 
       - name: Run .ci/run on Debian
         env:
-          SHARD: ${{ inputs.shard }}
+          SHARD: ${{ matrix.shard }}
+          ROTATION: ${{ inputs.rotation }}
         # The image is Debian 12, with a newer Python for .ci/elsewhere.  Docker's storage needs a volume,
         # because overlay file systems cannot be nested.
         run: |
-          docker run --rm --init --privileged --shm-size 2g \
+          docker run --rm --init --privileged --shm-size 2g --env ROTATION \
             --volume /var/lib/docker \
             --volume "$GITHUB_WORKSPACE:/checkout:ro" \
             --volume "$RUNNER_TEMP/bin/micromamba:/usr/local/bin/micromamba:ro" \

@@ -17,7 +17,7 @@ from tests.databases.test_published import DRILL as PUBLISHED
 ROOT = Path(__file__).parents[2]
 CLAIMS = ROOT / "docs" / "minitikv" / "claims.md"
 TIMEOUT_S = 1100
-PARTS = {"nightly.toml": 18, "faults.toml": 4, "power.toml": 3}
+PARTS = {"nightly.toml": 21, "faults.toml": 4, "power.toml": 3}
 """Long drills are split with ``--shard``, so that pytest's workers can share them."""
 OPTIONAL = {"nats, sync_interval always"}
 """Scenarios that a drill may skip. Neither Debian 12 nor conda-forge has NATS 2.10."""
@@ -75,7 +75,6 @@ def test_no_bundled_file_is_left_out() -> None:
     assert {path.name for path in (*DRILLS, PUBLISHED)} >= {*shipped("drills"), "faults.toml"}
 
 
-@pytest.mark.integration
 @pytest.mark.parametrize(
     "path", [PUBLISHED, ROOT / "examples" / "faults.toml"], ids=lambda path: path.name
 )

@@ -36,7 +36,6 @@ def test_minimize_keeps_exactly_the_needed_items(needed, size):
 
 
 @pytest.mark.deep
-@pytest.mark.integration
 def test_anomaly_without_operations_can_be_shrunk(monkeypatch):
     monkeypatch.setattr(Search, "evidence", lambda search: ())
     spec = TestSpec(

@@ -21,6 +21,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.substrates import user_namespace
 from splitbrain.substrates.netns import NetnsSubstrate
 from splitbrain.substrates.tools import procfs
+from tests.preloaded import run_module
 
 Invoke = Callable[..., Result]
 
@@ -130,6 +131,11 @@ class Tool:
     def call(
         self, *args: object, timeout_s: float = 120.0, **environment: str
     ) -> subprocess.CompletedProcess[str]:
+        if not self.prefix:
+            env = {**self.environment(), **environment}
+            return run_module(
+                "splitbrain", *args, cwd=self.directory, env=env, timeout=timeout_s
+            )
         child = self.start(*args, **environment)
         out, err = child.communicate(timeout=timeout_s)
         return subprocess.CompletedProcess(child.args, child.returncode, out, err)

@@ -99,6 +99,7 @@ def test_reading_counts_against_both_budgets(
     [(JSONL, "register"), (EDN, "register"), (ETCD, None), (KV, None)],
     ids=["jsonl", "edn", "etcd-log", "kv-text"],
 )
+@pytest.mark.essential
 def test_every_file_format_is_checked_against_a_model(
     text: str, model: str | None, invoke: Invoke, tmp_path: Path
 ) -> None:

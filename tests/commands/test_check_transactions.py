@@ -230,7 +230,19 @@ def test_exceeding_a_budget_gives_unknown(budget: str, tool: Any, tmp_path: Path
 def test_run_can_be_checked_from_client_observations_alone(
     invoke: Invoke, tmp_path: Path
 ) -> None:
-    args = ("--on", "sim", "--seed", 1, "--time-limit", 4, "--results-dir", tmp_path, "--json")
+    args = (
+        "--on",
+        "sim",
+        "--nodes",
+        3,
+        "--seed",
+        1,
+        "--time-limit",
+        4,
+        "--results-dir",
+        tmp_path,
+        "--json",
+    )
     run = json.loads(invoke("run", "append", *args).stdout)["run"]
     result = invoke(
         "check", run, "--txn", "list-append", "--level", "strong-snapshot-isolation"

@@ -1,10 +1,10 @@
 """Custom systems that connect to an existing cluster, with each vocabulary."""
 
 import json
-import subprocess
-import sys
 
 import pytest
+
+from tests.preloaded import run_module
 
 SHOP = """import threading
 from pathlib import Path
@@ -105,8 +105,8 @@ def test_a_failed_cleanup_prints_a_warning_and_keeps_the_verdict(tmp_path):
     command = (
         "run append --system shop --load shop.py --endpoints shop.example:1 --time-limit 1"
     )
-    argv = [sys.executable, "-m", "splitbrain", *command.split()]
-    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=True)
+    done = run_module("splitbrain", *command.split(), cwd=tmp_path)
+    assert done.returncode == 0, done.stderr
     assert "read-only" in (tmp_path / "store/latest/events.jsonl").read_text()
     assert "splitbrain: warning: stopping the system failed" in done.stderr
     assert "read-only" in done.stderr

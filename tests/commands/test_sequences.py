@@ -54,6 +54,7 @@ def test_list_shows_the_needs_of_a_plugins_sequence():
     )
 
 
+@pytest.mark.causes
 def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     output = cli(
         "run register --on sim --nodes 3 --seed 1 --bug local-leader-read --option keys=2 "

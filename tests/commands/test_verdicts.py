@@ -33,6 +33,7 @@ def run(invoke: Invoke, args: str, workload: str = "register") -> Result:
     return result
 
 
+@pytest.mark.essential
 def test_valid_run_exits_with_0_and_writes_all_its_files(
     invoke: Invoke, tmp_path: Path
 ) -> None:
@@ -62,6 +63,7 @@ def test_scheduled_fault_that_was_never_injected_gives_unknown(
     assert "UNKNOWN: the scheduled kill fault was never injected" in result.stdout
 
 
+@pytest.mark.essential
 def test_invalid_run_exits_with_1_and_prints_a_repeat_command(invoke: Invoke) -> None:
     args = (
         "--time-limit 5 --nemesis partition --nemesis-interval 1 --bug ack-on-append --seed 2"
@@ -190,7 +192,7 @@ def test_error_in_one_run_does_not_stop_the_others(
         return run_test(test, *given, **named)
 
     monkeypatch.setattr(module, "run", second_fails)
-    completed = run(invoke, "--time-limit 2 --test-count 3 --seed 1")
+    completed = run(invoke, "--nodes 3 --rate 30 --time-limit 2 --test-count 3 --seed 1")
     assert completed.exit_code == 4
     assert completed.stdout.splitlines()[-1] == "3 of 3 runs: 2 valid, 1 error"
     assert "splitbrain: seed 2: unexpected RecursionError at" in completed.stderr

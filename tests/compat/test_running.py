@@ -9,7 +9,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.harness.driver import MemoryRecorder, RunOutcome, run_test
 from tests.runs import run_info
 
-SPEC = TestSpec(workload="register", substrate="sim", time_limit_s=2, seed=1)
+SPEC = TestSpec(workload="register", substrate="sim", rate_hz=30, time_limit_s=2, seed=1)
 
 
 def test_run_spec_returns_finished(tmp_path):

@@ -4,14 +4,13 @@ import os
 import re
 import shlex
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from splitbrain.errors import Definite
 from splitbrain.systems.jsonlines import decode, error_of
+from tests.preloaded import run_module
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "guides" / "add-a-database.md").read_text()
@@ -46,14 +45,8 @@ def run_command(directory, command, **changes):
     shutil.copy(EXAMPLE, directory)
     arguments = shlex.split(command)
     options = [word for name, value in changes.items() for word in (f"--{name}", str(value))]
-    return subprocess.run(
-        [sys.executable, "-m", "splitbrain", *arguments, *options],
-        cwd=directory,
-        env={**os.environ, "XDG_STATE_HOME": str(directory)},
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    env = {**os.environ, "XDG_STATE_HOME": str(directory)}
+    return run_module("splitbrain", *arguments, *options, cwd=directory, env=env)
 
 
 @pytest.mark.processes

@@ -71,6 +71,7 @@ def test_options_are_documented_under_their_standard_names():
 
 
 @pytest.mark.parametrize(("command", "output"), SIMULATIONS, ids=range(len(SIMULATIONS)))
+@pytest.mark.causes
 def test_simulations_print_the_documented_output(command, output, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     result = CliRunner().invoke(main, shlex.split(command))

@@ -20,6 +20,7 @@ from splitbrain.errors import SplitbrainError
 from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.substrates.docker import image
 from splitbrain.substrates.docker.substrate import DockerSubstrate
+from tests.preloaded import run_module
 
 ROOT = Path(__file__).resolve().parents[2]
 EXAMPLE = ROOT / "examples" / "own_service"
@@ -37,15 +38,8 @@ def execute(directory: Path, command: str) -> subprocess.CompletedProcess[str]:
     """Run a documented command in a directory that has the examples."""
     if not (directory / "examples").exists():
         (directory / "examples").symlink_to(ROOT / "examples")
-    done = subprocess.run(
-        [sys.executable, "-m", "splitbrain", *shlex.split(command)],
-        cwd=directory,
-        env={**os.environ, "XDG_STATE_HOME": str(directory / "state")},
-        capture_output=True,
-        text=True,
-        check=False,
-        stdin=subprocess.DEVNULL,
-    )
+    env = {**os.environ, "XDG_STATE_HOME": str(directory / "state")}
+    done = run_module("splitbrain", *shlex.split(command), cwd=directory, env=env)
     assert "Traceback" not in done.stderr, done.stderr
     return done
 

@@ -22,7 +22,7 @@ from splitbrain.errors import MalformedFile, Undecodable
 
 DEPTHS = (300, 100_000)
 """The parsers can handle the first depth, but later processing might not."""
-RUN = "run register --on sim --time-limit 0.3 --seed 1"
+RUN = "run register --on sim --nodes 3 --time-limit 0.3 --seed 1"
 HISTORY = """\
 {"process":0,"type":"invoke","f":"read","key":1}
 {"process":0,"type":"ok","f":"read","key":1}

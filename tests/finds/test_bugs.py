@@ -1,6 +1,6 @@
 """Each seeded bug is found by its command, and runs without the bug or its trigger are valid.
 
-``make integration`` covers some of the bugs. ``make deep`` covers all of them. To count how many
+CI covers some of the bugs, and a week of ``make deep`` covers all of them. To count how many
 seeds find each one (see ``Bug.share``), run benchmarks/bug_shares.py.
 """
 

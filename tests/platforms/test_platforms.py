@@ -187,9 +187,7 @@ def test_macos_rejects_tests_that_need_linux(line, tmp_path):
     [
         *((WINDOWS, name) for name in SUPPORTED[WINDOWS]),
         *(
-            pytest.param(
-                MACOS, name, marks=pytest.mark.deep if name in SLOW else pytest.mark.integration
-            )
+            pytest.param(MACOS, name, marks=pytest.mark.deep if name in SLOW else ())
             for name in SUPPORTED[MACOS]
         ),
     ],

@@ -92,6 +92,7 @@ RUNS = {
 
 
 @pytest.mark.parametrize("verdict", RUNS)
+@pytest.mark.causes
 def test_outputs_of_real_runs_match_the_schemas(verdict: str, tmp_path: Path) -> None:
     arguments = [
         "--on",

@@ -638,6 +638,7 @@ def test_workload_anomalies_have_timed_steps(checker: Any, calls: Any, headline:
         ("bank", "start-ts-cached"),
     ],
 )
+@pytest.mark.causes
 def test_verdicts_of_seeded_bugs_are_well_formed(
     workload: str, bug: str, tmp_path: Path
 ) -> None:

@@ -17,6 +17,8 @@ from splitbrain.runner.checking.check import CheckOptions, check_path
 from splitbrain.runner.result import RunResult
 from tests.runs import run_stored
 
+pytestmark = pytest.mark.causes
+
 SECOND = 1_000_000_000
 SPEC = TestSpec(
     workload="register",

@@ -14,7 +14,7 @@ import pytest
 from splitbrain import run
 from splitbrain.errors import RequestError, UnknownName, Unsupported
 
-SHORT = {"on": "sim", "time_limit": 3, "seed": 5}
+SHORT = {"on": "sim", "nodes": 3, "rate": 30, "time_limit": 3, "seed": 5}
 BUGGY = {
     "on": "sim", "bugs": "ack-on-append", "nemesis": ["partition"], "nemesis_interval": 1,
     "time_limit": 20, "seed": 2, "options": {"trigger-seconds": 0},
@@ -22,7 +22,10 @@ BUGGY = {
 
 
 def test_function_and_command_produce_the_same_run(tmp_path):
-    command = "run register --on sim --nemesis all --time-limit 3 --seed 5 --check none --json"
+    command = (
+        "run register --on sim --nodes 3 --rate 30 --nemesis all --time-limit 3 --seed 5 "
+        "--check none --json"
+    )
     completed = subprocess.run(
         [
             sys.executable,

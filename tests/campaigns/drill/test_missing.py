@@ -25,7 +25,7 @@ class Store(SystemUnderTest):
 
 SYSTEMS = {"store": Store}
 """
-HERE = '[[scenario]]\nname = "here"\nworkload = "register"\non = "sim"\ntime-limit = 1\n'
+HERE = '[[scenario]]\nname = "here"\nworkload = "register"\non = "sim"\nnodes = 1\ntime-limit = 1\n'
 MISSING = (
     '[[scenario]]\nname = "missing"\nworkload = "register"\nsystem = "store"\non = "local"\n'
     'load = ["store.py"]\nseeds = [1, 2]\n'

@@ -11,7 +11,7 @@ from click.testing import Result
 
 Invoke = Callable[..., Result]
 
-SMALL = '[[scenario]]\nname = "mine"\nworkload = "register"\non = "sim"\ntime-limit = 1\n'
+SMALL = '[[scenario]]\nname = "mine"\nworkload = "register"\non = "sim"\nnodes = 1\ntime-limit = 1\n'
 
 
 def scenarios(result: Result) -> list[str]:

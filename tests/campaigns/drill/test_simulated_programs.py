@@ -1,9 +1,9 @@
 """Drills of a simulated Python program."""
 
 import shutil
-import subprocess
-import sys
 from pathlib import Path
+
+from tests.preloaded import run_module
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 DRILL = """
@@ -36,7 +36,6 @@ def test_a_drill_simulates_two_versions_whose_plugins_have_the_same_file_name(tm
         shutil.copytree(EXAMPLE, tmp_path / directory)
         (tmp_path / directory / "own_service.py").write_text(text)
     (tmp_path / "drill.toml").write_text(DRILL)
-    argv = [sys.executable, "-m", "splitbrain", "drill", "drill.toml"]
-    done = subprocess.run(argv, cwd=tmp_path, capture_output=True, text=True, check=False)
+    done = run_module("splitbrain", "drill", "drill.toml", cwd=tmp_path)
     assert done.returncode == 0, done.stdout + done.stderr
     assert "2 passed" in done.stdout

@@ -521,6 +521,7 @@ class OneSeedWorkers(LocalWorkers):
         self.submit(task.number, perform_with_one_seed, task)
 
 
+@pytest.mark.essential
 def test_a_real_finding_has_a_report_and_repeats_exactly(tmp_path: Path, invoke: Any) -> None:
     spec = TestSpec(
         workload="bank",

@@ -1,8 +1,6 @@
 """Hunts in a simulated Python program."""
 
 import shutil
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -21,6 +19,7 @@ from splitbrain.errors import Unsupported
 from splitbrain.runner.catalog import builtin, load
 from splitbrain.runner.run import run
 from splitbrain.runner.specify import make_spec
+from tests.preloaded import run_module
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
 
@@ -33,8 +32,7 @@ def hunt(directory, first_line="", *flags):
         "splitbrain hunt register --on sim --load own_service.py --system own-service "
         "--option own-service.stale=true --first --no-shrink --seed 1 --jobs 1 --minutes 2"
     )
-    argv = [sys.executable, "-m", *command.split(), *flags]
-    done = subprocess.run(argv, cwd=directory, capture_output=True, text=True, check=False)
+    done = run_module(*command.split(), *flags, cwd=directory)
     return done.returncode, done.stdout + done.stderr
 
 

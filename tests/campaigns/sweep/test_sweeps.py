@@ -7,6 +7,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -214,6 +215,15 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert struck == ({"lost-reply"} if code else set(record["faults"]) - ERROR_FAULTS)
 
 
+@pytest.fixture
+def private_temporary_files(monkeypatch):
+    """A sweep gives up its copies if any program keeps changing a temporary file."""
+    with tempfile.TemporaryDirectory(prefix="splitbrain-") as directory:
+        monkeypatch.setenv("TMPDIR", directory)
+        yield
+
+
+@pytest.mark.usefixtures("private_temporary_files")
 def test_the_command_estimates_its_cost_and_starts_copies(project):
     client = "redis-cli -e -p {cache.port} -a {cache.password} --no-auth-warning"
     meeting = """

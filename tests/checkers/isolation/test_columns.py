@@ -13,8 +13,9 @@ from splitbrain.checkers.isolation.appends import gather_appends
 from splitbrain.checkers.isolation.levels import LEVELS
 from splitbrain.history import append_table, formats, plume
 from tests.checkers.isolation.schedules import Txn, history, random_txns
+from tests.rotation import deep_seeds
 
-SEEDS = [range(400), pytest.param(range(400, 8_000), marks=pytest.mark.deep)]
+SEEDS = [range(400), *deep_seeds(range(400, 8_000))]
 
 
 def outcome(function, *arguments, **options):

@@ -11,6 +11,7 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.checker import ListAppendChecker
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
+from tests.rotation import deep_seeds
 
 from .schedules import adya_levels, cerone_levels, history, random_txns
 
@@ -38,6 +39,7 @@ def verdict_of(level: str, proven: Collection[str], ruled_out: Collection[str]) 
     return "valid" if level in proven else "invalid" if level in ruled_out else "unknown"
 
 
+@pytest.mark.essential
 def test_levels_match_brute_force_on_small_histories() -> None:
     verdicts = compare(range(250), most=5)
     for level in LEVELS:
@@ -46,9 +48,9 @@ def test_levels_match_brute_force_on_small_histories() -> None:
         assert verdicts[level, "unknown"] <= (10 if "uncommitted" in level else 0), verdicts
 
 
-@pytest.mark.deep
-def test_levels_match_brute_force_on_many_small_histories() -> None:
-    compare(range(1000, 9000), most=6)
+@pytest.mark.parametrize("seeds", deep_seeds(range(1000, 9000)))
+def test_levels_match_brute_force_on_many_small_histories(seeds: range) -> None:
+    compare(seeds, most=6)
 
 
 def test_arbitrary_reads_are_explained() -> None:

@@ -111,6 +111,7 @@ def events(txns):
 
 
 @pytest.mark.parametrize("count", [500, pytest.param(3_000, marks=pytest.mark.deep)])
+@pytest.mark.essential
 def test_verdicts_agree_with_brute_force(count):
     verdicts = Counter()
     for seed, level in product(range(count), ("serializable", "snapshot-isolation")):

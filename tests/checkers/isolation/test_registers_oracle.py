@@ -15,6 +15,7 @@ from splitbrain.checkers.isolation import registers_solve
 from splitbrain.checkers.isolation.checker import RwRegisterChecker
 from splitbrain.checkers.isolation.components import Reach
 from splitbrain.checkers.isolation.levels import LEVELS, weaker
+from tests.rotation import deep_seeds
 
 from .registers import is_explainable, is_permitted, random_txns
 from .schedules import Txn, history
@@ -61,6 +62,7 @@ def compare(seeds: range, assumption: str | None = None) -> Counter[tuple[str, b
     return verdicts
 
 
+@pytest.mark.essential
 def test_levels_match_their_definitions_on_small_histories() -> None:
     verdicts = compare(range(1000, 1450))
     for level in DEFINITIONS:
@@ -110,6 +112,6 @@ def test_a_derived_version_order_is_explained() -> None:
     assert conclusions[-1].endswith("both requirements (read skew)")
 
 
-@pytest.mark.deep
-def test_levels_match_their_definitions_on_many_small_histories() -> None:
-    compare(range(2000, 10_000))
+@pytest.mark.parametrize("seeds", deep_seeds(range(2000, 10_000)))
+def test_levels_match_their_definitions_on_many_small_histories(seeds: range) -> None:
+    compare(seeds)

@@ -149,7 +149,6 @@ def test_the_first_debian_mirror_in_the_apt_sources_is_used(
     assert bases.mirror(files) == expected
 
 
-@pytest.mark.integration
 def test_wheels_are_downloaded_once_and_replace_outdated_ones(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

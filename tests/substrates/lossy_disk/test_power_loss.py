@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.substrates.lossy_disk.client import why_impossible
+from tests.rotation import deep_seeds
 from tests.substrates.lossy_disk.posix_oracle import Oracle, random_program
 from tests.substrates.lossy_disk.runners import DirectCalls, mounted, on_disk
 from tests.substrates.lossy_disk.scenarios import (
@@ -57,9 +58,7 @@ def test_oracle_rejects_broken_guarantees() -> None:
 
 
 @pytest.mark.parametrize(
-    "seeds",
-    [range(400), pytest.param(range(400, 4000), marks=pytest.mark.deep)],
-    ids=["few", "many"],
+    "seeds", [pytest.param(range(400), id="few"), *deep_seeds(range(400, 4000))]
 )
 def test_random_programs_keep_what_posix_guarantees(tmp_path: Path, seeds: range) -> None:
     for seed in seeds:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.substrates.lossy_disk.client import MountedDisk, why_impossible
+from tests.rotation import deep_seeds
 
 problem = why_impossible()
 pytestmark = [
@@ -173,11 +174,7 @@ def compare(mount: Path, plain: Path, seed: int) -> None:
         program.close()
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [range(8), pytest.param(range(8, 60), marks=pytest.mark.deep)],
-    ids=["few", "many"],
-)
+@pytest.mark.parametrize("seeds", [pytest.param(range(8), id="few"), *deep_seeds(range(8, 60))])
 def test_the_mount_is_indistinguishable_from_a_plain_directory(
     tmp_path: Path, seeds: range
 ) -> None:

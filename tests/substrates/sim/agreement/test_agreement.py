@@ -68,7 +68,7 @@ def run_store(store, settings, *, on="sim", plugin=PLUGIN):
     "FailsInThread-*",
     "Sqlite-*",
 )
-@pytest.mark.parametrize("on", ["sim", pytest.param("local", marks=pytest.mark.integration)])
+@pytest.mark.parametrize("on", ["sim", "local"])
 @pytest.mark.parametrize("store", CASES)
 def test_verdict(store, on):
     settings, exit_code, text = CASES[store]
@@ -124,7 +124,6 @@ def test_logs_and_pdb_show_the_original_file_but_the_history_does_not(tmp_path):
 
 
 @pytest.mark.deep
-@pytest.mark.integration
 def test_shrinking_names_the_lines_of_a_race():
     assert "shrink names its lines" in run_store("RewritesWithoutLock", BUSY).output
     spec = read_run(Path("store/latest")).spec

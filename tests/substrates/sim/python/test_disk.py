@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from splitbrain.substrates.lossy_disk.disk import LossyDisk
+from tests.rotation import deep_seeds
 from tests.substrates.sim.python.programs import output, simulate, start
 
 
@@ -136,9 +137,7 @@ class Model:
             disk.write(inode, letter.encode() * size, inode.content.size if call == "ab" else 0)
 
 
-@pytest.mark.parametrize(
-    "seeds", [range(25), pytest.param(range(25, 1025), marks=pytest.mark.deep)]
-)
+@pytest.mark.parametrize("seeds", [range(25), *deep_seeds(range(25, 1025))])
 def test_power_loss_leaves_the_same_files_as_on_the_lossy_disk(seeds, tmp_path, monkeypatch):
     lose_power = LossyDisk.lose_power
     source = f"{inspect.getsource(perform)}\nperform()"

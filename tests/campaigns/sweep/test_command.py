@@ -1,0 +1,54 @@
+"""``splitbrain sweep`` from end to end, on an application that needs only Python."""
+
+import json
+import shlex
+import sys
+from pathlib import Path
+
+import pytest
+
+SERVICES = Path(__file__).with_name("services.py")
+CLIENT = """
+import json, os, sys
+from urllib.request import urlopen
+
+_, step, bank = sys.argv
+if step == "check":
+    charges = len(json.load(urlopen(bank)))
+    assert charges == 1 if os.environ["SPLITBRAIN_ACT"] == "ok" else charges <= 1
+else:
+    try:
+        urlopen(bank + "/order", b"")
+    except OSError:
+        urlopen(bank + "/order", b"")
+"""
+
+
+@pytest.mark.essential
+@pytest.mark.processes
+@pytest.mark.parametrize(
+    ("bug", "verdict", "code"), [("", "valid", 0), ("no-key", "invalid", 1)]
+)
+def test_a_retry_charges_twice_unless_the_bank_is_idempotent(tool, bug, verdict, code):
+    """The bank keeps its charges in memory, so each attempt must also start it again."""
+    bank = f"{{python}} {shlex.quote(str(SERVICES))} bank {{port}} {bug}"
+    (tool.directory / "stack.py").write_text(
+        "import splitbrain as sb\n"
+        f"SYSTEMS = {{'shop': sb.Stack({{'bank': sb.Service(command={bank!r}, passive=True)}})}}\n"
+    )
+    (tool.directory / "client.py").write_text(CLIENT)
+    client = f"{shlex.quote(sys.executable)} client.py"
+    completed = tool.call(
+        *(
+            "sweep",
+            "--load=stack.py",
+            "--faults=lost-reply",
+            "--recovery-s=0.2",
+            "--json",
+        ),
+        *(f"--act={client} act {{bank}}", f"--check={client} check {{bank}}"),
+    )
+    result = json.loads(completed.stdout)
+    assert (result["verdict"], completed.returncode) == (verdict, code), completed.stdout
+    faults = [fault for each in result["sweep"]["attempts"] for fault in each.get("faults", ())]
+    assert {fault["fault"] for fault in faults} == {"lost-reply"}
