@@ -135,6 +135,7 @@ SYMPTOMS = [
 
 
 @pytest.mark.parametrize(("workload", "calls", "causes"), SYMPTOMS)
+@pytest.mark.essential
 def test_every_level_allows_a_symptom_only_if_the_list_checker_allows_a_cause(
     workload, calls, causes
 ):

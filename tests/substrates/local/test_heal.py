@@ -178,6 +178,7 @@ def dead_run(tmp_path: Path, label: str) -> FileJournal:
     return journal
 
 
+@pytest.mark.essential
 def test_similar_but_unrelated_processes_survive(tmp_path) -> None:
     label = f"run-{os.getpid()}"
     ours = {
