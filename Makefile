@@ -10,7 +10,7 @@ PYTEST_OPTIONS :=
 COLLECT = $(BIN)/pytest --collect-only >/dev/null 2>&1
 SHARDS := properties bugs simulation processes campaigns installation containers kubernetes databases docs support published shipped shipped-nightly
 # Selects the cases of the deep tests: a day of the week from 1 to 7, or "all".  See tests/rotation.py.
-ROTATION := $(or $(ROTATION),$(shell date -u +%u))
+override ROTATION := $(or $(ROTATION),$(shell date -u +%u))
 
 # Every node and command is a separate process, and would otherwise compile all modules again.
 unexport PYTHONDONTWRITEBYTECODE

@@ -4,7 +4,7 @@
 #     scripts/install.sh ENVIRONMENT REQUIREMENT
 #
 # uv is several times faster than pip, but ignores pip's configuration.  pip is therefore used if it is
-# configured with another source of packages, or if uv fails.
+# configured with another index, or if uv fails.
 set -eu
 python="$1/bin/python"
 requirement="$2"

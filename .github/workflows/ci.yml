@@ -41,7 +41,7 @@ jobs:
           if [ "$SHARDS" = all ]; then
             SHARDS="$(make --silent shards)"
           fi
-          echo "list=$(jq -cn 'env.SHARDS // "" | [splits(" ")]')" >>"$GITHUB_OUTPUT"
+          echo "list=$(jq -cn '[env.SHARDS // "" | scan("[^ ]+")] | if . == [] then [""] else . end')" >>"$GITHUB_OUTPUT"
 
   test:
     needs: plan

@@ -167,7 +167,10 @@ def command(
     from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.specify import options_of, with_numeric_durations
     from splitbrain.substrates.docker.options import reject_compose_path
+    from splitbrain.systems.installation import remembered_versions
 
+    # Planning validates hundreds of configurations, and each may depend on the server's version.
+    click.get_current_context().with_resource(remembered_versions())
     reject_compose_path(arguments["compose"])
     arguments["context"] = confirmed_context(arguments)
     catalogs = Catalogs()

@@ -6,8 +6,10 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Sequence
-from functools import lru_cache
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from contextvars import ContextVar
+from functools import cache
 from typing import Final
 
 from splitbrain.contracts.binaries import BinariesOptions
@@ -16,6 +18,7 @@ from splitbrain.errors import Unsupported
 from splitbrain.substrates.tools.procfs import find_program, search_path
 
 _VERSION_TIMEOUT_S: Final = 20.0
+_Version = tuple[str, tuple[int, ...]]
 
 
 class Installation:
@@ -66,16 +69,10 @@ class Installation:
         Raises:
             Unsupported: the program cannot run, or prints no version.
         """
-        try:
-            status = os.stat(shutil.which(program) or program)
-        except OSError as error:
-            raise Unsupported(f"cannot run {program} --version: {error}") from None
-        return _version(program, (status.st_dev, status.st_ino, status.st_ctime_ns))
+        return _version_query.get()(program)
 
 
-@lru_cache
-def _version(program: str, _identity: tuple[int, ...]) -> tuple[str, tuple[int, ...]]:
-    """Run the program, unless its file is unchanged. Planning a hunt needs it hundreds of times."""
+def _query_version(program: str) -> _Version:
     try:
         result = subprocess.run(
             [program, "--version"],
@@ -94,6 +91,22 @@ def _version(program: str, _identity: tuple[int, ...]) -> tuple[str, tuple[int, 
             "program works on this machine"
         )
     return result.stdout.split()[0], tuple(map(int, number[0].split(".")))
+
+
+_version_query = ContextVar[Callable[[str], _Version]]("version query", default=_query_version)
+
+
+@contextmanager
+def remembered_versions() -> Iterator[None]:
+    """Query each program's version only once in a ``with`` block, which must not replace any.
+
+    A permanent cache would be wrong, because a wrapper script can hide that its program changed.
+    """
+    token = _version_query.set(cache(_query_version))
+    try:
+        yield
+    finally:
+        _version_query.reset(token)
 
 
 def find_in(directory: str, names: Sequence[str]) -> str | None:

@@ -19,6 +19,7 @@ from splitbrain.checkers.isolation.rows_views import RULES
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from tests.rotation import deep_seeds
 
 
 def execute(steps, snapshot):
@@ -195,9 +196,9 @@ def test_real_time_and_weak_levels_agree_with_brute_force(level, count):
     assert verdicts["unknown"] < count / 50
 
 
-@pytest.mark.parametrize("count", [400, pytest.param(10_000, marks=pytest.mark.deep)])
-def test_omitting_what_real_time_explains_keeps_the_verdict(monkeypatch, count):
-    for seed in range(count):
+@pytest.mark.parametrize("seeds", [range(400), *deep_seeds(range(400, 10_000))])
+def test_omitting_what_real_time_explains_keeps_the_verdict(monkeypatch, seeds):
+    for seed in seeds:
         random = Random(seed)
         history = History(interleave(random_txns(random), random)[0])
         checker = PredicateChecker(random.choice(LEVELS if seed % 2 else LEVELS[-3:]))

@@ -11,7 +11,6 @@ import re
 import secrets
 import subprocess
 from collections.abc import Mapping, Sequence
-from functools import cache
 from typing import Final, Literal
 
 from msgspec.structs import replace
@@ -152,7 +151,6 @@ def _galera_reads_lag(spec: TestSpec) -> bool:
     )
 
 
-@cache
 def require_snapshot_isolation_support(server: str) -> None:
     """Raise Unsupported if the installed MariaDB does not have innodb_snapshot_isolation."""
     setting = "--innodb-snapshot-isolation=on"
