@@ -23,6 +23,7 @@ from splitbrain.substrates.ssh.hosts import parse_entry
 
 SSHD = shutil.which("sshd") or "/usr/sbin/sshd"
 pytestmark = pytest.mark.processes
+needs_ssh = pytest.mark.skipif(not shutil.which("ssh"), reason="apt install openssh-client")
 
 
 def run(*argv: object, **environment: str) -> str:
@@ -135,12 +136,14 @@ def test_hosts_are_reached_through_jump_hosts(lab: Lab, tmp_path: Path) -> None:
     assert lab.reach(f"127.0.0.1:{lab.servers['behind'].port}") == ["first", "behind"]
 
 
+@needs_ssh
 def test_a_malformed_configuration_is_reported(tmp_path: Path) -> None:
     (tmp_path / "config").write_text("ProxyJumpp a\n")
     with pytest.raises(HostError, match="line 1: Bad configuration option: proxyjumpp"):
         login_of(parse_entry("n1", "test"), str(tmp_path / "config"))
 
 
+@needs_ssh
 def test_proxy_command_tokens_are_expanded(tmp_path: Path) -> None:
     (tmp_path / "config").write_text("HostName %h.lab\nProxyCommand go %n %h %p %r %%h\n")
     login = login_of(parse_entry("me@n1:7", "test"), str(tmp_path / "config"))
