@@ -3,9 +3,8 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.installed-dev
-# Three workers keep two cores busy, or four if many tests wait for servers.  More would make the servers time out.
+# Three workers keep two cores busy. More save no time, and slow the tests' servers until they time out.
 WORKERS := 3
-integration: WORKERS := 4
 PYTEST = $(BIN)/pytest -n $(WORKERS) --dist worksteal
 PYTEST_OPTIONS :=
 COLLECT = $(BIN)/pytest --collect-only >/dev/null 2>&1
