@@ -6,7 +6,6 @@ import inspect
 import re
 from collections.abc import Mapping
 from collections.abc import Set as AbstractSet
-from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, Final, Protocol, runtime_checkable
 
@@ -166,9 +165,21 @@ def has_program(system: SystemUnderTest | type[SystemUnderTest]) -> bool:
     return inspect.getattr_static(system, "program") is not SystemUnderTest.program
 
 
-@lru_cache  # planning a hunt looks up thousands of options
-def declared_options(system: type[SystemUnderTest]) -> Mapping[str, Option]:
+def declared_options(system: type[SystemUnderTest]) -> dict[str, Option]:
     """Return the options and server settings of a system and its base classes, by their keys."""
+    return _class_options(system) | setting_options(system.variations)
+
+
+def declares_option(system: type[SystemUnderTest], key: str) -> bool:
+    """Whether ``declared_options`` has this key. It is faster, because it describes no setting."""
+    prefix = f"{system.variations.namespace}."
+    is_setting = (
+        key.startswith(prefix) and key.removeprefix(prefix) in system.variations.settings
+    )
+    return is_setting or key in _class_options(system)
+
+
+def _class_options(system: type[SystemUnderTest]) -> dict[str, Option]:
     options: dict[str, Option] = {}
     for base in reversed(system.__mro__):
         if not issubclass(base, SystemUnderTest):
@@ -177,7 +188,7 @@ def declared_options(system: type[SystemUnderTest]) -> Mapping[str, Option]:
             options |= {k: Option(words=v, owner=base.name) for k, v in base.options.items()}
         else:
             options |= base.options.declarations()
-    return options | setting_options(system.variations)
+    return options
 
 
 def draw_options(

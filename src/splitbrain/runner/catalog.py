@@ -149,14 +149,14 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
         >>> builtin().option_key("postgres.fsync"), builtin().option_key("postgres.wal_level")
         ('fsync', 'postgres.wal_level')
         """
-        from splitbrain.contracts.system import declared_options
+        from splitbrain.contracts.system import declares_option
         from splitbrain.runner.old_plugins import is_description
 
         system, _, short = name.partition(".")
         # Stored runs have the options of the bundled systems without their namespace.
         if short and system in self.systems and self.plugin_options.isdisjoint((name, short)):
             factory = self.systems[system]
-            if is_description(factory) and self.option_key(short) in declared_options(factory):
+            if is_description(factory) and declares_option(factory, self.option_key(short)):
                 name = short
         return next((key for key in STANDARD_NAMES if self.option_name(key) == name), name)
 
@@ -504,14 +504,14 @@ def reject_foreign_options(
 def _declares(system: SystemUnderTest, key: str) -> bool:
     from splitbrain.contracts.capabilities import SelfManaged
     from splitbrain.contracts.services import Composite
-    from splitbrain.contracts.system import declared_options
+    from splitbrain.contracts.system import declares_option
 
     parts = [*system.systems.values()] if isinstance(system, Composite) else []
     if isinstance(system, SelfManaged) and system.extends is not None:
         parts.append(system.extends)
     # The class that adapts an old plugin declares nothing itself.
-    own = declared_options(type(system)) if type(system).variations is not None else {}
-    return key in own or any(_declares(each, key) for each in parts)
+    is_own = type(system).variations is not None and declares_option(type(system), key)
+    return is_own or any(_declares(each, key) for each in parts)
 
 
 def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:

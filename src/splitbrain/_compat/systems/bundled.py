@@ -91,7 +91,7 @@ def __getattr__(name: str) -> Any:
     if name in _SYSTEMS:
         return old_class(Table[Any]("SYSTEMS")[_SYSTEMS[name]])
     if name in _OPTIONS:
-        return dict(declared_options(Table[Any]("SYSTEMS")[_OPTIONS[name]]))
+        return declared_options(Table[Any]("SYSTEMS")[_OPTIONS[name]])
     raise AttributeError(name)
 
 
