@@ -63,8 +63,10 @@ restore({Objects, Messages}) ->
 
 %% --- connections ---------------------------------------------------------------------------------
 
+%% After a restart, a stream is missing from the list of queues until it has a leader again.
 is_running() ->
-    rabbit:is_running() andalso not rabbit:is_booting().
+    rabbit:is_running() andalso not rabbit:is_booting()
+        andalso lists:flatmap(fun rabbit_amqqueue:list_down/1, rabbit_vhost:list_names()) =:= [].
 
 end_connections() ->
     in_parallel(fun end_connection/1, rabbit_networking:local_connections()),
