@@ -114,7 +114,13 @@ def _is_exploring(config: pytest.Config) -> bool:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Use a fixed base seed for tests that have the splitbrain marker."""
+    """Check the options, and use a fixed base seed for tests that have the splitbrain marker."""
+    has_shard = any(suite in suites.SHARDS for suite in config.option.suite or ())
+    if config.option.rotation != "all" and not has_shard:
+        raise pytest.UsageError(
+            f"--rotation {config.option.rotation} applies only to the shards of make deep. "
+            "Name one with --suite, or remove --rotation."
+        )
     if config.option.splitbrain_base_seed is None and not _is_exploring(config):
         config.option.splitbrain_base_seed = 1
 

@@ -70,11 +70,11 @@ def test_pytest_selects_by_suite_and_rotation_and_updates_the_list(tmp_path):
     names = ("listed", "essential", "removed")
     listed.write_text("".join(f"tests/test_a.py::test_{name}\n" for name in names))
 
-    def run(*options):
+    def run(*options, code=0):
         env = {**os.environ, "PYTEST_ADDOPTS": ""}
         argv = [sys.executable, "-m", "pytest", "-v", *options]
         completed = subprocess.run(argv, cwd=tmp_path, env=env, capture_output=True, text=True)
-        assert completed.returncode == 0, completed.stdout + completed.stderr
+        assert completed.returncode == code, completed.stdout + completed.stderr
         return re.findall(r"::test_(\w+)\S* PASSED", completed.stdout), completed.stdout
 
     passed, output = run("--suite=test", "--suite=simulation", "--rotation=3", "--costs=update")
@@ -84,3 +84,4 @@ def test_pytest_selects_by_suite_and_rotation_and_updates_the_list(tmp_path):
     assert "tests/test_a.py::test_removed" not in costs.read_expensive(listed)
     passed, _ = run("--suite=simulation")
     assert passed.count("matrix") == 14
+    run("--suite=test", "--rotation=3", code=pytest.ExitCode.USAGE_ERROR)
