@@ -22,12 +22,12 @@ def cases_for(rotation: int, cases: Collection[str]) -> list[str]:
     return shuffled[day::DAYS] or [shuffled[day % len(shuffled)]]
 
 
-def deep_seeds(seeds: range) -> list[object]:
-    """Split a long range of seeds into one deep case for each day."""
+def deep_seeds(seeds: range, *others: object) -> list[object]:
+    """Split a long range of seeds into one deep case for each day, with any other parameters."""
     parts = [
         seeds[len(seeds) * day // DAYS : len(seeds) * (day + 1) // DAYS] for day in range(DAYS)
     ]
     return [
-        pytest.param(part, marks=pytest.mark.deep, id=f"{part[0]}..{part[-1]}")
+        pytest.param(part, *others, marks=pytest.mark.deep, id=f"{part[0]}..{part[-1]}")
         for part in parts
     ]

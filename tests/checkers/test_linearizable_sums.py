@@ -22,6 +22,7 @@ from splitbrain.checkers.linearizable.sums.search import SumSearch
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
+from tests.rotation import deep_seeds
 
 MODEL = OBJECTS["counter"]()
 AMOUNTS = [(1,), (1, 2, 3), (0, 1, 2), (-1, -2, -5), (-1, 1), (-3, -1, 0, 2, 3), (2, 7, 19, 40)]
@@ -74,12 +75,14 @@ def counter_calls(
     return calls_of(History(events), MODEL)
 
 
-@pytest.mark.parametrize("seeds", [800, pytest.param(30_000, marks=pytest.mark.deep)])
-def test_verdicts_agree_with_the_reference(seeds: int, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("seeds", [range(800), *deep_seeds(range(800, 30_000))])
+def test_verdicts_agree_with_the_reference(
+    seeds: range, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sums, "STUCK_STEPS", 0)
     monkeypatch.setattr(sums, "WINDOW_MIN", 1)
     methods: Counter[str] = Counter()
-    for seed in range(seeds):
+    for seed in seeds:
         rng = random.Random(seed)
         count = rng.randint(1, 20)
         calls = counter_calls(
@@ -114,7 +117,7 @@ def test_verdicts_agree_with_the_reference(seeds: int, monkeypatch: pytest.Monke
                 assert expected == INVALID, seed
                 methods["window"] += 1
     assert len(methods) == 5
-    assert min(methods.values()) > seeds / 50, methods
+    assert min(methods.values()) > len(seeds) / 50, methods
 
 
 @pytest.mark.parametrize(

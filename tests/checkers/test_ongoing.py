@@ -8,6 +8,7 @@ from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.env.random import Random
 from splitbrain.history.history import History
+from tests.rotation import deep_seeds
 
 from .calls import UNLIMITED
 from .test_linearizable_engines import MODEL, histories
@@ -45,9 +46,9 @@ def test_early_violations_are_real():
     assert missed < found / 20
 
 
-@pytest.mark.deep
-def test_no_false_alarm_in_many_histories():
-    assert sum(len(compare(seed)) for seed in range(300_000, 303_000)) > 8_400
+@pytest.mark.parametrize("seeds", deep_seeds(range(300_000, 303_000)))
+def test_no_false_alarm_in_many_histories(seeds):
+    assert sum(len(compare(seed)) for seed in seeds) > 2.8 * len(seeds)
 
 
 def test_checked_operations_are_discarded():

@@ -13,6 +13,7 @@ from xml.etree import ElementTree
 import pytest
 
 from tests.campaigns.sweep.sabotage.designs import Design, covering
+from tests.rotation import DAYS
 
 pytestmark = pytest.mark.processes
 EXPECTED = {"buggy": "INVALID: charged_once failed after ", "idempotent": "VALID: "}
@@ -65,12 +66,15 @@ def test_only_the_idempotent_twin_is_valid(tmp_path):
 
 
 @pytest.mark.deep
-@pytest.mark.timeout(2400)  # 110 sweeps take about 20 minutes beside other tests
-def test_only_the_idempotent_twin_is_valid_for_each_pair_of_choices(tmp_path):
-    require_right_verdicts(covering(seed=1), tmp_path)
+@pytest.mark.timeout(1200)  # 16 sweeps
+@pytest.mark.parametrize("part", range(DAYS))
+def test_only_the_idempotent_twin_is_valid_for_each_pair_of_choices(part, tmp_path):
+    require_right_verdicts(covering(seed=1)[part::DAYS], tmp_path)
 
 
 @pytest.mark.deep
-def test_the_first_depth_gives_the_same_verdicts_with_parallel_attempts(tmp_path):
+@pytest.mark.parametrize("part", range(3))
+def test_the_first_depth_gives_the_same_verdicts_with_parallel_attempts(part, tmp_path):
     options = "--splitbrain-depth=writes", "--splitbrain-jobs=2"
-    require_right_verdicts(covering(seed=1)[::5], tmp_path, *options)
+    designs = covering(seed=1)[::5]
+    require_right_verdicts(designs[part::3], tmp_path, *options)

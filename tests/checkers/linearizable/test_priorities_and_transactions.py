@@ -13,6 +13,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID
 from splitbrain.env.random import Random
 from splitbrain.history import history
 from splitbrain.history.op import Op
+from tests.rotation import deep_seeds
 
 
 class PriorityQueue:
@@ -120,15 +121,15 @@ def compare(service_type, seeds):
 
 
 @pytest.mark.parametrize(
-    ("service_type", "count"),
+    ("seeds", "service_type"),
     [
-        (PriorityQueue, 1000),
-        (MultiRegister, 150),
-        pytest.param(PriorityQueue, 50_000, marks=pytest.mark.deep),
-        pytest.param(MultiRegister, 10_000, marks=pytest.mark.deep),
+        (range(1000), PriorityQueue),
+        (range(150), MultiRegister),
+        *deep_seeds(range(1000, 50_000), PriorityQueue),
+        *deep_seeds(range(150, 10_000), MultiRegister),
     ],
 )
-def test_verdicts_agree_with_the_reference(service_type, count):
-    verdicts = compare(service_type, range(count))
-    assert min(verdicts[VALID], verdicts[INVALID]) > count / 10
-    assert verdicts[None] < count / 10
+def test_verdicts_agree_with_the_reference(seeds, service_type):
+    verdicts = compare(service_type, seeds)
+    assert min(verdicts[VALID], verdicts[INVALID]) > len(seeds) / 10
+    assert verdicts[None] < len(seeds) / 10
