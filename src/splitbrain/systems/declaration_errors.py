@@ -11,6 +11,7 @@ from __future__ import annotations
 import difflib
 import inspect
 from collections.abc import Collection, Iterator, Mapping
+from functools import cache
 from typing import Final, cast
 
 import msgspec
@@ -60,6 +61,8 @@ _METHODS: Final[Mapping[str, tuple[str, ...]]] = {
 }
 """The methods that splitbrain calls on a deployment, with their parameters."""
 _MEMBERS: Final = tuple(name for name in vars(SystemUnderTest) if not name.startswith("_"))
+_fields: Final = cache(msgspec.structs.fields)
+"""msgspec evaluates the annotations in each call, and a hunt checks its plugin hundreds of times."""
 
 
 def check_declaration(system: type[SystemUnderTest]) -> None:
@@ -117,7 +120,7 @@ def _wrong_types(system: type[SystemUnderTest]) -> Iterator[str]:
     ):
         if not isinstance(value, expected):
             yield f"must set {name} to splitbrain.{expected.__name__}(...), not to {value!r}"
-        for field in msgspec.structs.fields(value):
+        for field in _fields(type(value)):
             given = getattr(value, field.name)
             if isinstance(field.default, tuple) and isinstance(given, str | int):
                 yield f"must set {field.name} to a tuple, such as ({given!r},)"
@@ -153,7 +156,7 @@ def _wrong_signatures(kind: type[Deployment]) -> Iterator[str]:
             yield f"must define {name} with def"
         if not is_async and name in ("launch", "open_session"):
             yield f"must define {name} with async def"
-    if not takes(kind.__init__, 0):
+    if kind.__init__ is not object.__init__ and not takes(kind.__init__, 0):
         yield "has a Deployment whose __init__ requires arguments. Use self.spec instead"
 
 
