@@ -206,7 +206,8 @@ def make_tarball(path: Path) -> None:
         _run(
             [
                 "tar",
-                "-cz",
+                "--create",
+                "--use-compress-program=gzip --fast",
                 "--numeric-owner",
                 *excludes,
                 "-f",
