@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-CHROMIUM = next(
-    (path for name in ("chromium", "chromium-browser") if (path := shutil.which(name))), None
-)
+# The headless shell has the same engine, but does not draw a browser window around each page.
+_PROGRAMS = ("chromium-headless-shell", "chromium", "chromium-browser")
+CHROMIUM = next(filter(None, map(shutil.which, _PROGRAMS)), None)
 
-_REMEDY = "chromium is not installed: `apt-get install chromium` and run again"
+_REMEDY = "chromium is not installed: `apt-get install chromium-headless-shell` and run again"
 NEEDS_CHROMIUM = [
     pytest.mark.browser,
     pytest.mark.skipif(CHROMIUM is None, reason=_REMEDY),
