@@ -36,7 +36,8 @@ def test_client_program_works_without_a_plugin(invoke, tmp_path, workload):
 
 
 def test_lost_updates_of_a_racy_client_are_detected(invoke, tmp_path):
-    row = run_client_program(invoke, "append", tmp_path / "data", f"{FILE_CLIENT} --racy")
+    racy, no_replicas = f"{FILE_CLIENT} --racy", "--option=catch-up-seconds=0.2"
+    row = run_client_program(invoke, "append", tmp_path / "data", racy, no_replicas)
     assert row["verdict"] == "invalid", row["summary"]
 
 

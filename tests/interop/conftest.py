@@ -120,9 +120,9 @@ def install(requirement: str, directory: Path) -> str:
     """Create an environment. Return an error message, or an empty string on success."""
     shutil.rmtree(directory, ignore_errors=True)
     python = str(directory / "bin" / "python")
-    options = ["-q", "--only-binary=:all:", "--retries", "1", "--timeout", "10"]
-    pip = [python, "-m", "pip", "install", *options, requirement]
-    for command in ([sys.executable, "-m", "venv", str(directory)], pip):
+    options = ["-q", "--only-binary=:all:", "--retries", "1", "--timeout", "10", "--no-compile"]
+    pip = [sys.executable, "-m", "pip", "--python", python, "install", *options, requirement]
+    for command in ([sys.executable, "-m", "venv", "--without-pip", str(directory)], pip):
         try:
             ran = subprocess.run(
                 command, capture_output=True, text=True, timeout=INSTALL_S, check=False

@@ -71,6 +71,8 @@ DRILL = """
 name = "quiet"
 workload = "register"
 on = "sim"
+nodes = 3
+rate = 30
 time-limit = 2
 seeds = [1, 2]
 """
@@ -79,6 +81,8 @@ question = "Do retries matter without faults?"
 measure = "failed"
 workload = "register"
 on = "sim"
+nodes = 3
+rate = 30
 time-limit = 2
 seeds = "1..2"
 arm = [{ name = "none", options = { retry = "none" } }, { name = "default" }]

@@ -89,6 +89,7 @@ def make_long(monkeypatch):
 @pytest.fixture(scope="module", params=[(), ("ack-on-append",)], ids=["valid", "invalid"])
 def whole(request, tmp_path_factory):
     settings = {"on": "sim", "nemesis": "partition", "time_limit": "20s", "seed": 1}
+    settings["options"] = {"trigger-seconds": 0}
     return sb.run(
         "register", bugs=request.param, results_dir=tmp_path_factory.mktemp("runs"), **settings
     )

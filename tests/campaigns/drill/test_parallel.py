@@ -36,6 +36,8 @@ DRILL = """
 workload = "crashing"
 load = "crashing.py"
 on = "sim"
+nodes = 3
+rate = 30
 time-limit = 1
 [[scenario]]
 name = "long"

@@ -15,6 +15,7 @@ nodes = 3
 time-limit = 3
 rate = 30
 seeds = [1]
+options = { trigger-seconds = 0 }
 
 [[scenario]]
 name = "kills"

@@ -84,9 +84,9 @@ def test_a_crash_between_two_runs_is_reported(tmp_path):
         ABORT_AT_PROBE + OWN_SERVICE.with_name("server.py").read_text()
     )
     catalogs = Catalogs()
-    specs = first_batch(
-        ["register"], catalogs, system="own-service", load=(str(plugin),), nodes=1
-    )
+    settings = {"system": "own-service", "load": (str(plugin),), "nodes": 1}
+    # The second run waits this long for its first write.
+    specs = first_batch(["register"], catalogs, **settings, options={"recovery-seconds": 10})
     first, second = results_of(specs, catalogs, tmp_path / "runs")
     assert not first.invalid
     assert "n1 crashed" in second.sentence

@@ -89,7 +89,7 @@ def result_of(tool: Any, workload: str, *args: object) -> dict[str, Any]:
 def test_repeatable_read_loses_updates(tool: Any) -> None:
     result = result_of(
         tool, "mini", "--nodes", 1, "--time-limit", 2, "--rate", 0,
-        "--option", "isolation=repeatable-read",
+        "--option", "isolation=repeatable-read", "--option", "catch-up-seconds=0.5",
     )  # fmt: skip
     assert result["verdict"] == "invalid", result["summary"]
     assert "lost update" in result["summary"]
