@@ -18,7 +18,7 @@ install_with_uv() {
 
 [ -x "$python" ] || "${PYTHON:-python3}" -m venv "$1"
 [ -x "$1/bin/pip" ] || "$python" -m ensurepip --default-pip >/dev/null  # `uv venv` leaves it out
-if "$python" -m pip config list | grep -qE 'index-url=|no-index='; then
+if "$python" -m pip config list | grep -E 'index-url=|no-index=' >/dev/null; then
     "$python" -m pip install -q -e "$requirement"
 elif ! install_with_uv; then
     echo "uv could not install splitbrain. Trying again with pip." >&2
