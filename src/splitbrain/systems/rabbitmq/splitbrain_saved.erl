@@ -30,6 +30,7 @@ attempt(Action, File) ->
         "ok"
     catch
         throw:{unsupported, Why} -> "unsupported " ++ Why;
+        throw:{failed, Why} -> "failed " ++ Why;
         _:Reason:Stack -> failure({Reason, lists:sublist(Stack, 2)})
     end.
 
@@ -37,7 +38,7 @@ failure(Reason) ->
     lists:flatten(io_lib:format("failed ~0P", [Reason, 40])).
 
 save() ->
-    await(fun is_running/0),
+    await_recovery(),
     require(rabbit_plugins:active() =:= [], "plugins can have state of their own"),
     end_connections(),
     await(fun() -> lists:all(fun is_settled/1, rabbit_amqqueue:list()) end),
@@ -45,13 +46,10 @@ save() ->
     {objects(), read_messages()}.
 
 restore({Objects, Messages}) ->
-    await(fun is_running/0),
+    await_recovery(),
     end_connections(),
     %% A queue that looks unchanged may have messages on their way, so each one is recreated.
-    await(fun() ->
-        in_parallel(fun delete_queue/1, rabbit_amqqueue:list()),
-        rabbit_amqqueue:list() =:= []
-    end),
+    await_no_queues(fun delete_queues/0, "these queues could not be deleted"),
     [[remove(Kind, Each) || Each <- list(Kind) -- Saved] || {Kind, Saved} <- lists:reverse(Objects)],
     [add_all(Kind, Saved -- list(Kind)) || {Kind, Saved} <- Objects],
     case {objects() -- Objects, rabbit_plugins:active()} of
@@ -64,9 +62,19 @@ restore({Objects, Messages}) ->
 %% --- connections ---------------------------------------------------------------------------------
 
 %% After a restart, a stream is missing from the list of queues until it has a leader again.
-is_running() ->
-    rabbit:is_running() andalso not rabbit:is_booting()
-        andalso lists:flatmap(fun rabbit_amqqueue:list_down/1, rabbit_vhost:list_names()) =:= [].
+await_recovery() ->
+    await(fun() -> rabbit:is_running() andalso not rabbit:is_booting() end),
+    Down = fun() -> lists:flatmap(fun rabbit_amqqueue:list_down/1, rabbit_vhost:list_names()) end,
+    await_no_queues(Down, "these queues have not recovered from the broker's restart").
+
+await_no_queues(List, Problem) ->
+    try
+        await(fun() -> List() =:= [] end)
+    catch
+        error:{timeout, _} ->
+            Names = [Name || {resource, _, _, Name} <- lists:map(fun amqqueue:get_name/1, List())],
+            throw({failed, lists:flatten(io_lib:format("~s: ~0P", [Problem, Names, 40]))})
+    end.
 
 end_connections() ->
     in_parallel(fun end_connection/1, rabbit_networking:local_connections()),
@@ -162,6 +170,11 @@ remove(binding, Binding) ->
         true -> rabbit_binding:remove(Binding, ?USER);
         false -> rabbit_binding:remove(Binding, fun(_, _) -> ok end, ?USER)
     end.
+
+%% Returns the queues that remain.
+delete_queues() ->
+    in_parallel(fun delete_queue/1, rabbit_amqqueue:list()),
+    rabbit_amqqueue:list().
 
 %% This can fail if the queue is deleting itself.
 delete_queue(Queue) ->
