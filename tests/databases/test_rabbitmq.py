@@ -35,6 +35,7 @@ from splitbrain.systems.rabbitmq.session import (  # noqa: E402
 )
 from splitbrain.systems.rabbitmq.settings import reject_unsupported_version, settings_of  # noqa: E402
 from splitbrain.systems.rabbitmq.system import (  # noqa: E402
+    _LAUNCH,
     RabbitMQSystem,
     member_name,
 )
@@ -320,3 +321,18 @@ def test_existing_brokers_must_share_their_queues(
     result = invoke("run", "queue", *flags)
     assert result.exit_code == 4
     assert "is not visible" in result.stderr
+
+
+@pytest.mark.parametrize("variable", ["PATH", "SPLITBRAIN_SERVER_PROGRAM"])
+def test_the_selected_installation_starts_without_its_wrapper(variable, tmp_path):
+    """The packages of Debian and conda-forge both have this layout."""
+    (tmp_path / "lib").mkdir()
+    for name in ("rabbitmq-server", "rabbitmq-script-wrapper"):
+        (tmp_path / "lib" / name).write_text('#!/bin/sh\necho "$0"\n')
+        (tmp_path / "lib" / name).chmod(0o755)
+    link = tmp_path / "rabbitmq-server"
+    link.symlink_to("lib/rabbitmq-script-wrapper")
+    env = {"HOME": str(tmp_path), "PATH": os.defpath}
+    env[variable] = f"{tmp_path}:{os.defpath}" if variable == "PATH" else str(link)
+    output = subprocess.check_output(["sh", "-c", _LAUNCH], env=env, text=True)
+    assert output == f"{tmp_path}/lib/rabbitmq-server\n"

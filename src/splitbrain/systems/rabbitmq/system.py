@@ -40,12 +40,15 @@ umask 077
 cookie="$HOME/.erlang.cookie"
 [ -f "$cookie" ] || { printf %s "$SPLITBRAIN_COOKIE" >"$cookie"; chmod 400 "$cookie"; }
 debian=/usr/lib/rabbitmq/bin
-server=${SPLITBRAIN_SERVER_PROGRAM:-$debian/rabbitmq-server}
-case $(readlink -f "$server") in */rabbitmq-script-wrapper) server=$debian/rabbitmq-server; esac
-[ -x "$server" ] || server=rabbitmq-server
+server=${SPLITBRAIN_SERVER_PROGRAM:-$(command -v rabbitmq-server || echo "$debian/rabbitmq-server")}
+target=$(readlink -f "$server" || true)
+case $target in
+*/rabbitmq-script-wrapper) server=${target%/*}/rabbitmq-server ;;
+/usr/sbin/* | /usr/bin/*) [ ! -d "$debian" ] || server=$debian/rabbitmq-server ;;
+esac
 exec "$server"
 """
-"""Runs the server's own script, because Debian's wrapper switches to the service's user and paths."""
+"""Runs the server's own script, as a package's wrapper switches to the service's user and paths."""
 
 _HANDLING_EFFECTS: Final = {
     "autoheal": "restarts the smaller side, which loses its messages",
