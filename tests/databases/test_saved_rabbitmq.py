@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain import split_address
+from splitbrain import HostError, split_address
 from splitbrain.systems.rabbitmq.settings import member_name
 from tests.databases.saved_services import with_service_fixture  # noqa: F401
 
@@ -190,5 +190,22 @@ def test_rabbitmq_restarts_for_a_state_that_it_cannot_recreate(with_service, tmp
         with channel_of(db) as channel:
             _, properties, _ = channel.basic_get("quorum")
         assert (properties.message_id, properties.headers["x-delivery-count"]) == ("0", 1)
+
+    with_service("rabbitmq", body)
+
+
+@pytest.mark.deep
+def test_a_reset_names_the_stream_that_does_not_recover(with_service):
+    async def body(db):
+        if not (await db.running.version_on("db-1")).startswith("RabbitMQ 3.10."):
+            pytest.skip("later versions of RabbitMQ can recover such a stream")
+        restore = await db.save()
+        with channel_of(db) as channel:
+            channel.queue_declare("café", durable=True, arguments=QUEUES["stream"])
+        await db.node.kill()
+        member = member_name("db-1", db.node.address, db.running.deployment.spec)
+        shutil.rmtree(f"{db.node.data_dir}/mnesia/{member}/coordination")
+        with pytest.raises(HostError, match=r"have not recovered .*: 'café' in /$"):
+            await restore()
 
     with_service("rabbitmq", body)

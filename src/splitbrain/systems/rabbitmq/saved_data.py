@@ -12,6 +12,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from importlib.resources import files
 from typing import Final
+from urllib.parse import unquote
 
 from splitbrain import HostError, Node, Unsupported
 from splitbrain.systems.rabbitmq.settings import Version
@@ -74,7 +75,7 @@ class SavedBroker:
         if outcome == "unsupported":
             raise Unsupported(detail)
         if outcome == "failed":
-            raise HostError(f"RabbitMQ reported: {' '.join(detail.split())}")
+            raise HostError(f"RabbitMQ reported: {' '.join(unquote(detail).split())}")
 
 
 def _string(text: str) -> str:

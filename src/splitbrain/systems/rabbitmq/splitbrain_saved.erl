@@ -72,9 +72,15 @@ await_no_queues(List, Problem) ->
         await(fun() -> List() =:= [] end)
     catch
         error:{timeout, _} ->
-            Names = [Name || {resource, _, _, Name} <- lists:map(fun amqqueue:get_name/1, List())],
-            throw({failed, lists:flatten(io_lib:format("~s: ~0P", [Problem, Names, 40]))})
+            Names = lists:sort(lists:map(fun describe_queue/1, List())),
+            throw({failed, lists:flatten([Problem, ": ", lists:join(", ", Names)])})
     end.
+
+%% The text is percent-encoded, because erl_call prints only ASCII correctly.
+describe_queue(Queue) ->
+    {resource, Host, _, Name} = amqqueue:get_name(Queue),
+    Text = <<"'", Name/binary, "' in ", Host/binary>>,
+    lists:flatten([io_lib:format("%~2.16.0B", [Byte]) || <<Byte>> <= Text]).
 
 end_connections() ->
     in_parallel(fun end_connection/1, rabbit_networking:local_connections()),
