@@ -28,12 +28,10 @@ needs_nats = pytest.mark.skipif(
     ],
 )
 def test_only_in_memory_storage_loses_messages(tool, storage, nodes, verdict):
-    catch_up = ["--option=catch-up-seconds=1"] if nodes == 1 else []
     completed = tool.call(
         "run", "queue", "--system", "nats", "--nodes", nodes, "--nemesis", "kill", "--json",
         "--nemesis-interval", 2, "--time-limit", 5, "--seed", 1, "--option", "targets=all",
-        "--option", f"storage={storage}", "--option", "min-response-fraction=0", *catch_up,
-        timeout_s=150,
+        "--option", f"storage={storage}", "--option", "min-response-fraction=0", timeout_s=150,
     )  # fmt: skip
     result = json.loads(completed.stdout)
     assert result["verdict"] == verdict, result["summary"]
