@@ -198,7 +198,7 @@ def test_rabbitmq_restarts_for_a_state_that_it_cannot_recreate(with_service, tmp
 def test_a_reset_names_the_stream_that_does_not_recover(with_service):
     async def body(db):
         if not (await db.running.version_on("db-1")).startswith("RabbitMQ 3.10."):
-            pytest.skip("later versions of RabbitMQ can recover such a stream")
+            pytest.skip("this applies to RabbitMQ 3.10; 4.2 resets such a stream")
         restore = await db.save()
         with channel_of(db) as channel:
             channel.queue_declare("café", durable=True, arguments=QUEUES["stream"])
