@@ -253,16 +253,20 @@ class FindsUnusedLinks(Protocol):
 
 API_SERVER = "API server"
 """The name of Kubernetes' API server at the receiving end of a link. No node can have this name."""
+OUTSIDE = "other hosts"
+"""At the receiving end of a link, everything except the nodes, the clients and the kubelet."""
 
 
 class CutsApiServer(Protocol):
-    """A ``Net`` that can cut and probe the link ``(node, API_SERVER)``, in both directions at once.
+    """A ``Net`` that can cut and probe links to ``API_SERVER`` and ``OUTSIDE``, in both directions.
 
     Attributes:
-        api_server_joins_majority: whether a partition cuts that link by default.
+        api_server_joins_majority: whether a partition cuts the minority's link to ``API_SERVER``.
+        isolates_minority: whether it also cuts the link to ``OUTSIDE``.
     """
 
     api_server_joins_majority: bool
+    isolates_minority: bool
 
 
 class ReadsProgramClocks(Protocol):

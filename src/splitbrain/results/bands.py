@@ -266,9 +266,10 @@ def _api_server_clause(band: Application, pairs: set[tuple[str, str]]) -> str:
     if not pods:
         return " (all pods still reached the API server)"
     names, sides = sorted(map(str, pods)), _sides(pairs)
+    lost = "all other hosts" if band.parameters.get("isolated") == pods else "the API server"
     if sides and names == sides[0] and all((b, a) in pairs for a, b in pairs):
-        return " and from the API server"
-    return f" ({and_list(names)} also lost the API server)"
+        return f" and from {lost}"
+    return f" ({and_list(names)} also lost {lost})"
 
 
 def affected_nodes(band: Application) -> Sequence[str]:
@@ -356,7 +357,7 @@ def describe_parameters(band: Application, *, cut: bool = True) -> str:
     )
     hidden += ("survives_restart",)
     if cut_links(band):
-        hidden += ("without_api_server",)
+        hidden += ("without_api_server", "isolated")
     parameters = (item for item in band.parameters.items() if item[0] not in hidden)
     return ", ".join(
         [*parts, *(f"{key_text(name)} {key_text(value)}" for name, value in parameters)]

@@ -58,6 +58,7 @@ def give_up(*_):
 
 
 def main():
+    os.open("/data/values", os.O_CREAT | os.O_RDWR)  # kills require a volume that is in use
     signal.signal(signal.SIGINT, give_up)
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
     signal.signal(signal.SIGUSR1, crash)

@@ -75,6 +75,7 @@ def test_each_fault_is_proven_and_touches_nothing_else(beacons, tmp_path):
     )
     proofs = {proof["target"]: proof for proof in bands["partition"].value["proof"]}
     assert proofs["beacon-1->API server"]["effective"]
+    assert proofs["beacon-1->other hosts"]["effective"]
     assert len(pod_events(result, "replaced")) == 3
     starts = re.findall(r"started (\d+)", log_of(result, "beacon-1"))
     assert len(set(starts)) == len(starts) == 5
@@ -100,6 +101,55 @@ def test_a_fault_that_does_nothing_is_disproved(beacons, tmp_path, monkeypatch):
     assert result.verdict == "unknown"
     effects = {band.fault: effect_of(band) for band in bands_of(result)}
     assert effects == dict.fromkeys(FAULTS, "denied")
+
+
+CONNECT = """
+import socket, sys
+for host in sys.argv[1:]:
+    sock = socket.socket()
+    sock.settimeout(2)
+    print(sock.connect_ex((host, 7000)) in (0, 111))  # a refusal is also a response
+"""
+
+
+@pytest.mark.parametrize("isolation", ["full", "selected"])
+def test_an_isolated_pod_keeps_only_its_side_its_clients_and_its_kubelet(
+    new_beacons, tmp_path, isolation
+):
+    beacons = new_beacons.start(has_liveness_probe=True)
+    label = "--selector=statefulset.kubernetes.io/pod-name=beacon-1"
+    beacons.kubectl("expose", "service/beacon", "--name=ally", "--port=7000", label)
+    pods = beacons.cluster.get("pods", "-n", beacons.namespace)["items"]
+    hosts = {pod["metadata"]["name"]: pod["status"]["podIP"] for pod in pods}
+    hosts["machine"] = pods[0]["status"]["hostIP"]
+    hosts["ally"] = beacons.kubectl("get", "service/ally", "-o=jsonpath={.spec.clusterIP}")
+    during = {}
+
+    def lost_by(pod):
+        output = beacons.kubectl("exec", pod, "--", "python3", "-c", CONNECT, *hosts.values())
+        return {name for name, it in zip(hosts, output.split(), strict=True) if it == "False"}
+
+    async def isolate(play):
+        """Separates beacon-0 and beacon-1 from beacon-2."""
+        parameters = {"isolated": ["beacon-0"]} if isolation == "full" else {}
+        await play.inject("partition", "beacon-2", **parameters)
+        for pod in ("beacon-0", "bystander"):
+            during[pod] = await asyncio.to_thread(lost_by, pod)
+        await play.sleep(8)  # three failures of the liveness probe would restart the container
+        await play.writes(2, "beacon-0")
+
+    options = {"kubernetes.isolation": isolation}
+    result = play_once(beacons, tmp_path, isolate, "partition", options=options)
+    assert result.verdict == "valid", result.sentence
+    if isolation == "full":
+        assert during == {
+            "beacon-0": {"beacon-2", "bystander", "machine"},
+            "bystander": {"beacon-0"},
+        }
+    else:
+        assert during == {"beacon-0": {"beacon-2"}, "bystander": set()}
+    assert not pod_events(result, "restart")
+    assert not lost_by("beacon-0")
 
 
 def test_packets_cross_a_partition_only_in_recorded_gaps(beacons, tmp_path, monkeypatch):
@@ -277,4 +327,7 @@ def test_a_rejected_eviction_is_not_a_fault(beacons, tmp_path):
     result = beacons.run(tmp_path, nemesis="evict", time_limit=4, nemesis_interval=1)
     assert result.verdict == "unknown"
     assert "disruption budget" in result.result.summary
+    beacons.kubectl("create", "pdb", "second", "--selector=app=beacon", "--min-available=1")
+    result = beacons.run(tmp_path, nemesis="evict", time_limit=4, nemesis_interval=1)
+    assert "several disruption budgets" in " ".join(str(result).split())
     assert beacons.pods() == before

@@ -4,14 +4,10 @@ import pytest
 
 import splitbrain
 from splitbrain.substrates.kubernetes.exits import Circumstances, classify
-from splitbrain.substrates.kubernetes.pods import (
-    Container,
-    Exit,
-    Pod,
-    by_node,
-    is_deleted_in_back_off,
-)
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
+from splitbrain.substrates.kubernetes.pods import Container, Exit, Pod, by_node
 from splitbrain.substrates.kubernetes.services import Names
+from splitbrain.substrates.kubernetes.storage import Storage
 
 CLAIM = {"name": "data", "persistentVolumeClaim": {}}
 
@@ -31,7 +27,6 @@ def pod(name="db-0", *, owner="StatefulSet", ips=("10.0.0.1",), phase="Running",
     ("rule", "changes", "reason"),
     [
         (Pod.why_no_deletion, {"owner": ""}, "no controller"),
-        (Pod.why_no_deletion, {"volumes": [{"name": "a", "emptyDir": {}}]}, "delete its data"),
         (
             Pod.why_no_deletion,
             {"volumes": [CLAIM, {"name": "a", "ephemeral": {}}]},
@@ -48,13 +43,70 @@ def test_harmful_and_ineffective_faults_are_ruled_out(rule, changes, reason):
     assert reason in rule(pod(**changes))
 
 
+VOLUMES = {
+    "data": {"persistentVolumeClaim": {}},
+    "frozen": {"persistentVolumeClaim": {"readOnly": True}},
+    "scratch": {"emptyDir": {}},
+    "settings": {"configMap": {}},
+    "file": {"hostPath": {"type": "File"}},
+    "untyped": {"hostPath": {"type": ""}},
+}
+
+
+def container(*volumes, name="db", read_only=False, **fields):
+    mounts = [{"name": it, "mountPath": f"/{it}", "readOnly": read_only} for it in volumes]
+    return {"name": name, "volumeMounts": mounts, **fields}
+
+
+def storage(containers, usage=(), **options):
+    names = {"data", *(mount["name"] for each in containers for mount in each["volumeMounts"])}
+    return Storage(
+        pod(containers=containers, volumes=[{"name": it, **VOLUMES[it]} for it in names]),
+        KubernetesOptions(**options),
+        {("db", f"/{volume}"): is_used for volume, is_used in dict(usage).items()},
+    )
+
+
+@pytest.mark.parametrize(
+    ("containers", "settings", "refused"),
+    [
+        ([container("data", "scratch", livenessProbe={})], {}, ""),
+        ([container()], {}, "kill delete"),
+        ([container(livenessProbe={})], {}, "kill delete pause"),
+        ([container("scratch", livenessProbe={})], {}, "delete"),
+        ([container("data", read_only=True)], {}, "kill delete"),
+        ([container("frozen", "settings", "file", "untyped")], {}, "kill delete"),
+        ([container("untyped")], {"usage": {"untyped": True}}, ""),
+        ([container("data")], {"usage": {"data": False}}, "kill delete"),
+        ([container("data", "scratch")], {"usage": {"data": True, "scratch": True}}, "delete"),
+        ([container("data", "scratch")], {"data_volume": "scratch"}, "delete"),
+        ([container(), container("data", name="backup")], {}, "kill delete"),
+        ([container(), container("data", name="backup")], {"container": "db"}, "kill delete"),
+        ([container("data"), container(name="metrics")], {"container": "db"}, ""),
+        ([container("data"), container(name="metrics")], {"data_volume": "data"}, ""),
+    ],
+)
+def test_faults_that_would_discard_data_require_disposable_pods(containers, settings, refused):
+    rules = {
+        "kill": Storage.why_no_kills,
+        "delete": Storage.why_no_deletion,
+        "pause": Storage.why_no_stalls,
+    }
+    for fault, rule in rules.items():
+        assert ("kubernetes.disposable" in rule(storage(containers, **settings))) == (
+            fault in refused
+        )
+        assert not rule(storage(containers, **settings, disposable=True))
+
+
 def test_kills_alone_never_delete_an_empty_dir():
-    with_empty_dir = pod(volumes=[CLAIM, {"name": "a", "emptyDir": {}}])
+    with_empty_dir = storage([container("data", "scratch")])
     kills = splitbrain.TestSpec(workload="set", nemesis=("kill",))
     deletions = splitbrain.TestSpec(workload="set", nemesis=("kill", "delete"))
-    assert is_deleted_in_back_off(pod(), kills)
-    assert not is_deleted_in_back_off(with_empty_dir, kills)
-    assert is_deleted_in_back_off(with_empty_dir, deletions)
+    assert storage([container("data")]).is_deleted_in_back_off(kills)
+    assert not with_empty_dir.is_deleted_in_back_off(kills)
+    assert with_empty_dir.is_deleted_in_back_off(deletions)
+    assert not storage([container("scratch")], back_off="replace").is_deleted_in_back_off(kills)
 
 
 def test_nodes_have_names_that_outlast_their_pods():

@@ -23,6 +23,7 @@ from splitbrain.contracts.fault import Cut, Fault, Injection, Proof
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.substrate_capabilities import (
     API_SERVER,
+    OUTSIDE,
     CutsApiServer,
     FindsUnusedLinks,
     provides,
@@ -264,6 +265,7 @@ def explicit_cut(parameters: Mapping[str, Any], nodes: Sequence[str]) -> Cut | N
     return tuple(pairs) if given_keys else None
 
 
+_POD_PARAMETERS = ("without_api_server", "isolated")
 _SYNTAX = {"cut": '[["n1", "n2"], ...]', "grudge": '{"n1": ["n2", ...], ...}'}
 
 
@@ -287,8 +289,9 @@ class Partition(FaultInjector):
     after cutting it, and checks that only the first message arrives. When the fault ends, the links
     are restored and tested again.
 
-    On Kubernetes, the pods that reach no majority also lose the API server. The parameter
-    ``without_api_server`` lists other pods instead.
+    On Kubernetes, the pods that reach no majority also lose all other hosts, except for the clients
+    and the kubelet. Instead, the parameter ``isolated`` can list those pods, and
+    ``without_api_server`` can list pods that lose only the API server.
 
     splitbrain normally sends test messages to confirm a partition, which takes time. A schedule
     that needs precise timing can turn them off with the parameter ``{"proof": false}``. Without
@@ -306,7 +309,7 @@ class Partition(FaultInjector):
     options_type = PartitionOptions
     harm = Harm.LINKS
     is_instant = True
-    optional_parameters = ("shape", "cut", "grudge", "proof", "without_api_server")
+    optional_parameters = ("shape", "cut", "grudge", "proof", *_POD_PARAMETERS)
 
     def draw(self, stream: Stream) -> Injection:
         """Draw a random shape, most often one that deposes the leader."""
@@ -345,23 +348,32 @@ class Partition(FaultInjector):
         leader = primaries[0] if primaries else None
         return SHAPES[shape](nodes, self.run.random.stream("partition", injection.id), leader)
 
-    def _api_server_links(
-        self, injection: Injection, cut: Cut, primaries: Sequence[str]
-    ) -> Cut:
-        """Choose the pods that lose the API server, and record them in the parameters."""
-        net, nodes = self.run.testbed.net, self.run.spec.nodes
-        given = injection.parameters.get("without_api_server")
+    def _outer_links(self, injection: Injection, cut: Cut, primaries: Sequence[str]) -> Cut:
+        """Choose the pods that lose more than their peers, and record them in the parameters."""
+        net, parameters = self.run.testbed.net, injection.parameters
         if not provides(net, CutsApiServer):
-            if given:
-                raise HarnessError("the parameter without_api_server requires --on kubernetes")
+            if name := next(filter(parameters.get, _POD_PARAMETERS), None):
+                raise HarnessError(f"the parameter {name} requires --on kubernetes")
             return ()
-        if given is None and net.api_server_joins_majority:
-            given = outside_majority(cut, nodes, next(iter(primaries), None))
-        targets = (given,) if isinstance(given, str) else tuple(given or ())
-        roles = Injection(self.name, targets, id=injection.id)
-        names = resolve_roles(self.run, roles, primaries) if targets else ()
-        injection.parameters["without_api_server"] = list(names)
-        return tuple((name, API_SERVER) for name in names)
+
+        def resolve(given: str | Sequence[str] | None) -> list[str]:
+            targets = (given,) if isinstance(given, str) else tuple(given or ())
+            roles = Injection(self.name, targets, id=injection.id)
+            return list(resolve_roles(self.run, roles, primaries)) if targets else []
+
+        without_api, isolated = map(parameters.get, _POD_PARAMETERS)
+        if without_api is None and isolated is None and net.api_server_joins_majority:
+            without_api = outside_majority(
+                cut, self.run.spec.nodes, next(iter(primaries), None)
+            )
+            isolated = without_api if net.isolates_minority else ()
+        isolated = resolve(isolated)
+        without_api = list(dict.fromkeys(resolve(without_api) + isolated))
+        parameters.update(without_api_server=without_api, isolated=isolated)
+        return (
+            *((name, API_SERVER) for name in without_api),
+            *((name, OUTSIDE) for name in isolated),
+        )
 
     async def start(self, injection: Injection) -> Sequence[Proof]:
         """Probe the links, cut them, and probe them again."""
@@ -370,20 +382,20 @@ class Partition(FaultInjector):
         injection.targets = ()
         injection.parameters.pop("grudge", None)
         injection.parameters["cut"] = [list(link) for link in cut]
-        api_links = self._api_server_links(injection, cut, primaries)
-        cut += api_links
+        outer_links = self._outer_links(injection, cut, primaries)
+        cut += outer_links
         if injection.parameters.get("shape") == _NEXT_LEADER:
             for earlier in self.ledger.active_entries(self.name):
                 await self.ledger.end(self.name, earlier.id)
         net = self.run.testbed.net
         heal = partial(net.heal, injection.id)
         if not injection.parameters.get("proof", True):
-            api_reached = await net.reach(api_links) if api_links else {}
+            outer_reached = await net.reach(outer_links) if outer_links else {}
             entry = self.record(injection, links=cut, undo=heal)
             await net.cut(injection.id, cut)
             if urgent := self.context.urgent.get(injection.id):
                 injection.parameters |= {"leader": primaries[0]} if primaries else {}
-                urgent = replace(urgent, reached={**urgent.reached, **api_reached})
+                urgent = replace(urgent, reached={**urgent.reached, **outer_reached})
                 return await self._prove_concurrently(injection.id, cut, urgent)
             if net.counts_at_once:
                 entry.start_data = await net.counts()

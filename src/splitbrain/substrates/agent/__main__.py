@@ -113,6 +113,8 @@ class Traffic:
             cut_from=addresses(arguments, "from"),
             cut_to=addresses(arguments, "to"),
             cut_servers=servers(arguments, "servers"),
+            only_peers=addresses(arguments, "only_peers"),
+            only_callers=servers(arguments, "only_callers"),
             exempt_ports=_ports(arguments, "spare"),
         )
         self._firewall.apply(state)

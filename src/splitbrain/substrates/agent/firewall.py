@@ -62,6 +62,8 @@ class State(NamedTuple):
         lose_to: the loss probability for each destination, used if there is no queue.
         exempt_ports: local TCP ports that are exempt from faults, such as the SSH server's.
         cut_servers: TCP servers, as an address and a port, that are cut off in both directions.
+        only_peers: if there are any, all other addresses are cut off in both directions.
+        only_callers: exceptions to that, as a remote address and a local TCP port.
     """
 
     cut_from: tuple[str, ...] = ()
@@ -72,6 +74,8 @@ class State(NamedTuple):
     lose_to: tuple[tuple[str, float], ...] = ()
     exempt_ports: tuple[int, ...] = ()
     cut_servers: tuple[tuple[str, int], ...] = ()
+    only_peers: tuple[str, ...] = ()
+    only_callers: tuple[tuple[str, int], ...] = ()
 
 
 def chains_of(state: State) -> Mapping[str, Sequence[str]]:
@@ -88,6 +92,9 @@ def chains_of(state: State) -> Mapping[str, Sequence[str]]:
     for ip, port in state.cut_servers:
         chains["SPLITBRAIN-IN"].append(f"-s {ip}/32 -p tcp --sport {port} -j DROP")
         chains["SPLITBRAIN-OUT"].append(f"-d {ip}/32 -p tcp --dport {port} -j DROP")
+    if state.only_peers:
+        chains["SPLITBRAIN-IN"] += _isolation_rules(state, "-i", "-s", "--dport")
+        chains["SPLITBRAIN-OUT"] += _isolation_rules(state, "-o", "-d", "--sport")
     for name, rules in chains.items():
         if rules:
             port_option = "--dport" if CHAINS[name] == "INPUT" else "--sport"
@@ -98,6 +105,16 @@ def chains_of(state: State) -> Mapping[str, Sequence[str]]:
                 exemptions.append(skip_marked)
             chains[name] = exemptions + rules
     return {name: rules for name, rules in chains.items() if rules}
+
+
+def _isolation_rules(state: State, interface: str, remote: str, local_port: str) -> list[str]:
+    """Return the rules for one direction, given the iptables options for that direction."""
+    spared = [
+        f"{interface} lo",
+        *(f"{remote} {ip}/32" for ip in state.only_peers),
+        *(f"{remote} {ip}/32 -p tcp {local_port} {port}" for ip, port in state.only_callers),
+    ]
+    return [*(f"{match} -j RETURN" for match in spared), "-j DROP"]
 
 
 def _loss_rule(probability: float) -> str:

@@ -69,6 +69,7 @@ class Attachment:
             journal.undone(self._act)
             return None
         self._agent, age_s = started
+        node.kubelet_ip = (await helper.request("machine-address", to=ip))["address"]
         node.agent, node.ip = self._agent, ip
         await self._net.set_up_agent(node.name)
         journal.done(self._act)

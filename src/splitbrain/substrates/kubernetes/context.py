@@ -8,6 +8,7 @@ from typing import Any
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.testbed import NodeCrash, RunInfo
 from splitbrain.substrates.kubernetes.helper import Helpers
+from splitbrain.substrates.kubernetes.helper_patch import read_patch
 from splitbrain.substrates.kubernetes.kubectl import Kubectl
 from splitbrain.substrates.kubernetes.needs import Needs
 from splitbrain.substrates.kubernetes.options import READY_S, KubernetesOptions
@@ -31,6 +32,7 @@ class Context:
         self.needs = Needs.of(run.spec)
         self.ready_s = RunOptions.of(run.spec, ready_seconds=READY_S).ready_seconds
         self.kubectl = Kubectl(options.context, label=run.label)
+        patch = read_patch(options.helper_patch)
         self.files = RunFiles(run)
         self.tasks = Tasks()
         self.own_pods = OwnPods(
@@ -39,6 +41,7 @@ class Context:
             options.helper_image,
             self.tasks,
             self.files.log("helper-pods"),
+            patch=patch,
         )
         self.helpers = Helpers(self.own_pods, self.tasks)
         self.crashes: list[NodeCrash] = []

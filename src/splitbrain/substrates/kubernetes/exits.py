@@ -89,7 +89,7 @@ def _classify_database(
     if known.was_cut_off and judgment == "crash":
         # The pod lost the API server together with its peers, and either loss may end a program.
         advice = "To rule out that cause, add --option kubernetes.api-server=all"
-        return "unclear", f"{exited} after it had lost the API server. {advice}"
+        return "unclear", f"{exited} after it had lost the API server or another host. {advice}"
     return judgment, text
 
 

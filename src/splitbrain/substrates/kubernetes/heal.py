@@ -40,7 +40,9 @@ def clean_cluster(label: str, acts: Sequence[Act]) -> tuple[list[str], list[str]
 async def _clean(label: str, acts: Sequence[Act], log: str) -> tuple[list[str], list[str]]:
     access = next(act.fields for act in acts if act.fields.get("undo") == DELETE_OWN_PODS)
     kubectl, tasks = Kubectl(access["context"], access["kubeconfig"], label), Tasks()
-    own_pods = OwnPods(kubectl, access["target"], access["image"], tasks, log)
+    own_pods = OwnPods(
+        kubectl, access["target"], access["image"], tasks, log, patch=access.get("patch", "")
+    )
     old_pods = await own_pods.list()
     clean_machines = {
         pod["spec"]["nodeName"]

@@ -28,7 +28,12 @@ _LINE_BYTES_MAX: Final = 1 << 23
 _WATCH_S: Final = 300
 _RETRY_S: Final = 1.0
 _RETRIES: Final = 3
-_GROUPS: Final = {"statefulsets": "apis/apps/v1", "endpointslices": "apis/discovery.k8s.io/v1"}
+_SERVER_ERRORS: Final = ("Error from server", "The Pod ")
+_GROUPS: Final = {
+    "statefulsets": "apis/apps/v1",
+    "endpointslices": "apis/discovery.k8s.io/v1",
+    "networkpolicies": "apis/networking.k8s.io/v1",
+}
 
 
 class ApiError(HostError):
@@ -97,7 +102,12 @@ class Kubectl(msgspec.Struct, frozen=True):
 
     def _error(self, stderr: bytes) -> ApiError:
         lines = stderr.decode(errors="replace").strip().splitlines()
-        cause = lines[-1] if lines else f"no response within {_REQUEST_S:g} s"
+        # The message of an admission webhook can have several lines.
+        first = next((n for n, line in enumerate(lines) if line.startswith(_SERVER_ERRORS)), -1)
+        cause = (
+            " ".join(filter(None, map(str.strip, lines[first:])))
+            or f"no response within {_REQUEST_S:g} s"
+        )
         return ApiError(f"kubectl failed in the context {self.context}: {cause}")
 
     def call_blocking(self, *arguments: str, body: Object | None = None) -> bytes:

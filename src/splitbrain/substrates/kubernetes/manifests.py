@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import json
+from collections.abc import Iterator
 from typing import Any, Final
 
 from splitbrain.substrates.kubernetes.kubectl import Object
@@ -29,8 +31,10 @@ _RELAY_SECURITY: Final = {
 
 
 def namespace_manifest(name: str, *, is_privileged: bool) -> Object:
-    level = "privileged" if is_privileged else "restricted"
-    labels = {**_MANAGED, "pod-security.kubernetes.io/enforce": level}
+    """Other tests may need helpers in the namespace, so it is never labeled as restricted."""
+    labels = dict(_MANAGED)
+    if is_privileged:
+        labels["pod-security.kubernetes.io/enforce"] = "privileged"
     return {
         "apiVersion": "v1",
         "kind": "Namespace",
@@ -60,3 +64,16 @@ def pod_manifest(name: str, run: str, image: str, machine: str) -> Object:
         spec |= {"nodeName": machine, "hostPID": True, "tolerations": [{"operator": "Exists"}]}
     metadata = {"name": name, "labels": {**_MANAGED, RUN_LABEL: run}}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
+
+
+def yaml_lines(manifest: Object) -> Iterator[str]:
+    yield "---"
+    for key, value in manifest.items():
+        if isinstance(value, list):
+            yield f"{key}:"
+            yield from (f"  - {json.dumps(item)}" for item in value)
+        elif isinstance(value, str):
+            yield f"{key}: {value}"
+        else:
+            yield f"{key}:"
+            yield from (f"  {name}: {json.dumps(item)}" for name, item in value.items())

@@ -1,30 +1,33 @@
-"""Link faults between pods, and between a pod and the API server."""
+"""Link faults between pods, and between a pod and everything outside the selection."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final, final
 
 import msgspec
 
 from splitbrain.contracts.fault import Cut
-from splitbrain.contracts.substrate_capabilities import API_SERVER, CutsApiServer
+from splitbrain.contracts.substrate_capabilities import API_SERVER, OUTSIDE, CutsApiServer
 from splitbrain.errors import HostError, Unsupported
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.needs import NO_CLIENT_LINKS
+from splitbrain.substrates.kubernetes.node import PodNode
+from splitbrain.substrates.kubernetes.probe_policy import policy_advice
 from splitbrain.substrates.packets.net import (
-    AGENT_PORT,
     AgentFaults,
     PacketNet,
     PacketNode,
 )
-from splitbrain.substrates.real.links import CLIENT, Link
+from splitbrain.substrates.real.links import CLIENT, Link, LinkFault
 from splitbrain.substrates.tools.child import Refused
 
 _HEARTBEAT_MS: Final = 50.0
 _FULL_RATE_NODES: Final = 5
 """With more nodes, heartbeats are slower, so that their total rate stays the same."""
 _FIRST_PROBE_S: Final = 5.0
+_OUTER_ENDS: Final = (API_SERVER, OUTSIDE)
 
 
 class Period(msgspec.Struct, kw_only=True):
@@ -42,9 +45,12 @@ class PodNet(PacketNet, CutsApiServer):
 
     Attributes:
         api_addresses: the addresses at which pods reach the API server.
+        spared_ips: the addresses outside the selection that an isolated pod keeps.
     """
 
-    def __init__(self, nodes: Mapping[str, PacketNode], context: Context) -> None:
+    _nodes: Mapping[str, PodNode]
+
+    def __init__(self, nodes: Mapping[str, PodNode], context: Context) -> None:
         super().__init__(
             nodes,
             client_ips={},
@@ -56,6 +62,8 @@ class PodNet(PacketNet, CutsApiServer):
         )
         self.api_addresses: Sequence[tuple[str, int]] = ()
         self.api_server_joins_majority = context.options.api_server == "majority"
+        self.isolates_minority = context.options.isolates_fully
+        self.spared_ips: Sequence[str] = ()
         self._context = context
         self._periods: list[Period] = []
 
@@ -77,10 +85,10 @@ class PodNet(PacketNet, CutsApiServer):
         )
         for link in ring:
             if await self.round_trip_ms(*link, timeout_s=_FIRST_PROBE_S) is None:
+                advice = await asyncio.to_thread(policy_advice, self._context.options)
                 raise HostError(
                     f"probes do not get from {link[0]} to {link[1]} and back, so no network fault "
-                    f"could be confirmed. If a NetworkPolicy applies, allow UDP port {AGENT_PORT} "
-                    "between the selected pods"
+                    f"could be confirmed. {advice}"
                 )
 
     async def forget(self, node: str) -> None:
@@ -95,7 +103,13 @@ class PodNet(PacketNet, CutsApiServer):
             raise Unsupported(NO_CLIENT_LINKS)
         if links and not self._hellos:
             raise Unsupported("network faults are not possible with these pods")
-        super()._check(tuple(link for link in links if link[1] != API_SERVER))
+        super()._check(tuple(link for link in links if link[1] not in _OUTER_ENDS))
+
+    async def _add(self, id: str, fault: LinkFault, how: str) -> None:  # noqa: A002
+        for node in self._nodes.values():
+            if node.pod and (problem := node.storage(node.pod).why_no_stalls()):
+                raise Unsupported(problem)
+        await super()._add(id, fault, how)
 
     async def _apply(self) -> None:
         now_ns = self._context.time_ns()
@@ -109,16 +123,31 @@ class PodNet(PacketNet, CutsApiServer):
 
     def _agent_faults(self) -> Mapping[str, AgentFaults]:
         rules = dict(super()._agent_faults())
-        for fault in self._faults.values():
-            for node, other in fault.links:
-                if other == API_SERVER:
-                    servers = tuple(self.api_addresses)
-                    rules[node] = msgspec.structs.replace(rules[node], cut_servers=servers)
+        links = {link for fault in self._faults.values() for link in fault.links}
+        for name, node in self._nodes.items():
+            # An isolated pod gets no rule for the API server, so that a probe of that server
+            # proves the rule that drops everything.
+            if (name, OUTSIDE) in links:
+                rules[name] = self._isolated(node, rules[name])
+            elif (name, API_SERVER) in links:
+                servers = tuple(self.api_addresses)
+                rules[name] = msgspec.structs.replace(rules[name], cut_servers=servers)
         return rules
+
+    def _isolated(self, node: PodNode, rules: AgentFaults) -> AgentFaults:
+        """All selected pods are spared here, because the other rules decide about their links."""
+        selected = (ip for networks in self._ips.values() for ip in networks.values())
+        containers = (*node.pod.containers, *node.pod.init_containers) if node.pod else ()
+        ports = sorted({port for each in containers for port in each.probe_ports})
+        return msgspec.structs.replace(
+            rules,
+            only_peers=tuple(sorted({*selected, *self.spared_ips})),
+            only_callers=tuple((node.kubelet_ip, port) for port in ports if node.kubelet_ip),
+        )
 
     async def _probe(self, link: Link, timeout_s: float) -> bool | None:
         try:
-            if link[1] == API_SERVER:
+            if link[1] in _OUTER_ENDS:
                 return await self._reaches_api_server(self._nodes[link[0]], timeout_s)
             return await super()._probe(link, timeout_s)
         except (OSError, Refused):  # one of the pods has just been deleted
@@ -136,4 +165,4 @@ class PodNet(PacketNet, CutsApiServer):
         return bool(response["connected"])
 
     def _exists(self, link: Link) -> bool:
-        return link[1] == API_SERVER or super()._exists(link)
+        return link[1] in _OUTER_ENDS or super()._exists(link)

@@ -18,7 +18,8 @@ from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.helper import RESTORE_POD, Helper
 from splitbrain.substrates.kubernetes.kubectl import ApiError, path
 from splitbrain.substrates.kubernetes.logs import NodeLog
-from splitbrain.substrates.kubernetes.pods import Container, Pod, is_deleted_in_back_off
+from splitbrain.substrates.kubernetes.pods import Container, Pod
+from splitbrain.substrates.kubernetes.storage import Storage
 from splitbrain.substrates.kubernetes.tasks import POLL_S
 from splitbrain.substrates.tools.agent import Agent
 
@@ -39,6 +40,7 @@ class PodNode(ReportsPanics, ReplacesPods):
     Attributes:
         pod: the current pod, or None between two pods.
         created_ns: when that pod was first seen.
+        kubelet_ip: the source address of the kubelet's probes.
         attached_uid: the pod to which link faults apply, or None if the test has no agents.
         ended: the containers that splitbrain has killed, and the pods that it has deleted.
         fault_ns: when a fault last struck or released the node.
@@ -51,17 +53,19 @@ class PodNode(ReportsPanics, ReplacesPods):
     def __init__(
         self,
         name: str,
-        pod: Pod,
+        storage: Storage,
         context: Context,
         has_faults: Callable[[], bool],
         replacement_lock: asyncio.Lock,
     ) -> None:
+        pod = storage.pod
+        self._usage = storage.usage
         self.name = self.address = name
         self.pod: Pod | None = pod
         self.family = pod.family
         self.created_ns = 0
         self.agent: Agent | None = None
-        self.ip = ""
+        self.ip = self.kubelet_ip = ""
         self.attached_uid: str | None = None
         self.ended: set[str] = set()
         self.fault_ns: int | None = None
@@ -101,8 +105,11 @@ class PodNode(ReportsPanics, ReplacesPods):
 
     def targets(self, pod: Pod) -> list[Container]:
         """Return the containers that faults strike."""
-        wanted = self._context.options.container
-        return [container for container in pod.containers if wanted in ("", container.name)]
+        return pod.containers_named(self._context.options.container)
+
+    def storage(self, pod: Pod) -> Storage:
+        """A replacement may have other volumes, if the template of its controller has changed."""
+        return Storage(pod, self._context.options, self._usage)
 
     def _running(self, pod: Pod) -> list[str]:
         return [container.id for container in self.targets(pod) if container.is_running]
@@ -209,7 +216,7 @@ class PodNode(ReportsPanics, ReplacesPods):
         pod, run = self.pod, self._context.run
         if pod is None or not self.is_running:
             return
-        if problem := pod.why_no_kills():
+        if problem := self.storage(pod).why_no_kills():
             raise Unsupported(problem)
         helper, containers = await self._helper(pod), self._running(pod)
         if not await helper.states(containers):  # their absence would look like a proof
@@ -225,6 +232,8 @@ class PodNode(ReportsPanics, ReplacesPods):
         pod, run = self.pod, self._context.run
         if pod is None or not self.is_up:
             return
+        if problem := self.storage(pod).why_no_stalls():
+            raise Unsupported(problem)
         helper, containers = await self._helper(pod), self._running(pod)
         act = run.intend(
             "pause", pod.name, undo=RESTORE_POD, machine=pod.machine, containers=containers
@@ -251,7 +260,7 @@ class PodNode(ReportsPanics, ReplacesPods):
         pod, context = self.pod, self._context
         if pod is None:
             return ""
-        if problem := pod.why_no_deletion(is_disposable=context.options.disposable):
+        if problem := self.storage(pod).why_no_deletion():
             raise Unsupported(problem)
         act = context.run.intend("evict" if evict else "delete", pod.name, undo="", uid=pod.uid)
         self.ended.add(pod.uid)
@@ -261,6 +270,8 @@ class PodNode(ReportsPanics, ReplacesPods):
             self.ended.discard(pod.uid)
             if evict and "disruption budget" in str(error):
                 return "the pod's disruption budget rejected the eviction"
+            if evict and "more than one PodDisruptionBudget" in str(error):
+                return "Kubernetes never evicts a pod that has several disruption budgets"
             raise
         self._strike(pod, ())
         context.run.journal.done(act)
@@ -325,7 +336,9 @@ class PodNode(ReportsPanics, ReplacesPods):
             return
         # A StatefulSet that starts its pods in order may never recover if several are missing.
         async with self._replacement_lock:
-            may_delete = self.pod and is_deleted_in_back_off(self.pod, context.run.spec)
+            may_delete = self.pod and self.storage(self.pod).is_deleted_in_back_off(
+                context.run.spec
+            )
             if may_delete and self._is_backing_off():
                 text = f"the killed pod {self.name} was deleted to end the kubelet's back-off"
                 context.record(self.name, "back-off", text)

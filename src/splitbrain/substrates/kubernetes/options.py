@@ -26,6 +26,12 @@ class KubernetesOptions(Options):
     api_server: Literal["majority", "all"] = option(
         "majority", "Which pods can still reach the API server during a partition."
     )
+    isolation: Literal["full", "selected"] = option(
+        "full",
+        "What the minority of a partition is cut off from. With 'full', that is everything except "
+        "the test's clients and the kubelet. With 'selected', or with kubernetes.api-server=all, "
+        "it still reaches unselected pods and other hosts.",
+    )
     expected_exit: str = option(
         "",
         "A regular expression for log lines after which a container exits by design, for example "
@@ -38,7 +44,12 @@ class KubernetesOptions(Options):
         "With 'auto', a pod that also has an emptyDir is deleted only if other faults do that.",
     )
     disposable: bool = option(
-        False, "Allow faults to delete pods that have no persistent volume, and so their data."
+        False, "Allow faults that would discard a pod's data, because no volume preserves it."
+    )
+    data_volume: str = option(
+        "",
+        "The volume that holds all of the database's data. By default, splitbrain looks at the "
+        "files that the containers have open.",
     )
     indirect: bool = option(
         False,
@@ -59,12 +70,21 @@ class KubernetesOptions(Options):
         "The image of the helper and relay pods. It must contain python3, version 3.9 or later.",
     )
     helper_namespace: str = option("splitbrain", "The namespace of the helper and relay pods.")
+    helper_patch: str = option(
+        "",
+        "A patch for the helper and relay pods, as for kubectl patch, in JSON or YAML. The value "
+        "can also be the name of a file.",
+    )
 
     @property
     def uses_relay(self) -> bool:
         if self.clients == "auto":
             return self.context != IN_CLUSTER
         return self.clients == "relay"
+
+    @property
+    def isolates_fully(self) -> bool:
+        return self.isolation == "full" and self.api_server == "majority"
 
     def validate(self) -> None:
         """Raise RequestError unless the options select pods explicitly."""

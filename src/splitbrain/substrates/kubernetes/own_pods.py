@@ -11,6 +11,11 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from splitbrain.errors import HostError
+from splitbrain.substrates.kubernetes.helper_patch import (
+    PATCH_ADVICE,
+    RESOURCES_ADVICE,
+    patched,
+)
 from splitbrain.substrates.kubernetes.kubectl import ApiError, Kubectl, Object, path
 from splitbrain.substrates.kubernetes.manifests import (
     CONTAINER,
@@ -26,14 +31,19 @@ _START_S: Final = 180.0
 """This includes pulling the image."""
 _CREATE_ATTEMPTS: Final = 10
 _IMAGE_ERRORS: Final = ("ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
+_EXITED: Final = "command terminated with exit code"
+_TRACEBACK: Final = "Traceback (most recent call last):"
 _LOADER: Final = """\
-import os, runpy, sys
-archive, size = os.memfd_create("splitbrain"), int(sys.argv[1])
+import ctypes, os, runpy, sys
+archive, size = ctypes.CDLL(None).memfd_create(b"splitbrain", 1), int(sys.argv[1])
 while size:
     size -= os.write(archive, os.read(0, size) or sys.exit(1))
 runpy.run_path(f"/proc/self/fd/{archive}", run_name="__main__")
 """
-"""Runs the zip application at the start of its input, so the image needs no splitbrain."""
+"""Runs the zip application at the start of its input, so the image needs no splitbrain.
+
+Some builds of Python have no ``os.memfd_create``. The flag is ``MFD_CLOEXEC``.
+"""
 
 
 class Session(NamedTuple):
@@ -48,11 +58,24 @@ class OwnPods:
 
     Args:
         log: the file for the programs' error output.
+        patch: the text of ``kubernetes.helper-patch``.
+
+    Attributes:
+        relay_ips: the addresses of the relay pod, once it runs.
     """
 
     def __init__(
-        self, kubectl: Kubectl, namespace: str, image: str, tasks: Tasks, log: str
+        self,
+        kubectl: Kubectl,
+        namespace: str,
+        image: str,
+        tasks: Tasks,
+        log: str,
+        *,
+        patch: str,
     ) -> None:
+        self.patch = patch
+        self.relay_ips: tuple[str, ...] = ()
         self._kubectl = kubectl
         self._namespace = namespace
         self._image = image
@@ -84,8 +107,13 @@ class OwnPods:
         if self._watch is None:
             watch = self._kubectl.watch(self._url, self._on_list, self._on_change)
             self._watch = self._tasks.start(watch)
-        await self._create(pod_manifest(name, self._run, self._image, machine))
-        await self._await_start(name)
+        manifest = pod_manifest(name, self._run, self._image, machine)
+        await self._create(
+            await asyncio.to_thread(patched, self._kubectl, manifest, self.patch)
+        )
+        pod = await self._await_start(name)
+        if not machine:
+            self.relay_ips = pod.ips
         archive = zip_application(f"{__package__}.remote.{module}", POD_PROGRAMS)
         target = (f"--namespace={self._namespace}", f"--container={CONTAINER}", name)
         command = ("python3", "-I", "-c", _LOADER, str(len(archive)))
@@ -106,6 +134,13 @@ class OwnPods:
     def lost(self, what: str) -> HostError:
         """Return the error for a session that has ended early."""
         lines = self._log.read_text(encoding="utf-8", errors="replace").splitlines()
+        if lines and lines[-1].startswith(_EXITED) and _TRACEBACK in lines:
+            exception = next(line for line in reversed(lines) if not line.startswith(_EXITED))
+            return HostError(
+                f"the program in {what} has failed ({exception}). It requires Python 3.9 or later, "
+                f"with the whole standard library. To replace {self._image}, add --option "
+                "kubernetes.helper-image=IMAGE"
+            )
         cause = f" ({lines[-1]})" if lines else ""
         return HostError(
             f"lost the connection to {what}{cause}, so the test cannot continue. Check the "
@@ -122,7 +157,7 @@ class OwnPods:
         for attempts_left in reversed(range(_CREATE_ATTEMPTS)):
             try:
                 return await self._kubectl.send(
-                    "create", path(self._namespace, "pods"), manifest
+                    "create", path(self._namespace, "pods", fieldValidation="Strict"), manifest
                 )
             except ApiError as error:
                 if attempts_left and error.has_reason("NotFound"):
@@ -132,7 +167,8 @@ class OwnPods:
                 else:
                     raise HostError(
                         f"cannot create a pod in the namespace {self._namespace}: {error}. To "
-                        "print the namespace and the roles that this test needs, add --dry-run"
+                        "print the namespace and the roles that this test needs, add --dry-run. "
+                        f"{PATCH_ADVICE}"
                     ) from None
         return None
 
@@ -145,7 +181,7 @@ class OwnPods:
             if not error.has_reason("AlreadyExists"):
                 raise
 
-    async def _await_start(self, name: str) -> None:
+    async def _await_start(self, name: str) -> Pod:
         def is_settled() -> bool:
             if name not in self._pods:
                 return False
@@ -154,16 +190,25 @@ class OwnPods:
             return pod.is_ready or pod.is_finished or pod.is_terminating or has_no_image
 
         await self._tasks.until(is_settled, _START_S)
-        state = "does not exist"
-        if name in self._pods:
-            pod = Pod.of(self._pods[name])
-            if pod.is_ready:
-                return
-            state = pod.describe_state()
-            if pod.is_finished:
-                state = f"has failed ({self._pods[name]['status'].get('message', 'it exited')})"
-        raise HostError(
-            f"the pod {self._namespace}/{name} {state}. It needs an image that the cluster can "
-            f"pull and that contains python3. To replace {self._image}, add --option "
-            "kubernetes.helper-image=IMAGE"
+        if name not in self._pods:
+            raise HostError(f"the new pod {self._namespace}/{name} does not exist")
+        pod = Pod.of(self._pods[name])
+        if not pod.is_ready:
+            problem = self._why_not_started(pod, self._pods[name]["status"])
+            raise HostError(f"the pod {self._namespace}/{name} {problem}")
+        return pod
+
+    def _why_not_started(self, pod: Pod, status: Object) -> str:
+        if reason := status.get("reason"):  # the kubelet has rejected the pod
+            advice = RESOURCES_ADVICE if reason.startswith("OutOf") else PATCH_ADVICE
+            return f"cannot run on {pod.machine} ({status.get('message', reason)}). {advice}"
+        if not pod.machine:
+            cause = " ".join(each.get("message", "") for each in status.get("conditions", ()))
+            return (
+                f"has not been scheduled ({cause or 'no scheduler responded'}). {PATCH_ADVICE}"
+            )
+        return (
+            f"{'has exited' if pod.is_finished else pod.describe_state()}. It needs an image that "
+            f"the cluster can pull and that contains python3. To replace {self._image}, add "
+            f"--option kubernetes.helper-image=IMAGE. {PATCH_ADVICE}"
         )

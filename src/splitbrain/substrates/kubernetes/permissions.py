@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from splitbrain.substrates.kubernetes.kubectl import Kubectl, Object
-from splitbrain.substrates.kubernetes.manifests import namespace_manifest
 from splitbrain.substrates.kubernetes.needs import Needs
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 
@@ -86,25 +84,15 @@ def _review(permission: Permission) -> Object:
     }
 
 
-def rbac_lines(options: KubernetesOptions, needs: Needs) -> Iterator[str]:
-    """Yield YAML that creates a service account with the required permissions."""
-    for manifest in _rbac_manifests(options, needs):
-        yield "---"
-        for key, value in manifest.items():
-            if isinstance(value, list):
-                yield f"{key}:"
-                yield from (f"  - {json.dumps(item)}" for item in value)
-            elif isinstance(value, str):
-                yield f"{key}: {value}"
-            else:
-                yield f"{key}: {json.dumps(value)}"
-
-
-def _rbac_manifests(options: KubernetesOptions, needs: Needs) -> Iterator[Object]:
+def rbac_manifests(options: KubernetesOptions, needs: Needs) -> Iterator[Object]:
+    """Yield a service account, and roles with the required permissions."""
     account = {"name": ACCOUNT, "namespace": options.helper_namespace}
-    yield namespace_manifest(options.helper_namespace, is_privileged=needs.helpers)
     yield {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": account}
     permissions = required(options, needs)
+    if needs.helpers or needs.relay:
+        # Without the first, kubectl falls back from WebSockets to SPDY, which some gateways reject.
+        permissions.append(Permission(options.helper_namespace, "pods/exec", "get"))
+        permissions.append(Permission(options.helper_namespace, "resourcequotas", "list"))
     for namespace in dict.fromkeys(permission.namespace for permission in permissions):
         metadata = {"name": options.helper_namespace, "namespace": namespace}
         rules = _rules([each for each in permissions if each.namespace == namespace])

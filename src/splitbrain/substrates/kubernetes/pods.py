@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from datetime import datetime
 from typing import Final
 
@@ -12,10 +12,11 @@ import msgspec
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.substrates.kubernetes.kubectl import Object
-from splitbrain.substrates.kubernetes.needs import REPLACING_FAULTS
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 
 _PERSISTENT_VOLUMES: Final = {"persistentVolumeClaim", "hostPath", "nfs", "iscsi", "fc"}
+_WRITABLE_VOLUMES: Final = {*_PERSISTENT_VOLUMES, "emptyDir", "ephemeral"}
+_SINGLE_FILES: Final = ("File", "FileOrCreate", "Socket", "CharDevice")
 _ORDINARY_RUNTIMES: Final = ("", "runc", "crun", "nvidia")
 
 
@@ -35,6 +36,20 @@ class Exit(msgspec.Struct, frozen=True, kw_only=True):
     finished_at: str = ""
 
 
+class Mount(msgspec.Struct, frozen=True, kw_only=True):
+    """A volume that a container can write to, and that outlasts the container.
+
+    Attributes:
+        is_persistent: whether it also outlasts the pod.
+        may_be_file: whether it is a ``hostPath`` without a type, such as /etc/localtime.
+    """
+
+    volume: str
+    path: str
+    is_persistent: bool
+    may_be_file: bool
+
+
 class Container(msgspec.Struct, frozen=True, kw_only=True):
     """A container in a pod's specification.
 
@@ -42,6 +57,7 @@ class Container(msgspec.Struct, frozen=True, kw_only=True):
         id: the ID of its latest instance, or "" if it has never been started.
         waiting: why it has not been started, such as ``CrashLoopBackOff``.
         probes: its kinds of probes: ``liveness``, ``readiness`` and ``startup``.
+        probe_ports: the TCP ports to which the kubelet connects for them.
         exits: the ends of its latest instances.
     """
 
@@ -52,6 +68,8 @@ class Container(msgspec.Struct, frozen=True, kw_only=True):
     restarts: int = 0
     waiting: str = ""
     probes: frozenset[str] = frozenset()
+    probe_ports: frozenset[int] = frozenset()
+    mounts: tuple[Mount, ...] = ()
     exits: tuple[Exit, ...] = ()
 
 
@@ -92,6 +110,7 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
             (f"{o['kind']}/{o['name']}" for o in owners if o.get("controller")), ""
         )
         conditions = {each["type"]: each["status"] for each in status.get("conditions", ())}
+        volumes = {each["name"]: each for each in spec.get("volumes", ())}
         return cls(
             name=metadata["name"],
             uid=metadata["uid"],
@@ -99,13 +118,13 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
             machine=spec.get("nodeName", ""),
             ips=tuple(each["ip"] for each in status.get("podIPs", ())),
             controller=controller,
-            containers=_containers(spec["containers"], status.get("containerStatuses", ())),
-            init_containers=_containers(
-                spec.get("initContainers", ()), status.get("initContainerStatuses", ())
+            containers=_containers(
+                spec["containers"], status.get("containerStatuses", ()), volumes
             ),
-            volumes={
-                each["name"]: min(each.keys() - {"name"}) for each in spec.get("volumes", ())
-            },
+            init_containers=_containers(
+                spec.get("initContainers", ()), status.get("initContainerStatuses", ()), volumes
+            ),
+            volumes={name: _kind(volume) for name, volume in volumes.items()},
             grace_s=spec.get("terminationGracePeriodSeconds", 30),
             is_ready=conditions.get("Ready") == "True",
             is_terminating="deletionTimestamp" in metadata,
@@ -120,6 +139,10 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
     def empty_dirs(self) -> list[str]:
         """The volumes that are deleted with the pod."""
         return [name for name, kind in self.volumes.items() if kind == "emptyDir"]
+
+    def containers_named(self, name: str) -> list[Container]:
+        """Return the container of that name, or all containers if the name is empty."""
+        return [container for container in self.containers if name in ("", container.name)]
 
     def describe_state(self) -> str:
         """Describe what a pod that is not ready is waiting for."""
@@ -154,28 +177,13 @@ class Pod(msgspec.Struct, frozen=True, kw_only=True):
             return f"{self.name} has an additional network, which would bypass a partition"
         return self.why_no_signals()
 
-    def why_no_deletion(self, *, is_disposable: bool = False) -> str:
+    def why_no_deletion(self) -> str:
         if not self.controller or self.controller.startswith("Node/"):
             return f"{self.name} has no controller that would replace it"
         for name, kind in self.volumes.items():
             if kind == "ephemeral":
                 return f"deleting {self.name} would also delete its ephemeral volume {name}"
-        if _PERSISTENT_VOLUMES.isdisjoint(self.volumes.values()) and not is_disposable:
-            return (
-                f"{self.name} has no persistent volume, so deleting it would delete its data. To "
-                "allow that, add --option kubernetes.disposable=true"
-            )
         return ""
-
-
-def is_deleted_in_back_off(pod: Pod, spec: TestSpec) -> bool:
-    """Whether a killed pod may be replaced. A kill alone must not lose the data in an emptyDir."""
-    policy = KubernetesOptions.of(spec).back_off
-    if policy == "wait" or pod.why_no_deletion():
-        return False
-    if policy == "replace" or not pod.empty_dirs:
-        return True
-    return not REPLACING_FAULTS.isdisjoint(spec.fault_names)
 
 
 def _family(metadata: Object) -> str:
@@ -185,12 +193,14 @@ def _family(metadata: Object) -> str:
     return prefix
 
 
-def _containers(specs: Iterable[Object], statuses: Iterable[Object]) -> tuple[Container, ...]:
+def _containers(
+    specs: Iterable[Object], statuses: Iterable[Object], volumes: Object
+) -> tuple[Container, ...]:
     by_name = {status["name"]: status for status in statuses}
-    return tuple(_container(spec, by_name.get(spec["name"], {})) for spec in specs)
+    return tuple(_container(spec, by_name.get(spec["name"], {}), volumes) for spec in specs)
 
 
-def _container(spec: Object, status: Object) -> Container:
+def _container(spec: Object, status: Object, volumes: Object) -> Container:
     state = status.get("state", {})
     ends = (each.get("terminated") for each in (status.get("lastState", {}), state))
     waiting = state.get("waiting", {})
@@ -202,8 +212,43 @@ def _container(spec: Object, status: Object) -> Container:
         restarts=status.get("restartCount", 0),
         waiting=": ".join(filter(None, (waiting.get("reason"), waiting.get("message")))),
         probes=frozenset(key.removesuffix("Probe") for key in spec if key.endswith("Probe")),
+        probe_ports=frozenset(_probe_ports(spec)),
+        mounts=tuple(_mounts(spec, volumes)),
         exits=tuple(_exit(end) for end in ends if end and _container_id(end)),
     )
+
+
+def _probe_ports(container: Object) -> Iterator[int]:
+    named = {
+        each["name"]: each["containerPort"]
+        for each in container.get("ports", ())
+        if "name" in each
+    }
+    for probe in (value for key, value in container.items() if key.endswith("Probe")):
+        for action in probe.keys() & {"httpGet", "tcpSocket", "grpc"}:
+            port = probe[action]["port"]
+            if isinstance(port, int) or port in named:
+                yield named.get(port, port)
+
+
+def _kind(volume: Object) -> str:
+    return min(volume.keys() - {"name"})
+
+
+def _mounts(container: Object, volumes: Object) -> Iterator[Mount]:
+    for mount in (*container.get("volumeMounts", ()), *container.get("volumeDevices", ())):
+        volume = volumes[mount["name"]]
+        kind = _kind(volume)
+        source = volume[kind]
+        is_read_only = mount.get("readOnly") or source.get("readOnly")
+        if kind not in _WRITABLE_VOLUMES or is_read_only or source.get("type") in _SINGLE_FILES:
+            continue
+        yield Mount(
+            volume=mount["name"],
+            path=mount.get("mountPath") or mount["devicePath"],
+            is_persistent=kind in _PERSISTENT_VOLUMES,
+            may_be_file=kind == "hostPath" and not source.get("type"),
+        )
 
 
 def _container_id(status: Object) -> str:

@@ -13,6 +13,7 @@ from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.kubectl import path
 from splitbrain.substrates.kubernetes.node import PodNode
 from splitbrain.substrates.kubernetes.relay import Forward, direct_tunnel, tunnel_through_pod
+from splitbrain.substrates.kubernetes.remote.containers import source_address
 from splitbrain.substrates.kubernetes.remote.tunnel import Tunnel
 from splitbrain.substrates.kubernetes.services import Names
 
@@ -58,6 +59,12 @@ class Routes:
                 )
             if problem:
                 context.record(None, "indirect", f"{host} leads to the selected pods")
+                if context.needs.api_addresses and context.options.isolates_fully:
+                    text = (
+                        f"requests through {host} to isolated pods, which also lose that host "
+                        "unless you add --option kubernetes.isolation=selected"
+                    )
+                    context.record(None, "unselected", text)
             elif count := names.unselected_backends(host):
                 text = f"no fault applied to {count} of the pods behind the Service {host}"
                 context.record(None, "unselected", text)
@@ -84,6 +91,13 @@ class Routes:
             self._tunnel = await tunnel_through_pod(context.own_pods, context.tasks)
         else:
             self._tunnel = direct_tunnel(context.tasks)
+
+    def spared_ips(self) -> list[str]:
+        """Return the addresses of the clients, and of the Services between the selected pods."""
+        clients = self._context.own_pods.relay_ips or [
+            source_address(node.ip) for node in self._nodes.values() if node.ip
+        ]
+        return [ip for ip in (*clients, *self._names.internal_ips()) if ip and ":" not in ip]
 
     async def route(self, host: str, port: int) -> tuple[str, int]:
         if host in _LOOPBACK:  # it has already been routed

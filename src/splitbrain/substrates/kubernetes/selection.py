@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Mapping
 from functools import lru_cache
@@ -17,6 +18,7 @@ from splitbrain.substrates.kubernetes.pods import Pod, by_node
 PODS_MAX: Final = 50
 _CACHE_S: Final = 10
 """A hunt validates hundreds of tests in a row, and must not list the pods for each."""
+_TERM: Final = re.compile(r"(!?)\s*([\w./-]+)\s*(?:(!=|==?|in|notin)\s*(\(.*?\)|[^,]*))?")
 _OPERATORS: Final = {
     "In": "{key} in ({values})",
     "NotIn": "{key} notin ({values})",
@@ -29,12 +31,14 @@ class Selection(msgspec.Struct, frozen=True, kw_only=True):
     """The selected pods.
 
     Attributes:
+        selector: the labels, in the syntax of ``--selector``.
         url: lists the pods that have the labels.
         controller: the controller that the pods must also have, or "" for any.
         nodes: the names of the nodes. A StatefulSet may not have created all of their pods yet.
         pods: the existing pods, by node.
     """
 
+    selector: str
     url: str
     controller: str
     nodes: tuple[str, ...]
@@ -70,6 +74,13 @@ def select(options: KubernetesOptions) -> Selection:
                 f"invalid value {options.container!r} for option kubernetes.container: the "
                 f"containers of {pod.name} are {', '.join(names)}"
             )
+        containers = pod.containers_named(options.container)
+        volumes = sorted({mount.volume for each in containers for mount in each.mounts})
+        if options.data_volume and options.data_volume not in volumes:
+            raise RequestError(
+                f"invalid value {options.data_volume!r} for option kubernetes.data-volume: "
+                f"expected a writable volume of {pod.name} ({', '.join(volumes) or 'it has none'})"
+            )
     return selection
 
 
@@ -94,7 +105,7 @@ def _select(
             f"but a test needs from 1 to {PODS_MAX}. To see the pods, run: kubectl get pods "
             f"--namespace {namespace} --show-labels"
         )
-    return Selection(url=url, controller=controller, nodes=nodes, pods=pods)
+    return Selection(selector=selector, url=url, controller=controller, nodes=nodes, pods=pods)
 
 
 def selector_text(selector: Object) -> str:
@@ -111,3 +122,22 @@ def selector_text(selector: Object) -> str:
             _OPERATORS[expression["operator"]].format(key=expression["key"], values=values)
         )
     return ",".join(terms)
+
+
+def selector_object(text: str) -> Object:
+    """Convert a ``--selector`` that the API server has accepted to the form that objects use.
+
+    >>> selector_text(selector_object("app==db, tier notin (a, b),x!=1,!y,example.com/z"))
+    'app in (db),tier notin (a,b),x notin (1),!y,example.com/z'
+    """
+    expressions: list[Object] = []
+    for negation, key, operator, values in _TERM.findall(text):
+        if operator:
+            name = "NotIn" if operator in ("!=", "notin") else "In"
+            items = [each.strip() for each in values.strip("()").split(",")]
+            expressions.append({"key": key, "operator": name, "values": items})
+        else:
+            expressions.append(
+                {"key": key, "operator": "DoesNotExist" if negation else "Exists"}
+            )
+    return {"matchExpressions": expressions}

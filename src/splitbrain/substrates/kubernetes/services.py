@@ -119,6 +119,14 @@ class Names:
             return "is a Service that leads to none of the selected pods"
         return ""
 
+    def internal_ips(self) -> list[str]:
+        """Return the cluster IPs of the Services that lead only to selected pods."""
+        return [
+            service.ip
+            for service in self._services.values()
+            if service.ip and service.backends and service.backends.issubset(self._nodes_by_ip)
+        ]
+
     def unselected_backends(self, host: str) -> int:
         service = self.service(host)
         return len(service.backends.difference(self._nodes_by_ip)) if service else 0

@@ -26,7 +26,7 @@ from splitbrain.substrates.kubernetes.needs import (
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 
 if TYPE_CHECKING:
-    from splitbrain.substrates.kubernetes.pods import Pod
+    from splitbrain.substrates.kubernetes.storage import Storage
 
 T = TypeVar("T")
 
@@ -60,9 +60,11 @@ class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
 
     def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
         reasons: dict[Fault, str] = {}
-        for pod in _pods(spec):
-            of_pod = dict.fromkeys(_LINK_KINDS, pod.why_no_link_faults())
-            of_pod |= {Fault.KILL: pod.why_no_kills(), Fault.PAUSE: pod.why_no_signals()}
+        for storage in _storages(spec):
+            pod, no_stalls = storage.pod, storage.why_no_stalls()
+            of_pod = dict.fromkeys(_LINK_KINDS, pod.why_no_link_faults() or no_stalls)
+            of_pod[Fault.PAUSE] = pod.why_no_signals() or no_stalls
+            of_pod[Fault.KILL] = storage.why_no_kills()
             reasons |= {kind: reason for kind, reason in of_pod.items() if reason}
         return reasons
 
@@ -71,8 +73,7 @@ class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
             return ""
         if fault not in REPLACING_FAULTS:
             return _OTHER_FAULTS
-        is_disposable = KubernetesOptions.of(spec).disposable
-        reasons = (pod.why_no_deletion(is_disposable=is_disposable) for pod in _pods(spec))
+        reasons = (storage.why_no_deletion() for storage in _storages(spec))
         return next(filter(None, reasons), "")
 
     def existing_nodes(self, options: Mapping[str, Any]) -> tuple[str, ...]:
@@ -94,9 +95,10 @@ class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
         return await PodTestbed(run).open()
 
 
-def _pods(spec: TestSpec) -> Iterable[Pod]:
-    """Return the selected pods. The specs of ``doctor`` and ``list`` select none."""
+def _storages(spec: TestSpec) -> Iterable[Storage]:
+    """Inspect the selected pods. The specs of ``doctor`` and ``list`` select none."""
     from splitbrain.substrates.kubernetes.selection import select
+    from splitbrain.substrates.kubernetes.volume_usage import inspect_storage
 
     options = KubernetesOptions.of(spec)
-    return select(options).pods.values() if options.namespace else ()
+    return inspect_storage(select(options).pods, options).values() if options.namespace else ()

@@ -29,6 +29,8 @@ from splitbrain.substrates.kubernetes.roster import Roster
 from splitbrain.substrates.kubernetes.routes import Routes
 from splitbrain.substrates.kubernetes.selection import select
 from splitbrain.substrates.kubernetes.services import api_addresses
+from splitbrain.substrates.kubernetes.storage import Storage
+from splitbrain.substrates.kubernetes.volume_usage import inspect_storage
 from splitbrain.substrates.real.testbed import gather_all
 
 
@@ -89,14 +91,19 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
         self._roster = Roster(await asyncio.to_thread(select, context.options), context)
         pods = await self._roster.await_ready()
         replacement_lock = asyncio.Lock()
-        for name, pod in pods.items():
-            self.nodes[name] = PodNode(name, pod, context, self._has_faults, replacement_lock)
+        storages = await asyncio.to_thread(inspect_storage, pods, context.options)
+        for name, storage in storages.items():
+            self.nodes[name] = PodNode(
+                name, storage, context, self._has_faults, replacement_lock
+            )
         self.net = PodNet(self.nodes, context)
         await self._routes.check_endpoints()
         self._routes.record_indirect_nodes()
         self._record_spared_containers(pods)
+        self._record_storage(storages)
         self._record_own_pods()
         await gather_all((self._routes.open(), self._start_helpers(pods), self._follow(pods)))
+        self.net.spared_ips = self._routes.spared_ips()
 
     def _require_permissions(self) -> None:
         context = self._context
@@ -115,6 +122,24 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
             text = f"kills, pauses and crashes in containers other than {chosen}: {spared}"
             self._context.record(None, "unselected", text)
 
+    def _record_storage(self, storages: Mapping[str, Storage]) -> None:
+        context = self._context
+        if not self.run.spec.fault_names:
+            return
+        for storage in storages.values():
+            if not (storage.is_persistent or context.options.disposable):
+                text = f"faults that require kubernetes.disposable ({storage.describe()})"
+                context.record(None, "unselected", text)
+            elif not storage.is_persistent:
+                context.record(
+                    None, "indirect", f"the pods are disposable ({storage.describe()})"
+                )
+            elif storage.is_assumed:
+                text = (
+                    "a persistent volume holds the data (the containers could not be inspected)"
+                )
+                context.record(None, "indirect", text)
+
     def _record_own_pods(self) -> None:
         context, options = self._context, self._context.options
         if context.needs.helpers or context.needs.relay:
@@ -125,6 +150,7 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
                 context=options.context,
                 kubeconfig=context.kubectl.kubeconfig,
                 image=options.helper_image,
+                patch=context.own_pods.patch,
             )
 
     async def _follow(self, pods: Mapping[str, Pod]) -> None:

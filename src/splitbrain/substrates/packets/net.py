@@ -83,6 +83,7 @@ class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
         cut_from: sources whose packets are dropped.
         cut_to: destinations whose packets are dropped.
         cut_servers: TCP servers that are cut off in both directions.
+        only_peers, only_callers: see ``agent.firewall.State``.
         shape_from: the shape for packets from each source.
         shape_to: the shape for packets to each destination.
     """
@@ -90,13 +91,20 @@ class AgentFaults(msgspec.Struct, frozen=True, kw_only=True):
     cut_from: tuple[str, ...] = ()
     cut_to: tuple[str, ...] = ()
     cut_servers: tuple[SocketAddress, ...] = ()
+    only_peers: tuple[str, ...] = ()
+    only_callers: tuple[SocketAddress, ...] = ()
     shape_from: Mapping[str, Shape] = {}
     shape_to: Mapping[str, Shape] = {}
 
     def cut_arguments(self) -> dict[str, Any]:
         """Return the arguments for the agent's ``cut`` request."""
-        servers = {"servers": self.cut_servers} if self.cut_servers else {}
-        return {"from": list(self.cut_from), "to": list(self.cut_to), **servers}
+        optional = {
+            "servers": self.cut_servers,
+            "only_peers": self.only_peers,
+            "only_callers": self.only_callers,
+        }
+        given = {name: value for name, value in optional.items() if value}
+        return {"from": list(self.cut_from), "to": list(self.cut_to), **given}
 
     def shape_arguments(self) -> dict[str, Any]:
         """Return the arguments for the agent's ``shape`` request."""

@@ -6,6 +6,7 @@ import ctypes
 import os
 import re
 import shutil
+import socket
 import time
 from collections.abc import Collection, Iterable
 
@@ -88,6 +89,25 @@ def open_namespaces(sandbox: procfs.Process) -> list[int]:
     if shutil.which("iptables", path=procfs.search_path()) is None:
         descriptors.append(os.open(_machine_namespace("mnt"), os.O_RDONLY))
     return descriptors
+
+
+def source_address(destination: str) -> str:
+    """Return the source address of packets to a host, or "" without a route. Nothing is sent."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        return "" if sock.connect_ex((destination, 1)) else str(sock.getsockname()[0])
+
+
+def machine_address(pod_ip: str) -> str:
+    """Return the address from which the kubelet reaches a pod. It depends on the network plugin."""
+    with (
+        open("/proc/self/ns/net", "rb") as own,
+        open(_machine_namespace("net"), "rb") as machine,
+    ):
+        enter([machine.fileno()])
+        try:
+            return source_address(pod_ip)
+        finally:
+            enter([own.fileno()])
 
 
 def enter(descriptors: Iterable[int]) -> None:

@@ -56,6 +56,7 @@ class Helper:
                 "resume": self._resume,
                 "observe": self._observe,
                 "await-pod": self._await_pod,
+                "machine-address": self._machine_address,
                 "start-agent": self._start_agent,
                 "to-agent": self._to_agent,
                 "end-agent": self._end_agent,
@@ -124,6 +125,9 @@ class Helper:
                 self._loop.call_at(self._loop.now_ns() + _SEARCH_INTERVAL_NS, search)
 
         search(old_pids)
+
+    def _machine_address(self, arguments: Arguments, respond: Respond) -> None:
+        respond({"address": containers.machine_address(arguments["to"])})
 
     def _start_agent(self, arguments: Arguments, respond: Respond) -> None:
         """Respond with the age of the pod's oldest process, or null if it has none."""

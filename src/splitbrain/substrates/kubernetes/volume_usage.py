@@ -1,0 +1,88 @@
+"""Looks into running containers, because a specification does not show which volume holds the data."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from functools import lru_cache, partial
+from typing import Final
+
+from splitbrain.substrates.kubernetes.kubectl import ApiError, Kubectl
+from splitbrain.substrates.kubernetes.options import KubernetesOptions
+from splitbrain.substrates.kubernetes.pods import Container, Pod
+from splitbrain.substrates.kubernetes.storage import Storage, Usage
+
+_SCRIPT: Final = """
+read_info() {
+    flags=0 mount=
+    while read -r key value; do
+        case $key in flags:) flags=$value ;; mnt_id:) mount=$value ;; esac
+    done <"$1"
+    [ "$mount" ]
+}
+read_mount() { read_info /proc/$$/fdinfo/3; }
+has_content() {
+    for entry in "$1"/* "$1"/.[!.]*; do
+        [ -e "$entry" ] && [ "$entry" != "$1/lost+found" ] && return 0
+    done
+    return 1
+}
+used= otherwise=unused append=1024
+for process in /proc/[0-9]*; do
+    [ "$process" = /proc/$$ ] && continue
+    if read_mount 3<"$process/cwd"; then
+        used="$used $mount"
+    elif read -r status <"$process/stat"; then
+        case $status in *") Z "*) ;; *) otherwise=unknown ;; esac
+    fi
+    for file in "$process"/fd/*; do
+        [ -f "$file" ] && read_info "$process/fdinfo/${file##*/}" &&
+            [ $((flags & append)) = 0 ] && used="$used $mount"
+    done
+done
+for path; do
+    if [ -f "$path" ] || [ -S "$path" ]; then echo unused
+    elif [ ! -d "$path" ] || ! read_mount 3<"$path"; then echo unknown
+    elif ! has_content "$path"; then echo unused
+    else case "$used " in *" $mount "*) echo used ;; *) echo $otherwise ;; esac
+    fi
+done
+"""
+"""Prints ``used``, ``unused`` or ``unknown`` for each mount path, with only the shell's builtins.
+
+A directory is used if it is not empty, and a process works in it or has a file open in it. Files in
+append mode do not count, because they are usually logs.
+"""
+_RESULTS: Final = {b"used": True, b"unused": False}
+
+
+def inspect_storage(pods: Mapping[str, Pod], options: KubernetesOptions) -> dict[str, Storage]:
+    """Return the storage of each node. This changes nothing in the pods."""
+    with ThreadPoolExecutor() as threads:
+        return dict(
+            zip(pods, threads.map(partial(_inspect, options), pods.values()), strict=True)
+        )
+
+
+def _inspect(options: KubernetesOptions, pod: Pod) -> Storage:
+    usage: dict[tuple[str, str], bool] = {}
+    for container in pod.containers_named(options.container):
+        has_started = container.is_ready if options.readiness else container.is_running
+        if has_started and container.mounts and not options.data_volume:
+            usage |= _usage(Kubectl(options.context), options.namespace, pod.name, container)
+    return Storage(pod, options, usage)
+
+
+@lru_cache(maxsize=256)
+def _usage(kubectl: Kubectl, namespace: str, pod: str, container: Container) -> Usage:
+    paths = [mount.path for mount in container.mounts]
+    target = (f"--namespace={namespace}", f"--container={container.name}", pod)
+    try:
+        output = kubectl.call_blocking("exec", *target, "--", "sh", "-c", _SCRIPT, "sh", *paths)
+    except ApiError:  # the image has no shell, or the user may not run commands in the pod
+        return {}
+    return {
+        (container.name, path): _RESULTS[word]
+        for path, word in zip(paths, output.split(), strict=False)
+        if word in _RESULTS
+    }
