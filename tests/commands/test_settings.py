@@ -44,9 +44,17 @@ def test_omitted_settings_have_the_spec_defaults(tmp_path: Path) -> None:
     assert scenario.spec == make_spec(settings, catalogs.builtin()) == spec
 
 
-def test_the_check_flag_must_agree_with_its_option(invoke: Callable[..., Any]) -> None:
-    command = ("run", "register", "--on", "sim", "--dry-run", "-o", "check=replicas")
-    assert invoke(*command, "--check", "replicas").exit_code == 0
-    result = invoke(*command, "--check", "none")
+@pytest.mark.parametrize(
+    ("name", "value", "other", "test"),
+    [
+        ("check", "replicas", "none", "register --on sim"),
+        ("level", "serializable", "read-committed", "append --on sim"),
+        ("endpoints", "redis://127.0.0.1:1", "redis://127.0.0.1:2", "register --system redis"),
+    ],
+)
+def test_a_flag_must_agree_with_its_option(name, value, other, test, invoke):
+    command = ("run", *test.split(), "--dry-run", "-o", f"{name}={value}")
+    assert invoke(*command, f"--{name}", value).exit_code == 0
+    result = invoke(*command, f"--{name}", other)
     assert result.exit_code == 2
-    assert "--check none conflicts with the option check=replicas" in result.output
+    assert f"--{name} conflicts with the option {name}" in result.output

@@ -39,6 +39,12 @@ from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptio
 from splitbrain.substrates.ssh.hosts import choose_hosts
 
 _POD_SETTINGS = ("context", "namespace", "selector", "statefulset")
+_FLAGS_OF_OPTIONS = {
+    "containers": "--container",
+    "hosts": "--node or --hosts",
+    "proxies": "--endpoints",
+}
+"""The flags that set an option of another name."""
 _POD_RESTART_S = 40.0
 _RESTARTS_PER_PLAY = 3
 
@@ -65,15 +71,15 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     given_options = options_of(values["options"])
     options = with_numeric_durations(catalog.stored_options(given_options), catalog)
     require_platform_for(values, catalog)
-    options |= _location_options(values, catalog)
-    options |= _pod_options(values, options)
     flags = {
         "client-program": values["client_program"],
         "check": ",".join(values["checks"]),
         "level": values["level"],
     }
-    _reject_conflicting_checks(flags["check"], options)
-    options |= {name: value for name, value in flags.items() if value}
+    flag_options = _location_options(values, catalog) | _pod_options(values)
+    flag_options |= {name: value for name, value in flags.items() if value}
+    _reject_conflicts(flag_options, options)
+    options |= flag_options
     existing_nodes = _existing_nodes(options, values, catalog)
     # With --endpoints, each address counts as one node.
     node_count = len(addresses_in(RunOptions.of(options).endpoints or "")) or values["nodes"]
@@ -141,15 +147,17 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
 
 
-def _reject_conflicting_checks(flag: str, options: Mapping[str, Scalar]) -> None:
-    if not flag:
-        return
-    checks = RunOptions.given(options).check
-    if checks and set(split_list(flag)) != set(checks):
-        option = ",".join(checks)
-        raise RequestError(
-            f"--check {flag} conflicts with the option check={option}; remove one of them"
-        )
+def _reject_conflicts(
+    flag_options: Mapping[str, Scalar], options: Mapping[str, Scalar]
+) -> None:
+    """Raise RequestError if ``--option`` gives another value to an option that a flag sets."""
+    for name, value in flag_options.items():
+        if name not in options or options[name] == _scalar(str(value)):
+            continue
+        if set(split_list(str(options[name]))) == set(split_list(str(value))):
+            continue
+        flag = _FLAGS_OF_OPTIONS.get(name, f"--{name.rpartition('.')[2]}")
+        raise RequestError(f"{flag} conflicts with the option {name}; remove one of them")
 
 
 def _with_system(
@@ -294,16 +302,12 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
     return {**options, "endpoints": str(values["endpoints"]), "proxies": False}
 
 
-def _pod_options(values: Mapping[str, Any], given: Mapping[str, Scalar]) -> dict[str, str]:
+def _pod_options(values: Mapping[str, Any]) -> dict[str, str]:
     """Return the options that select pods, or raise RequestError if they cannot apply."""
     flags = {name: values[name] for name in _POD_SETTINGS if values[name] is not None}
     if flags and not traits_of(values["on"]).has_pods:
         raise RequestError(f"--{next(iter(flags))} requires --on kubernetes")
-    options = KubernetesOptions.named(**flags)
-    for flag, (name, value) in zip(flags, options.items(), strict=True):
-        if str(given.get(name, value)) != value:
-            raise RequestError(f"--{flag} conflicts with the option {name}; remove one of them")
-    return options
+    return KubernetesOptions.named(**flags)
 
 
 def _with_time_for_each_fault(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
