@@ -44,3 +44,17 @@ def test_log_anomalies_get_the_expected_kind(exchanges: Any, expected: set[str])
     assert (
         {result.reason} if result.reason else {anomaly.kind for anomaly in result.anomalies}
     ) == expected
+
+
+@pytest.mark.parametrize(
+    ("last_poll", "stores_offsets", "verdict"),
+    [(poll(1), True, "valid"), (poll(0, [0, 7]), True, "unknown"), (poll(0), False, "valid")],
+)
+def test_some_consumer_must_get_a_committed_offset(last_poll, stores_offsets, verdict):
+    ops = []
+    calls = [(0, SENT[0]), (1, poll(0, [0, 7])), (1, poll(1)), (2, last_poll)]
+    for process, (f, value, response) in calls:
+        ops.append(Op(process=process, type="invoke", f=f, value=value))
+        ops.append(Op(process=process, type="ok", f=f, value=response))
+    checker = LogChecker(stores_offsets=stores_offsets)
+    assert checker.check(timed(ops), {}, Budget()).verdict == verdict

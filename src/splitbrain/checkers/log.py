@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.observations import all_of, require_observed
+from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -43,7 +43,7 @@ from splitbrain.checkers.result_text import (
     show,
     step,
 )
-from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.scope import ObservesTotals, declare_scope
 from splitbrain.checkers.verdict import Anomaly, Observation, Result, WriteOutcome
 from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import History, freeze
@@ -87,18 +87,67 @@ class Log(msgspec.Struct):
 
 
 @declare_scope("key", prefixes=True)
-class LogChecker:
-    """The messages of a log keep their offsets, and no poll skips one."""
+class LogChecker(ObservesTotals):
+    """The messages of a log keep their offsets, and no poll skips one.
+
+    Args:
+        stores_offsets: whether the system stores the offsets that consumers commit.  A stale offset
+            only repeats messages, but if no consumer ever gets one, the verdict is unknown.
+    """
+
+    def __init__(self, *, stores_offsets: bool = False) -> None:
+        self._stores_offsets = stores_offsets
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         logs = logs_of_run(history)
-        unchecked = sum(not log.has_all_starts for log in logs.values())
-        if not unchecked:
-            return check_logs(logs)
-        problem = (
-            "had a poll with an unknown outcome, so their committed offsets were not checked"
-        )
-        return require_observed(check_logs(logs), all_of("logs", len(logs), unchecked, problem))
+        checked = check_logs(logs)
+        stats = {
+            **checked.stats,
+            "late_consumers": sum(map(_late_consumers, logs.values())),
+            "resumed_consumers": sum(
+                bool(poll.start) for log in logs.values() for poll in _first_polls(log)
+            ),
+        }
+        observed = list(self.observe_totals(stats))
+        if unchecked := sum(not log.has_all_starts for log in logs.values()):
+            problem = "had a poll with an unknown outcome, so their committed offsets were not checked"
+            observed.append(all_of("logs", len(logs), unchecked, problem))
+        return require_observed(msgspec.structs.replace(checked, stats=stats), *observed)
+
+    def observe_totals(self, stats: Mapping[str, Any]) -> Sequence[Observation]:
+        if not self._stores_offsets:
+            return ()
+        resumed = stats.get("resumed_consumers", 0)
+        if late := stats.get("late_consumers", 0):
+            problem = (
+                f"no committed offset was ever returned, although {counted(late, 'consumer')} "
+                "started after a commit; if the system does not store offsets, pass --option "
+                "stores-offsets=false"
+            )
+            return (at_least_one("committed offsets", resumed, problem),)
+        return ()
+
+
+def _first_polls(log: Log) -> Iterable[Poll]:
+    """Return each consumer's first poll, which starts after the committed offset."""
+    polls = (poll for poll in reversed(log.polls) if poll.invoke.f == "poll")
+    return {poll.invoke.process: poll for poll in polls}.values()
+
+
+def _late_consumers(log: Log) -> int:
+    """Count the consumers that started after a commit.
+
+    A consumer has committed the messages of one poll by the end of its next one.
+    """
+    receivers = set()
+    for poll in sorted(log.polls, key=lambda poll: poll.end.index):
+        if poll.invoke.f != "poll":
+            continue
+        if poll.invoke.process in receivers:
+            return sum(first.invoke.index > poll.end.index for first in _first_polls(log))
+        if poll.messages:
+            receivers.add(poll.invoke.process)
+    return 0
 
 
 def logs_of_run(history: History) -> dict[Any, Log]:

@@ -15,6 +15,7 @@ from splitbrain.checkers.durability import Access, DataType, Durability, KeyHist
 from splitbrain.checkers.log import LogChecker
 from splitbrain.checkers.messages import MessagesChecker
 from splitbrain.checkers.verdict import Checker
+from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.env.random import Stream
@@ -26,6 +27,11 @@ from splitbrain.workloads.log_clients import LogClient, RpcLogClient
 
 class KafkaOptions(KeyWindow, ReadShare):
     keys = 4
+    stores_offsets: bool = option(
+        True,
+        "Whether the system stores the offsets that consumers commit. If it does, a run in which "
+        "it never returns one is unknown.",
+    )
 
 
 OPTIONS = KafkaOptions.declarations()
@@ -63,7 +69,7 @@ def kafka(spec: TestSpec) -> Workload:
         return ("poll", None) if stream.random() < reads else ("send", unique)
 
     uses_rpc = spec.vocabulary != "kafka"
-    checkers: dict[str, Checker] = {"log": LogChecker()}
+    checkers: dict[str, Checker] = {"log": LogChecker(stores_offsets=options.stores_offsets)}
     if uses_rpc:
         checkers["messages"] = MessagesChecker()
     return Workload(
