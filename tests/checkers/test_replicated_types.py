@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import json
 from itertools import chain, combinations
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+import splitbrain
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.counter import CounterChecker
 from splitbrain.checkers.replicated_set import ReplicatedSetChecker
@@ -85,3 +87,32 @@ def test_an_early_read_cannot_include_a_failed_add(outcome: str, kinds: list[str
     script = f"1 add{outcome} 5, 2 read 5, " + "1 add 1, " * 5 + "2 read 5"
     result = CounterChecker().check(scripted(script), {}, Budget())
     assert [anomaly.kind for anomaly in result.anomalies] == kinds
+
+
+@pytest.mark.parametrize("style", ["marks", "times", "order"])
+@pytest.mark.parametrize("failure", ["fail", "info"])
+@pytest.mark.parametrize(("model", "right", "wrong"), [("g-set", [1], []), ("g-counter", 1, 0)])
+def test_a_failed_final_read_does_not_excuse_a_wrong_last_read(
+    model, right, wrong, failure, style, tmp_path
+):
+    def verdict(last_value):
+        calls = [
+            (0, 0, "add", "ok", 1),
+            (1, 1, "read", "ok", last_value),
+            (20, 0, "read", "ok", right),
+            (21, 1, "read", failure, None),
+        ]
+        events = []
+        for at_s, process, f, outcome, value in calls:
+            event = {"process": process, "f": f}
+            if style == "times":
+                event["time"] = at_s * 10**9
+            if style == "marks" and at_s >= 20:
+                event["final"] = True
+            events.append({**event, "type": "invoke", "value": value if f == "add" else None})
+            events.append({**event, "type": outcome, "value": value})
+        path = tmp_path / "history.json"
+        path.write_text(json.dumps(events))
+        return splitbrain.check(path, model=model).verdict
+
+    assert (verdict(right), verdict(wrong)) == ("valid", "unknown")

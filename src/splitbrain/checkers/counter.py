@@ -204,6 +204,7 @@ class CounterChecker:
         if self.final is not None:
             last_add = max((end.index for end in add_ends), default=-1)
             indexes = {index for index in self.final.invocations if index > last_add}
+            indexes |= self.final.early
             final_reads = [read for read in reads if read[0].index in indexes]
             return final_reads, [r for r in final_reads if self.final.is_settled(r[0])]
         quiet_ns = max([healed_ns(history), *(end.time_ns for end in add_ends)])

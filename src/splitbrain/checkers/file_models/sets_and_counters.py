@@ -9,7 +9,7 @@ The set checkers are imported lazily, because they load numpy.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import ClassVar, Final
 
 import msgspec
@@ -61,6 +61,7 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
     last_ends = {invoke.process: end for invoke, end in operations}
     active = {process for process, end in last_ends.items() if end and end.type == "ok"}
     last = _last_of_each(read for read in reads if read.process in active)
+    unconfirmed = _reads_before_failures(operations, last_add) - last
     marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
     if marked and wait_s is None:
         final = frozenset(op.index for op, end in marked if end and end.type == "ok")
@@ -69,7 +70,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             "succeeded"
         )
         early = frozenset(index for index in last if index < marked[0][0].index)
-        return FinalReads(final | last, settled=True, early=early)
+        early |= unconfirmed - final
+        return FinalReads(final | last | early, settled=True, early=early)
     has_times = all(op.time_ns >= 0 for op in history)
     if wait_s and not has_times:
         raise RequestError(
@@ -95,7 +97,7 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             "the history has no times and no :final? marks, so each client's last read "
             f"after the last add is treated as final ({len(last)} reads)"
         )
-        return FinalReads(last, settled=True)
+        return FinalReads(last | unconfirmed, settled=True, early=unconfirmed)
     quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
     wait_ns = round(wait * 1e9)
     final = _last_of_each(read for read in reads if read.time_ns >= quiet_ns + wait_ns)
@@ -105,12 +107,31 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             f"the last reads of {len(final)} of {len(_last_of_each(reads))} clients are "
             f"treated as final, because they began {condition}; {remedy}"
         )
-        return FinalReads(final | last, settled=True, early=last - final, wait_ns=wait_ns)
+        early = (last | unconfirmed) - final
+        return FinalReads(final | early, settled=True, early=early, wait_ns=wait_ns)
     context.notes.append(
         f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy} "
         "(0 treats each client's last read as final)"
     )
     return FinalReads(_last_of_each(reads), settled=False)
+
+
+def _reads_before_failures(
+    operations: Sequence[tuple[Op, Op | None]], last_add: int
+) -> frozenset[int]:
+    """Return the last successful read of each client whose final read did not succeed.
+
+    Nothing shows that such a client caught up, so an incomplete read leaves the verdict unknown.
+    A client that stopped before the last add is ignored, because another one has replaced it.
+    """
+    last_calls = {op.node or op.process: (op, end) for op, end in operations}
+    failed = {
+        reader
+        for reader, (op, end) in last_calls.items()
+        if op.f == "read" and op.index > last_add and (end is None or end.type != "ok")
+    }
+    reads = (op for op, end in operations if op.f == "read" and end and end.type == "ok")
+    return _last_of_each(op for op in reads if (op.node or op.process) in failed)
 
 
 def _is_known_to_runs(event: Op) -> bool:
