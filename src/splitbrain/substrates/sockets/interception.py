@@ -1,8 +1,8 @@
-"""Stops processes at chosen system calls until another thread has looked at the arguments.
+"""Stops processes at chosen system calls until a thread of their keeper has seen the arguments.
 
-This uses the notifications of seccomp, which seccomp_unotify(2) describes. Unlike tracing, it works
-together with debuggers, and costs nothing at other calls. Keepers import this file as a top-level
-module, so it uses only the standard library.
+A seccomp filter selects the calls, so the others cost nothing. It passes them to ptrace instead of
+seccomp's own notifications, because a signal can make a call that waits for a notification fail with
+EINTR. Keepers import this file as a top-level module, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -10,10 +10,13 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
-import fcntl
 import os
+import queue
+import signal
+import socket
 import struct
-from collections.abc import Collection, Iterator
+import threading
+from collections.abc import Callable, Collection, Sequence
 
 _MACHINES = {
     "x86_64": (0xC000003E, {
@@ -31,56 +34,105 @@ _OLDEST_LINUX = (5, 5)
 _LOAD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _NUMBER, _ARCHITECTURE, _SENDTO_ADDRESS_LENGTH = 0, 4, 56
 """Offsets in ``struct seccomp_data``."""
-_ALLOW, _NOTIFY = 0x7FFF0000, 0x7FC00000
+_ALLOW, _TRACE = 0x7FFF0000, 0x7FF00000
 
 _PR_SET_NO_NEW_PRIVS = 38
 _SET_MODE_FILTER = 1
-_SPEC_ALLOW, _NEW_LISTENER, _WAIT_KILLABLE_RECV = 4, 8, 32
-_RECEIVE, _SEND, _SET_FLAGS = 0xC0502100, 0xC0182101, 0x40082104
-_CONTINUE = _SYNC_WAKE_UP = 1
-_NOTIFICATION = struct.Struct("=QIIiIQ6Q")
+_SPEC_ALLOW = 4
+
+_CONTINUE, _SEIZE, _LISTEN, _GET_SYSCALL_INFO = 7, 0x4206, 0x4208, 0x420E
+_OPTIONS = 0x8E
+"""Follow fork, vfork and clone, and report the calls that the filter selects."""
+_EVENT_SECCOMP, _EVENT_STOP = 7, 128
+_WAIT_ALL = 0x40000000
+_SYSCALL_INFO = struct.Struct("=24x7Q")
+"""The number and the arguments in ``struct ptrace_syscall_info``."""
 
 
 class Interceptor:
-    """Intercepts calls of the current thread, and of the threads and processes that it creates.
+    """Intercepts the calls of one child process and its descendants. See ``keeper.main``.
 
-    Another thread, which must already exist, then has to serve ``next_call``. Without root, the
-    processes can no longer gain privileges from a set-user-ID program. ``sendto`` is intercepted
-    only if it has an address.
+    Without root, the processes can no longer gain privileges from a set-user-ID program.
+    ``sendto`` is intercepted only if it has an address.
 
-    Attributes:
-        fd: becomes readable when a call is waiting.
+    Args:
+        examine: called with the thread, name and arguments of a call, before the call executes.
+        on_failure: called with the reason if the child runs without interception.
 
     Raises:
-        OSError: the kernel or a sandbox does not allow it.
+        OSError: the machine is not supported.
     """
 
-    def __init__(self, calls: Collection[str]) -> None:
+    def __init__(
+        self,
+        calls: Collection[str],
+        examine: Callable[[int, str, Sequence[int]], None],
+        on_failure: Callable[[str], None],
+    ) -> None:
         system = os.uname()
         if system.machine not in _MACHINES or struct.calcsize("P") != 8:
             raise OSError(errno.ENOSYS, f"{system.machine} is not supported")
         if _version(system.release) < _OLDEST_LINUX:
             raise OSError(errno.ENOSYS, "Linux is older than 5.5")
-        architecture, numbers = _MACHINES[system.machine]
-        self._names = {numbers[name]: name for name in calls}
-        self.fd = _install(numbers["seccomp"], _filter(architecture, self._names))
-        with contextlib.suppress(OSError):  # an optimization of Linux 6.6
-            fcntl.ioctl(self.fd, _SET_FLAGS, _SYNC_WAKE_UP)
+        self._architecture, self._numbers = _MACHINES[system.machine]
+        self._names = {self._numbers[name]: name for name in calls}
+        self._examine = examine
+        self._on_failure = on_failure
+        self._libc = ctypes.CDLL(None, use_errno=True)
+        self._libc.ptrace.argtypes = (ctypes.c_long,) * 4
+        self._own_end, self._child_end = socket.socketpair()
+        self._exits = queue.SimpleQueue[tuple[int, int] | None]()
+        threading.Thread(target=self._trace, daemon=True).start()
 
-    @contextlib.contextmanager
-    def next_call(self) -> Iterator[tuple[int, str, list[int]]]:
-        """Yield the thread, name and arguments of a call, which executes after the block.
-
-        Raises:
-            FileNotFoundError: a signal has interrupted the call.
-        """
-        notification = bytearray(_NOTIFICATION.size)
-        fcntl.ioctl(self.fd, _RECEIVE, notification)
-        key, thread, _, number, _, _, *arguments = _NOTIFICATION.unpack(notification)
+    def enter(self) -> None:
+        """Begin the interception. The child calls this before it executes its program."""
+        self._own_end.close()
+        self._child_end.sendall(b"%d" % os.getpid())
+        if self._child_end.recv(1) != b"y":  # without a tracer, the filter would fail the calls
+            return
         try:
-            yield thread, self._names[number], arguments
-        finally:
-            fcntl.ioctl(self.fd, _SEND, struct.pack("=QqiI", key, 0, 0, _CONTINUE))
+            _install(
+                self._libc, self._numbers["seccomp"], _filter(self._architecture, self._names)
+            )
+        except OSError as error:
+            self._on_failure(str(error.strerror))
+
+    def wait(self) -> tuple[int, int]:
+        """Replace ``os.wait``, which would take the events of the tracing thread."""
+        pid_and_status = self._exits.get()
+        if pid_and_status is None:
+            raise ChildProcessError
+        return pid_and_status
+
+    def _trace(self) -> None:
+        child = int(self._own_end.recv(32))
+        if self._libc.ptrace(_SEIZE, child, 0, _OPTIONS):
+            self._on_failure(f"ptrace: {os.strerror(ctypes.get_errno())}")
+            self._own_end.sendall(b"n")
+        else:
+            self._own_end.sendall(b"y")
+        with contextlib.suppress(ChildProcessError):
+            while True:
+                thread, status = os.waitpid(-1, _WAIT_ALL)
+                if os.WIFSTOPPED(status):
+                    self._resume(thread, status >> 16, os.WSTOPSIG(status))
+                elif thread == child:
+                    self._exits.put((thread, status))
+        self._exits.put(None)
+
+    def _resume(self, thread: int, event: int, signum: int) -> None:
+        """Handle a stop. Its requests fail only if the thread has been killed meanwhile."""
+        ptrace = self._libc.ptrace
+        if event == _EVENT_SECCOMP:
+            info = ctypes.create_string_buffer(_SYSCALL_INFO.size)
+            if ptrace(_GET_SYSCALL_INFO, thread, len(info), ctypes.addressof(info)) > 0:
+                number, *arguments = _SYSCALL_INFO.unpack(info.raw)
+                if number in self._names:  # the program may have its own filter
+                    self._examine(thread, self._names[number], arguments)
+        if event == _EVENT_STOP and signum != signal.SIGTRAP:
+            ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
+        else:
+            ptrace(_CONTINUE, thread, 0, 0 if event else signum)
 
 
 def _version(release: str) -> tuple[int, ...]:
@@ -92,41 +144,29 @@ def _version(release: str) -> tuple[int, ...]:
 def _filter(architecture: int, names: dict[int, str]) -> bytes:
     """Return the program in classic BPF."""
     allow = (_RETURN, 0, 0, _ALLOW)
-    notify = (_RETURN, 0, 0, _NOTIFY)
+    trace = (_RETURN, 0, 0, _TRACE)
     program = [(_LOAD, 0, 0, _ARCHITECTURE), (_JUMP_IF_EQUAL, 1, 0, architecture), allow]
     program.append((_LOAD, 0, 0, _NUMBER))
     for number, name in names.items():
-        action = [notify]
+        action = [trace]
         if name == "sendto":
             action = [
                 (_LOAD, 0, 0, _SENDTO_ADDRESS_LENGTH),
                 (_JUMP_IF_EQUAL, 0, 1, 0),
                 allow,
-                notify,
+                trace,
             ]
         program += [(_JUMP_IF_EQUAL, 0, len(action), number), *action]
     return b"".join(struct.pack("HBBI", *instruction) for instruction in [*program, allow])
 
 
-def _install(seccomp: int, program: bytes) -> int:
-    libc = ctypes.CDLL(None, use_errno=True)
+def _install(libc: ctypes.CDLL, seccomp: int, program: bytes) -> None:
     instructions = ctypes.create_string_buffer(program)
     description = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
-
-    def install(flags: int) -> int:
-        fd: int = libc.syscall(
-            *map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, flags)), description
-        )
-        if fd < 0 and ctypes.get_errno() == errno.EACCES:
-            libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-            fd = libc.syscall(
-                *map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, flags)), description
-            )
-        return fd
-
-    # Since Linux 5.19, a signal need not interrupt a call that is being examined.
-    for flags in (_WAIT_KILLABLE_RECV, 0):
-        fd = install(flags | _SPEC_ALLOW | _NEW_LISTENER)
-        if fd >= 0:
-            return fd
-    raise OSError(ctypes.get_errno(), f"seccomp: {os.strerror(ctypes.get_errno())}")
+    call = (*map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, _SPEC_ALLOW)), description)
+    status = libc.syscall(*call)
+    if status and ctypes.get_errno() == errno.EACCES:
+        libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
+        status = libc.syscall(*call)
+    if status:
+        raise OSError(ctypes.get_errno(), f"seccomp: {os.strerror(ctypes.get_errno())}")

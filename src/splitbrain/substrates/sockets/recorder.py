@@ -22,9 +22,9 @@ from __future__ import annotations
 
 import contextlib
 import ctypes
+import importlib
 import json
 import os
-import queue
 import select
 import socket
 import stat
@@ -47,14 +47,13 @@ _CALLS = {
     "server": ("bind", "listen", "connect"),
     "program": ("bind", "listen", "connect", "sendto", "sendmsg", "sendmmsg", "io_uring_setup"),
 }
+_TRACERS = ("dlv", "gdb", "gdbserver", "lldb", "ltrace", "proot", "py-spy", "rr", "strace")
 _ADDRESS_BYTES_MAX = 128
 _MESSAGE = struct.Struct("PI52x")
 """The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
 _MESSAGES_MAX = 1024
 _PIDFD_OPEN, _PIDFD_GETFD = 434, 438
 _EPOLL_CTL_ADD = 1
-_FIRST_KEY = 1 << 24
-"""The keys of watched sockets are greater than any descriptor."""
 
 Record = dict[str, "str | int"]
 
@@ -81,22 +80,20 @@ class _Recorder:
         with contextlib.suppress(OSError):  # a full disk must not block the node's calls
             os.write(self._file, json.dumps(record).encode() + b"\n")
 
-    def serve(self, interceptors: queue.SimpleQueue[interception.Interceptor]) -> None:
-        interceptor = interceptors.get()
-        self._events.register(interceptor.fd, select.EPOLLIN)
+    def write_off(self, reason: str) -> None:
+        self.write({"kind": "off", "reason": reason})
+
+    def record_sends(self) -> None:
         while True:
             for key, events in self._events.poll():
-                if key == interceptor.fd:
-                    self._serve_call(interceptor)
-                elif not events & select.EPOLLHUP:
+                if not events & select.EPOLLHUP:
                     self.write(self._sends[key])
 
-    def _serve_call(self, interceptor: interception.Interceptor) -> None:
+    def record_call(self, thread: int, name: str, arguments: Sequence[int]) -> None:
         try:
-            with interceptor.next_call() as (thread, name, arguments):
-                self._examine(thread, name, arguments)
-        except (FileNotFoundError, ProcessLookupError, InterruptedError):
-            pass  # the process was killed or interrupted, or the call is about to fail
+            self._examine(thread, name, arguments)
+        except (FileNotFoundError, ProcessLookupError):
+            pass  # the process was killed, or the call is about to fail
         except Exception as error:  # noqa: BLE001 - without this thread, the node would hang
             reason = getattr(error, "strerror", None) or repr(error)
             self.write({"kind": "gap", "reason": f"a call could not be examined: {reason}"})
@@ -156,7 +153,7 @@ class _Recorder:
         Each delivered message frees buffer space, which causes an edge in epoll. The registration
         outlives the borrowed descriptor, and does not keep the socket open.
         """
-        key = self._keys.setdefault(json.dumps(record), _FIRST_KEY + len(self._keys))
+        key = self._keys.setdefault(json.dumps(record), len(self._keys))
         self._sends[key] = record
         # The key is there twice, because struct epoll_event is packed only on x86.
         event = struct.pack("4I", select.EPOLLOUT | select.EPOLLET, key, key, 0)
@@ -211,9 +208,11 @@ def _process_of(thread: int) -> int:
 
 
 def _reason_to_abstain(program: str) -> str:
-    """Without root, interception would keep a program from gaining the privileges that it needs."""
+    """A traced program cannot trace its children, and without root it cannot gain privileges."""
     if os.environ.get(SWITCH) == "0":
         return f"{SWITCH} is 0"
+    if os.path.basename(program) in _TRACERS:
+        return f"{program} traces its own processes"
     if os.geteuid() == 0:
         return ""
     for directory in os.get_exec_path():
@@ -227,19 +226,26 @@ def _reason_to_abstain(program: str) -> str:
 
 def main() -> None:
     """Run with the arguments of ``command_prefix``, followed by the command of a keeper."""
-    path, role, ports, *keeper = sys.argv[1:]
-    code, directory, *program = keeper[keeper.index("-c") + 1 :]
+    path, role, ports, *command = sys.argv[1:]
+    _, directory, *program = command[command.index("-c") + 1 :]
+    sys.path.append(directory)
+    keeper = importlib.import_module("keeper")
+    sys.argv[1:] = program
     proxy_ports = {int(port) for port in ports.split(",") if port}
     recorder = _Recorder(path, proxy_ports, watches_sends=role == "program")
     reason = _reason_to_abstain(program[0])
     if not reason:
-        interceptors = queue.SimpleQueue[interception.Interceptor]()
-        threading.Thread(target=recorder.serve, args=(interceptors,), daemon=True).start()
         try:
-            interceptors.put(interception.Interceptor(_CALLS[role]))
+            interceptor = interception.Interceptor(
+                _CALLS[role], recorder.record_call, recorder.write_off
+            )
         except OSError as error:
             reason = str(error.strerror)
     if reason:
-        recorder.write({"kind": "off", "reason": reason})
-    sys.argv = ["-c", directory, *program]
-    exec(code, {})  # noqa: S102 - the keeper runs in this process
+        recorder.write_off(reason)
+        keeper.main()
+    else:
+        # LeakSanitizer traces the process at its exit, and aborts if it cannot.
+        os.environ["LSAN_OPTIONS"] = f"{os.environ.get('LSAN_OPTIONS', '')}:detect_leaks=0"
+        threading.Thread(target=recorder.record_sends, daemon=True).start()
+        keeper.main(interceptor.enter, interceptor.wait)

@@ -33,8 +33,16 @@ _PR_SET_CHILD_SUBREAPER = 36
 _PR_SET_PTRACER = 0x59616D61
 
 
-def main() -> None:
-    """Run the program given by the arguments."""
+def main(
+    before_exec: Callable[[], None] | None = None,
+    wait: Callable[[], tuple[int, int]] | None = None,
+) -> None:
+    """Run the program given by the arguments.
+
+    Args:
+        before_exec: called in the program's process.
+        wait: replaces ``os.wait``.
+    """
     cgroup = os.environ.pop(KEEPER_CGROUP, "")
     clock_agent = os.environ.pop(CLOCK_AGENT, "")
     if directory := os.environ.pop(WORKING_DIRECTORY, None):
@@ -48,6 +56,8 @@ def main() -> None:
         enter(cgroup)
         if clock_agent:
             _wait_until_traced(clock_agent)
+        if before_exec is not None:
+            before_exec()
 
     try:
         program = subprocess.Popen(
@@ -63,7 +73,7 @@ def main() -> None:
         _report("errno", error.errno or 0)
         _exit(cgroup)
     else:
-        keep(program.pid, cgroup)
+        keep(program.pid, cgroup, wait)
 
 
 def prepare(cgroup: str) -> None:
@@ -81,12 +91,12 @@ def enter(cgroup: str) -> None:
         _ignore_errors(_enter, cgroup)
 
 
-def keep(program: int, cgroup: str) -> None:
+def keep(program: int, cgroup: str, wait: Callable[[], tuple[int, int]] | None = None) -> None:
     """Report the program's PID and exit code, and exit after its last descendant."""
     _report("pid", program)
     with contextlib.suppress(ChildProcessError):
         while True:
-            pid, status = os.wait()
+            pid, status = (wait or os.wait)()
             if pid == program:
                 _report("code", os.waitstatus_to_exitcode(status))
     _exit(cgroup)
