@@ -505,3 +505,35 @@ def test_a_client_that_never_worked_is_not_a_failure_to_recover(
     # Such a client does not hide another one that stopped working.
     script.ops = [op for op in script.ops if op.process != 1 or op.time_ns < 21 * SECOND]
     assert Earned(expect).check(script.history(), {}, Budget()).reason == "no-progress"
+
+
+ISOLATED = [["n1", "n2"], ["n2", "n1"], ["n1", "n3"], ["n3", "n1"]]
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_unknown"),
+    [
+        ({}, True),
+        ({"heal": 3.9}, False),
+        ({"cut": ISOLATED[:3]}, False),
+        ({"cut": [*ISOLATED, ["n2", "n3"]]}, False),
+        ({"leaders": {0: "n2"}}, False),
+        ({"leaders": {0: "n1", 3: "n2 n1", 7: "n1"}}, False),
+        ({"leaders": {0: "n1", 7: "n2"}}, False),
+        ({"kill": 3}, False),
+        ({"fails_over": False}, False),
+        ({"fails_over": False, "kill": 7, "leaders": {0: "n1", 8: "n2"}}, True),
+    ],
+)
+def test_an_isolated_leader_must_be_replaced(changes, is_unknown):
+    case = {"heal": 6, "cut": ISOLATED, "leaders": {0: "n1"}, "fails_over": True} | changes
+    script = Script()
+    script.fault(1.1, "start-partition", "p", PROVEN, parameters={"cut": case["cut"]})
+    script.fault(case["heal"], "stop-partition", "p")
+    if "kill" in case:
+        script.healed(case["kill"], "kill-1", PROVEN, targets=["n2"])
+    leaders = [(at * SECOND, names.split()) for at, names in case["leaders"].items()]
+    script.phase(10, "end", leaders=leaders)
+    expectation = Expectation(nodes=EXPECT.nodes, failover_s=3, fails_over=case["fails_over"])
+    result = Earned(expectation).check(script.history(), {}, Budget())
+    assert result.reason == ("no-failover" if is_unknown else None)

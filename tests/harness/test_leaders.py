@@ -28,8 +28,12 @@ def test_deposed_leader_that_still_claims_leadership_keeps_its_term(
             return answers[self.call_count]
 
     running: Any = Running()
+    changes = []
     with pytest.raises(EOFError):
-        asyncio.run(leaders.watch_leaders(running, lambda: running.call_count, events.append))
+        asyncio.run(
+            leaders.watch_leaders(running, lambda: running.call_count, events.append, changes)
+        )
+    assert changes == [(0, ("n1",)), (3, ("n2", "n1")), (4, ("n2",)), (6, ("n1", "n2"))]
     terms = [
         (term.start_ns, term.node, term.term, term.end_ns)
         for term in leader_terms(events, (), 9)

@@ -10,9 +10,11 @@ Its verdict is then unknown, with one of these reasons:
   was observed to have no effect, if operations succeeded that only a paused node can have served,
   and if every kill, or every power loss, came before the first acknowledged write.  A power loss
   also has no effect on a node that recovers its data from outside the data directory.
+  A partition has no effect between nodes that can communicate through a Unix socket.
   An eviction that a disruption budget rejects is not an injection.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
   A run with fault sequences must complete each of them instead, or one with ``--sequence all``.
+- ``no-failover``: no node ever replaced an isolated leader.  See ``failovers``.
 - ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
@@ -24,6 +26,7 @@ The checker reads only the history.  An ``Expectation`` describes what was reque
 
 from __future__ import annotations
 
+import math
 from bisect import bisect
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
@@ -48,6 +51,7 @@ from splitbrain.checkers.bands import (
     value_of,
 )
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.failovers import missing_failover
 from splitbrain.checkers.first_write import (
     CRASHES,
     NO_WRITE,
@@ -71,6 +75,9 @@ OVERDUE: Final = "timeout: no answer within the harness's own limit"
 
 BUFFERED: Final = "buffered"
 """Marks, in ``ext``, an operation whose result the server may have sent before it was invoked."""
+
+UNIX_LINKS: Final = "unix_links"
+"""The key, in the end marker, of ``[caller, callee, path]`` for the sockets that bypassed a cut."""
 
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
@@ -97,6 +104,8 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
         left_out: the number of scheduled faults, by kind, that the user allowed the run to skip.
         packages: maps a fault to its package, if their names differ.
         recovery_s: the time that the system may take to recover after a heal.
+        failover_s, fails_over: the arguments ``failover_s`` and ``is_expected`` of
+            ``missing_failover``.
         answered_share: the fraction of operations outside fault intervals that must get a response.
         unproven_share: the fraction of a fault's unmasked injections that may have no proof of
             effect.
@@ -124,6 +133,8 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     left_out: Mapping[str, int] = {}
     packages: Mapping[str, str] = {}
     recovery_s: float = 3.0
+    failover_s: float = math.inf
+    fails_over: bool = False
     answered_share: float = 0.9
     unproven_share: float = 0.2
     concurrency: int = 10
@@ -204,6 +215,7 @@ class Earned:
             *self._completeness_problems(history),
             *([("no-effect", recovered_text(recovered))] if recovered else ()),
             *_pause_problems(pauses),
+            *_bypass_problems(history),
             *self._rejection_problems(rejected, bands),
             *_trigger_problems(history, bands, expect.triggers),
             *self._effect_problems(bands, [*hidden_kinds, *rejected]),
@@ -221,6 +233,10 @@ class Earned:
                 f"but {expect.answered_share:.0%} are required{most_frequent_error(unanswered)}"
             )
             problems.append(("refused", text))
+        if text := missing_failover(
+            history, bands, expect.nodes, expect.failover_s, is_expected=expect.fails_over
+        ):
+            problems.append(("no-failover", text))
         if not problems:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
@@ -232,6 +248,8 @@ class Earned:
                 assumed += (_IN_USE,)
             return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
         reason, summary = problems[0]
+        if any(word == "no-progress" for word, _ in problems):
+            stats["unrecovered"] = True
         stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
         return Result(verdict=UNKNOWN, summary=summary, reason=reason, stats=stats)
 
@@ -577,6 +595,16 @@ def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
                 else "has not accepted clients since its restart"
             )
             yield "no-progress", f"{node} {state}, and its log shows: {why}"
+
+
+def _bypass_problems(history: History) -> Problems:
+    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    for caller, callee, path in end.get(UNIX_LINKS, ())[:1]:
+        text = (
+            f"the partition fault did not separate {caller} from {callee}, which it can reach "
+            f"through the Unix socket {path}; make the nodes use their addresses in `links`"
+        )
+        yield "no-effect", text
 
 
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:

@@ -88,10 +88,14 @@ class Timeouts(msgspec.Struct, frozen=True, kw_only=True):
             it. Faults are timed in multiples of this value.
         operation_s: the clients' timeout, unless the option ``op-timeout`` is set. The default is
             twice ``election_s``.
+        failover_s: the time within which another node replaces an isolated leader, or 0 if the
+            leader is fixed. The default is three times ``election_s``. The option
+            ``failover-seconds`` overrides it.
     """
 
     election_s: float
     operation_s: float | None = None
+    failover_s: float | None = None
 
 
 class FaultModel:

@@ -30,6 +30,13 @@ class RunOptions(Options, owner="run"):
         "timed in multiples of this. The default depends on the system. Requires --endpoints.",
         between=(0.1, 30),
     )
+    failover_seconds: float | None = option(
+        None,
+        "Seconds within which another node must replace an isolated leader (0: the leader is "
+        "fixed). If a longer isolation causes no failover, the verdict is unknown. The default is "
+        "three election timeouts.",
+        between=(0, NUMBER_MAX),
+    )
     ready_seconds: float = option(
         60,
         "Seconds to wait for the system to become ready. The default for pods is 120.",

@@ -612,3 +612,10 @@ def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
     """
     max_ms = TestbedOptions.of(spec).link_jitter_ms
     return max_ms and max_ms * Random(spec.seed).fraction("link-jitter", node, other)
+
+
+class FindsUnixLinks(Protocol):
+    """A testbed whose nodes can share a file system, and so can bypass its network."""
+
+    def unix_links(self) -> Sequence[tuple[str, str, str]]:
+        """Return the caller, the callee and the path of the Unix sockets that bypassed a cut."""

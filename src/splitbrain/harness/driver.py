@@ -29,7 +29,8 @@ import msgspec
 
 from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
-from splitbrain.checkers.earned import OVERDUE
+from splitbrain.checkers.earned import OVERDUE, UNIX_LINKS
+from splitbrain.checkers.failovers import LEADERS
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.first_write import CRASHES, may_write
 from splitbrain.checkers.invariants import BROKEN
@@ -48,7 +49,7 @@ from splitbrain.contracts.substrate_capabilities import (
     provides,
 )
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
-from splitbrain.contracts.testbed import NodeCrash, RunInfo
+from splitbrain.contracts.testbed import FindsUnixLinks, NodeCrash, RunInfo
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
@@ -213,6 +214,7 @@ class _Driver:
         self._is_stopped = False
         """Whether the run ends early, because it was interrupted or a crash has decided it."""
         self._is_interrupted = self._is_decided = self._is_cut_short = False
+        self._skips_recovery = False
         self._nemesis_events: list[Op] = []
         self._recorder = recorder
         self._spec = setup.test.spec
@@ -320,7 +322,7 @@ class _Driver:
         await self._final(remaining)
         await self._await_pods(is_last=True)
         # A fault that was not healed can keep a node out, for example by having removed it.
-        if not (self._is_stopped or self._heal_failed):
+        if not (self._skips_recovery or self._heal_failed):
             await self._find_stuck_nodes(restarts, recovered_by_ns)
 
     async def await_cluster(self) -> bool:
@@ -352,12 +354,12 @@ class _Driver:
 
     async def _find_stuck_nodes(self, restarts: RestartCheck | None, deadline_ns: int) -> None:
         def is_over() -> bool:
-            return self._is_stopped or self._now() > deadline_ns
+            return self._skips_recovery or self._now() > deadline_ns
 
         stuck = [] if restarts is None else [*await restarts.stuck_nodes(is_over)]
         if isinstance(stack := self.setup.running, RunningComposite):
             stuck += await stack.crash_loops(is_over)
-        if not self._is_stopped:
+        if not self._skips_recovery:
             self._stuck_node_logs = {
                 name: await self.setup.read_log_tail(name) for name in stuck
             }
@@ -445,7 +447,7 @@ class _Driver:
         if self._is_decided:
             return
         workload = self.setup.test.workload
-        limit_s = _INTERRUPTED_RECOVERY_S if self._is_stopped else self.setup.recovery_s
+        limit_s = _INTERRUPTED_RECOVERY_S if self._skips_recovery else self.setup.recovery_s
         concurrency = self._spec.concurrency
         # Use at least ten operations per second per worker, so that a low rate does not delay
         # recovery.
@@ -475,6 +477,8 @@ class _Driver:
                 relief_from_ns=self._now() if rests and not self._spec.is_simulated else 0,
             )
             await self._execute(recovery, interruptible=not self._is_stopped)
+            if self._is_stopped and not self._skips_recovery:
+                await self._execute(self._interpreter.generator, interruptible=False)
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
             final_generator = ended_recovery.final_generator
@@ -567,10 +571,21 @@ class _Driver:
             self._record_event("probes", probes)
             for event in setup.system_events():
                 self._recorder.event({"time_ns": self._now(), **event})
+        self._record_event("phase", self._end_marker(failure))
+        if self._flush_timer is not None:
+            self._flush_timer.cancel()
+        self._recorder.flush()
+
+    def _end_marker(self, failure: BaseException | None) -> dict[str, Any]:
+        setup = self.setup
         value: dict[str, Any] = {"phase": "end"}
         logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
         outside: dict[str, Any] = {"outside": self._outside_files()}
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
+        if setup.leader_changes and self._has_had_faults:
+            value[LEADERS] = setup.leader_changes
+        if provides(setup.testbed, FindsUnixLinks) and setup.testbed.unix_links():
+            value[UNIX_LINKS] = setup.testbed.unix_links()
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
         if saturation := self._meter.result():
@@ -584,10 +599,7 @@ class _Driver:
         value |= {name: True for name, applies in stops.items() if applies}
         if failure is not None:
             value["error"] = one_line(failure)
-        self._record_event("phase", value)
-        if self._flush_timer is not None:
-            self._flush_timer.cancel()
-        self._recorder.flush()
+        return value
 
     def _record_late_completions(self, failure: BaseException | None) -> None:
         """Record the completions that arrived during the shutdown."""
@@ -809,6 +821,7 @@ class _Driver:
 
     def _stop(self) -> None:
         self._is_stopped = True
+        self._skips_recovery = self._is_decided or not self.setup.test.recovers_when_stopped()
         if self._director is not None:
             self._director.cancel()
         self._wake()
@@ -884,15 +897,7 @@ class _Driver:
             if crash_id in self._crashes:
                 continue
             self._crashes.add(crash_id)
-            value = {
-                "reason": crash.reason,
-                "log": list(crash.log),
-                "incarnation": crash.incarnation,
-            }
-            if crash.disk_error:
-                value["disk_error"] = crash.disk_error
-            op = Op(process=NEMESIS, type="info", f="node-crash", node=crash.node, value=value)
-            self._interpreter.record_event(op, self._now())
+            self._interpreter.record_event(crash_event(crash), self._now())
             if self.setup.test.ends_at_crash and has_decisive_crash(self._nemesis_events):
                 self._is_decided = True
                 self._stop()
@@ -999,6 +1004,13 @@ class _Driver:
     def _record_event(self, f: str, value: Any) -> None:
         op = Op(process=NEMESIS, type="info", f=f, value=value)
         self._interpreter.record_event(op, self._now())
+
+
+def crash_event(crash: NodeCrash) -> Op:
+    value = {"reason": crash.reason, "log": list(crash.log), "incarnation": crash.incarnation}
+    if crash.disk_error:
+        value["disk_error"] = crash.disk_error
+    return Op(process=NEMESIS, type="info", f="node-crash", node=crash.node, value=value)
 
 
 def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> ScheduledFault:

@@ -11,6 +11,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checkers.failovers import LeaderChange
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import RELAY, ClientProxy
 from splitbrain.contracts.running import RunningSystem
@@ -169,6 +170,7 @@ class Setup:
         self._clients: list[ClientWorker] = []
         self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
+        self.leader_changes: list[LeaderChange] = []
 
     def seconds(self) -> float:
         """Return the time since the test began."""
@@ -200,9 +202,11 @@ class Setup:
             raise
         await self._record_server()
         await self._record_settings()
-        if capabilities_of(test.system).polls_leaders:
+        polls_leaders = capabilities_of(test.system).polls_leaders
+        if polls_leaders or RunOptions.of(test.spec).failover_seconds:
+            report = self._recorder.event if polls_leaders else lambda _: None
             self._leader_watcher = asyncio.create_task(
-                watch_leaders(self.running, self.testbed.time_ns, self._recorder.event)
+                watch_leaders(self.running, self.testbed.time_ns, report, self.leader_changes)
             )
 
     async def _record_server(self) -> None:
@@ -451,20 +455,24 @@ async def watch_leaders(
     running: RunningSystem,
     time_ns: Callable[[], int],
     report: Callable[[Mapping[str, Any]], None],
+    changes: list[LeaderChange],
 ) -> None:
     """Poll for the leader and report each change as a node event, until canceled.
 
     A new term begins when a different node becomes the newest leader. An old leader that still
-    reports being the leader keeps its term.
+    reports being the leader keeps its term. Each new set of leaders is also appended to ``changes``.
 
     This is for systems whose nodes do not report leader changes themselves, and only the report
-    uses the events. Simulated systems are not polled, because each request would take virtual time.
+    uses the events. Simulated systems are polled only if the option ``failover-seconds`` is set,
+    because each request takes virtual time.
     """
     terms: dict[str, int] = {}
     previous_terms: dict[str, int] = {}
     newest_leader = ""
     while True:
         primaries = await running.primaries()
+        if primaries and (not changes or set(primaries) != set(changes[-1][1])):
+            changes.append((time_ns(), tuple(primaries)))
         if primaries and primaries[0] != newest_leader:
             newest_leader = primaries[0]
             terms[newest_leader] = max(terms.values(), default=0) + 1

@@ -19,7 +19,7 @@ import secrets
 import shutil
 import threading
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Self, TypeVar, cast
@@ -32,9 +32,19 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
-from splitbrain.contracts.testbed import EventSink, Inhabited, RunInfo, Substrate, Testbed
+from splitbrain.contracts.testbed import (
+    EventSink,
+    Inhabited,
+    NodeCrash,
+    RunInfo,
+    Substrate,
+    Testbed,
+)
 from splitbrain.env.tasks import run_loop
+from splitbrain.harness.driver import crash_event
 from splitbrain.harness.workers import one_line
+from splitbrain.history.jsonl import encode_op
+from splitbrain.results.runs import read_run
 from splitbrain.runner.run import open_journal
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.reuse import ClusterReuse
@@ -91,6 +101,23 @@ class SharedCluster:
     def continue_with(self, test: Test) -> Test:
         """Return the test that was just admitted, changed so that it uses the running cluster."""
         return self._lent(test, self._lend_system)
+
+    def record_late_crashes(self, directory: Path) -> bool:
+        """Add the crashes that no test has recorded to a finished run. Return whether there are any."""
+        crashes = self._thread.run(self._crashes)
+        if not crashes:
+            return False
+        *ops, end = read_run(directory).history
+        for op in (*map(crash_event, crashes), end):  # the end marker stays last
+            ops.append(replace(op, index=len(ops), time_ns=end.time_ns))
+        (directory / "history.jsonl").write_bytes(b"".join(encode_op(op) + b"\n" for op in ops))
+        logs = directory / "logs"
+        if logs.resolve() != self._logs.resolve():
+            shutil.copytree(self._logs, logs, dirs_exist_ok=True)
+        return True
+
+    async def _crashes(self) -> Sequence[NodeCrash]:
+        return () if self._testbed is None else self._testbed.crashes()
 
     def _lent(self, test: Test, start_system: Callable[..., Awaitable[RunningSystem]]) -> Test:
         substrate = _Proxy(

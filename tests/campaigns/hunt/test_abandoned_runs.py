@@ -35,6 +35,9 @@ async def ignore_cancellation():
         except asyncio.CancelledError:
             pass
 
+def reject(self):
+    raise sb.Definite("unavailable", "try again")
+
 class Client:
     def __init__(self, address, timeout_s):
         self.inner, self.address = own_service.Client(address, timeout_s), address
@@ -64,6 +67,7 @@ class Service(own_service.OwnService):
 
 SYSTEMS = {{"own-service": Service}}
 """
+STOP_SERVING = "Client.admit = reject"
 HOLD_THE_GIL = "while True: ctypes.PyDLL(None).sleep(1000)"
 
 
@@ -115,6 +119,7 @@ def servers_in(directory):
 def impatient(monkeypatch):
     monkeypatch.setattr(cluster_workers, "_ABORT_S", 0.5)
     monkeypatch.setattr(cluster_workers, "_KILL_S", 1.0)
+    monkeypatch.setattr(cluster_workers, "_LAST_RECOVERY_S", 0.0)
 
 
 @pytest.mark.deep_except("*ctypes*")
@@ -200,6 +205,23 @@ def test_a_recovery_that_the_hunt_cuts_short_is_reported(recovery_s, tmp_path):
         assert "ended 20 s into the recovery of the run in" in warnings[0]
     else:
         assert "had not recovered" in replies[0].value.sentence
+
+
+@pytest.mark.deep
+def test_a_hunt_that_ends_while_its_server_does_not_serve_is_unknown(tmp_path, monkeypatch):
+    monkeypatch.undo()
+
+    def hunt_until_action(name, action):
+        directory = tmp_path / name
+        directory.mkdir()
+        path = plugin(directory, action, lies=False)
+        return hunt(
+            directory, path, until=lambda _: (directory / "blocked").exists(), time_limit=60.0
+        )
+
+    assert not hunt_until_action("healthy", "pass").unconfirmed
+    (failure,) = hunt_until_action("stuck", STOP_SERVING).unconfirmed
+    assert "had not recovered" in failure.sentence
 
 
 def test_clients_that_never_worked_are_not_a_finding(tmp_path, capsys):

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import os
+import signal
+import time
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.findings import HuntTotals
@@ -15,6 +19,7 @@ from splitbrain.campaigns.hunt.shared_runs import perform_shared
 from splitbrain.campaigns.hunt.tasks import Run
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NotInstalled
+from splitbrain.runner.shared_cluster import SharedCluster
 
 pytestmark = pytest.mark.processes
 
@@ -90,6 +95,24 @@ def test_a_crash_between_two_runs_is_reported(tmp_path):
     first, second = results_of(specs, catalogs, tmp_path / "runs")
     assert not first.invalid
     assert "n1 crashed" in second.sentence
+
+
+@pytest.mark.deep
+def test_a_crash_after_the_last_run_is_reported(tmp_path, monkeypatch):
+    def crash(cluster, spec):
+        node = cluster._testbed.node("n1")
+        os.kill(node.host.pids()[0], signal.SIGABRT)
+        while node.state().status == "running":
+            time.sleep(0.01)
+        return False
+
+    monkeypatch.setattr(SharedCluster, "admit", crash)
+    catalogs = Catalogs()
+    settings = {"system": "own-service", "load": (str(OWN_SERVICE),), "nodes": 1}
+    specs = first_batch(["register"], catalogs, **settings)
+    (result,) = results_of(specs[:2], catalogs, tmp_path / "runs")
+    assert "n1 crashed" in result.sentence
+    assert splitbrain.check(result.directory, load=[OWN_SERVICE]).verdict == "invalid"
 
 
 @pytest.mark.deep

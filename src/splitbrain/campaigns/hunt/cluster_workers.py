@@ -8,6 +8,8 @@ after it and checks its history.
 An interrupted run heals its faults and checks its history. After 8 s it is aborted, and only
 cleans up. After 23 s its process is killed, and its nodes are removed. If a check or a cleanup is
 still unfinished 52 s after the end of the hunt, the hunt prints the commands that complete it.
+If the hunt has found nothing, its verdict depends on whether the last clusters recover. They get
+25 s for that, instead of those 8 s.
 On Kubernetes, each of these times is 60 s longer, because healing waits for the pods.
 """
 
@@ -51,7 +53,9 @@ _WINDOW_S = 1.5
 _SLOW_RECOVERY_S = 60.0
 """A cluster that has been recovering for this long gets the machine to itself."""
 _NOTABLE_RECOVERY_S = 10.0
-"""If the hunt ends after a run has been recovering for this long, it names that run."""
+"""If the hunt ends without awaiting a run that has been recovering for this long, it names it."""
+_LAST_RECOVERY_S = 17.0
+"""How much later a run is aborted and killed if the hunt awaits its recovery."""
 _ABORT_S, _KILL_S = 8.0, 23.0
 """How long after its interruption a run is aborted, and killed."""
 _GIVE_UP_S = 52.0
@@ -72,6 +76,7 @@ class _Job(msgspec.Struct):
         heard_s, phase_s: when the heartbeat and its phase last changed.
         stopped_s: when the task was interrupted.
         is_hung: whether it was interrupted because it had no heartbeat.
+        is_awaited: whether the hunt has ended, and waits for the cluster to recover.
         is_unrecovered: whether the hunt ended during a slow recovery, which may be a failure.
         broken: the reply of a task that ended without a verdict. Its history is being checked.
     """
@@ -82,6 +87,7 @@ class _Job(msgspec.Struct):
     heartbeat: Heartbeat = Heartbeat()
     stopped_s: float | None = None
     is_hung: bool = False
+    is_awaited: bool = False
     is_unrecovered: bool = False
     broken: Reply | None = None
 
@@ -199,6 +205,13 @@ class ClusterWorkers:
         if job.stopped_s is None:
             return []
         abort_s, kill_s = _ABORT_S + job.extra_s, _KILL_S + job.extra_s
+        if job.is_awaited and job.heartbeat.phase in ("main", "heal", "final"):
+            abort_s += _LAST_RECOVERY_S
+            kill_s += _LAST_RECOVERY_S
+            if now_s - job.stopped_s >= abort_s:
+                job.is_unrecovered = True
+            elif job.heartbeat.phase != "main":
+                return []  # an interruption would skip its final reads
         if now_s - job.stopped_s < kill_s:
             self._pool.forward_signals(1 if now_s - job.stopped_s < abort_s else 2, number)
             return []
@@ -224,8 +237,10 @@ class ClusterWorkers:
         del self._jobs[reply.number]
         if job.is_hung and _is_cut_short(reply):
             text = f"the run made no progress for {silence_limit_s(job.task):g} s"
-        elif job.is_unrecovered and not _has_failure(reply):
-            text = f"a run had not recovered or finished {_SLOW_RECOVERY_S:g} s after its main phase"
+        elif (job.is_unrecovered and not _has_failure(reply)) or _is_cut_short_and_stuck(
+            job, reply
+        ):
+            text = "a cluster had not recovered when the hunt ended; raise --minutes"
         else:
             return reply
         hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
@@ -262,11 +277,14 @@ class ClusterWorkers:
             f"an abandoned run was not checked: {reason}. Run splitbrain heal{check}"
         )
 
-    def give_up(self) -> Sequence[Reply]:
+    def give_up(self, *, awaits_recovery: bool = False) -> Sequence[Reply]:
         """Stop the runs, clean up after them and check their histories, within a time limit."""
         self._lone_task, began_s = None, self._clock()
         for job in self._jobs.values():
             job.stopped_s = job.stopped_s or began_s
+            job.is_awaited = awaits_recovery and not job.is_hung
+            if job.is_awaited:
+                continue
             job.is_unrecovered = self._is_slow(job)
             recovery_s = self._recovery_s(job)
             if recovery_s > _NOTABLE_RECOVERY_S and not job.is_unrecovered:
@@ -298,6 +316,13 @@ def _is_cut_short(reply: Reply) -> bool:
         case BrokenRun(interrupted=True) | RunResult(interrupted=True, invalid=False):
             return True
     return False
+
+
+def _is_cut_short_and_stuck(job: _Job, reply: Reply) -> bool:
+    """Whether an awaited run was interrupted, and ended without its cluster having recovered."""
+    if not (job.is_awaited and isinstance(reply.value, RunResult) and _is_cut_short(reply)):
+        return False
+    return bool(reply.value.result.checkers["earned"].stats.get("unrecovered"))
 
 
 _WORKER_CATALOGS = Catalogs()

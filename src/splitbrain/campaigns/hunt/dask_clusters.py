@@ -82,8 +82,8 @@ class _Link:
         self._sent += 1
         self._requests.put(SupervisorRequest([pack_task(task)]))
 
-    def stop(self) -> None:
-        self._requests.put(SupervisorRequest(stop=True))
+    def stop(self, *, awaits_recovery: bool = False) -> None:
+        self._requests.put(SupervisorRequest(stop=True, awaits_recovery=awaits_recovery))
 
     def _poll(self) -> None:
         request = SupervisorRequest()
@@ -281,11 +281,11 @@ class DaskClusters:
             else:
                 self._replies.append(Reply(number, None))
 
-    def give_up(self) -> Sequence[Reply]:
+    def give_up(self, *, awaits_recovery: bool = False) -> Sequence[Reply]:
         """Stop the runs on all workers, and return the replies that arrive within ``_GIVE_UP_S``."""
         end_s = time.monotonic() + _GIVE_UP_S
         for link in self._links.values():
-            link.stop()
+            link.stop(awaits_recovery=awaits_recovery)
         while not self.lost and self._polling_links() and time.monotonic() < end_s:
             self._receive(_POLL_S)
         self._receive(0)

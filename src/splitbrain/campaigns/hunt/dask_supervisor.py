@@ -42,6 +42,7 @@ class SupervisorRequest(msgspec.Struct, frozen=True):
 
     tasks: Sequence[Packed[RealTask]] = ()
     stop: bool = False
+    awaits_recovery: bool = False
 
 
 class SupervisorResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +102,7 @@ class _Supervisor:
             self._waiting.append(task)
             self._received += 1
         if request.stop:
-            self._replies += self._workers.give_up()
+            self._replies += self._workers.give_up(awaits_recovery=request.awaits_recovery)
         response = SupervisorResponse(
             received=self._received,
             has_room=bool(self._workers.free) and not self._waiting,

@@ -242,7 +242,13 @@ class Hunt:
 
     def _finish(self) -> None:
         self._state.save()  # an impatient user may kill the hunt while its runs stop
-        for reply in self._workers.give_up() or ():
+        has_findings = any(not each.gone for each in self._state.own.findings.values())
+        is_undecided = not (has_findings or self._policy.unsupported or self._is_stopped())
+        if is_undecided and isinstance(self._workers, ClusterWorkers | DaskClusters):
+            replies = self._workers.give_up(awaits_recovery=True)
+        else:
+            replies = self._workers.give_up() or ()
+        for reply in replies:
             self._handle_reply(reply)
         self._triage.report_open_cases()
         for failure in self._policy.unconfirmed():

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from splitbrain.campaigns.hunt.findings import failures_of
 from splitbrain.campaigns.hunt.observations import Observation, Observer
 from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
@@ -39,8 +41,11 @@ def run_on_nodes(
         assert observer.directory is not None
         return recovery.stop_reason(state, observer.directory)
 
+    def is_hunt_over() -> bool:
+        return signals is not None and signals.count > 0
+
     result = run(
-        test,
+        replace(test, recovers_when_stopped=is_hunt_over),
         catalog,
         store=store,
         progress=observer.progress,

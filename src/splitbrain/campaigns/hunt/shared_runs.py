@@ -98,7 +98,24 @@ def _perform_all(
                 later.append(_with_startup_of(first, reply))
             elif observer.directory is not None:
                 shutil.rmtree(observer.directory, ignore_errors=True)
+        *earlier, last = first, *later
+        first, *later = *earlier, _with_late_crashes(last, template, catalogs, cluster)
     return replace(first, later=tuple(later))
+
+
+def _with_late_crashes(
+    reply: Reply, template: Run, catalogs: Catalogs, cluster: SharedCluster
+) -> Reply:
+    """Check the last run again if a node has crashed since it ended."""
+    run = reply.value
+    if not isinstance(run, RunResult) or run.invalid or run.directory is None:
+        return reply
+    if not cluster.record_late_crashes(run.directory):
+        return reply
+    checked = check_abandoned(replace(template, spec=run.spec), catalogs, run.directory, 0.0)
+    if not isinstance(checked.value, RunResult):
+        return reply
+    return replace(reply, value=checked.value, evidence=checked.evidence)
 
 
 def check_later_runs(task: Run, catalogs: Catalogs, heartbeat: Heartbeat) -> tuple[Reply, ...]:

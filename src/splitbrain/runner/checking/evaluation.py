@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 import itertools
+import math
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -67,6 +68,8 @@ _BUDGET_EVENTS = 400_000
 """A run with more events gets proportionally more than ``check-seconds``."""
 _SERVICE_DELAY_S = 10.0
 """A Service omits a pod until its next readiness probe, whose period is this by default."""
+_FAILOVER_T = 3
+"""The default time for a failover, in election timeouts."""
 _LAST_EVENTS = 100
 """The replica comparison occurs within this many events of the end of a run."""
 _INDEPENDENT_HINT = (
@@ -111,6 +114,7 @@ def expectation(parts: Parts) -> Expectation:
         scripted = {operation.f for operation in spec.operations}
         functions = tuple(f for f in functions if f in scripted)
         workers = frozenset(operation.worker for operation in spec.operations)
+    failover_s, fails_over = _failover_expectation(parts)
     return Expectation(
         functions=functions,
         answers=workload.answers | {UNDECODABLE},
@@ -130,6 +134,8 @@ def expectation(parts: Parts) -> Expectation:
         packages=packages,
         recovery_s=3 * election_s_of(system, spec)
         + (_SERVICE_DELAY_S if spec.traits.has_pods else 0),
+        failover_s=failover_s,
+        fails_over=fails_over,
         answered_share=options.answered_share,
         unproven_share=options.unproven_share,
         concurrency=spec.concurrency,
@@ -143,6 +149,31 @@ def expectation(parts: Parts) -> Expectation:
         waves=rotation.in_waves,
         is_scripted=bool(spec.operations),
     )
+
+
+def _failover_expectation(parts: Parts) -> tuple[float, bool]:
+    """Return the time for a failover, and whether the system is known to have failovers."""
+    from splitbrain.contracts.deployment import LeaderCheck
+    from splitbrain.contracts.services import services_of
+    from splitbrain.contracts.system import election_s_of
+    from splitbrain.env.plugin_attributes import is_bundled
+
+    spec, system = parts.spec, parts.system
+    declared_s = RunOptions.of(spec).failover_seconds
+    if declared_s is None:
+        declared_s = system.timeouts(spec).failover_s
+    if declared_s == 0 or system.server.sharded or services_of(system, spec):
+        return math.inf, False
+    if declared_s is not None:
+        return declared_s, True
+    # A plugin's ``leaders`` may return a constant, but ``is_leader`` queries each node's role.
+    deployment = system.Deployment
+    queries_roles = issubclass(deployment, LeaderCheck)
+    is_bundled_system = spec.system not in parts.catalog.plugin_systems and is_bundled(
+        getattr(deployment, "leaders", None)
+    )
+    fails_over = queries_roles or is_bundled_system or spec.traits.has_pods
+    return _FAILOVER_T * election_s_of(system, spec), fails_over
 
 
 class _Decided(msgspec.Struct):

@@ -223,6 +223,11 @@ class ContainerHost(PacketHost):
         state = self._process_state()
         return state is not None and not state.stopped
 
+    def pids(self) -> tuple[int, ...]:
+        if self.instance is None or self.instance.returncode is not None:
+            return ()
+        return (self.instance.pid,)
+
     def _process_state(self) -> ProcessState | None:
         return self.instance.process_state() if self.instance is not None else None
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from splitbrain.substrates.local.probes import socket_inodes
+from splitbrain.substrates.tools.procfs import socket_inodes
 
 _CLOSED_PER_LINK_MIN = 3
 """With this many closed connections per used link, the nodes are probably rejecting each other."""

@@ -30,7 +30,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-import os
 import socket
 import struct
 from collections import Counter
@@ -42,6 +41,7 @@ from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.real.node import RealNode
 from splitbrain.substrates.real.process import ProcessHost
 from splitbrain.substrates.real.testbed import HOST
+from splitbrain.substrates.tools.procfs import socket_inodes
 
 _SOCK_DIAG = 4
 _BY_FAMILY = 20
@@ -514,17 +514,6 @@ async def _wait_for_bypass(sender: Node, port: int) -> None:
         if inodes and any(inodes & socket_inodes(pid) for pid in pids):
             return
         await asyncio.sleep(_BYPASS_POLL_S)
-
-
-def socket_inodes(pid: int) -> set[int]:
-    inodes = set()
-    with contextlib.suppress(OSError):
-        for entry in os.scandir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):  # the descriptor may have been closed
-                kind, _, inode = os.readlink(entry.path).partition(":")
-                if kind == "socket":
-                    inodes.add(int(inode[1:-1]))
-    return inodes
 
 
 def _is_running(node: Node) -> bool:

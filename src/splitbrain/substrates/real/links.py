@@ -63,6 +63,11 @@ class RealNet(abc.ABC):
         """The IDs of all active faults."""
         return tuple(self._faults)
 
+    @property
+    def cut_links(self) -> set[Link]:
+        cuts = (fault for fault in self._faults.values() if fault.shape is None)
+        return {link for fault in cuts for link in fault.links}
+
     async def cut(self, id: str, links: Cut) -> None:  # noqa: A002
         await self._add(id, LinkFault(links=tuple(links)), "drop")
 

@@ -187,6 +187,10 @@ class Host(abc.ABC):
         self.name = name
         self.paths = paths
 
+    def pids(self) -> tuple[int, ...]:
+        """Return the node's known processes on this machine."""
+        return ()
+
     @abc.abstractmethod
     async def launch(self, program: Program, environment: Mapping[str, str]) -> Instance:
         """Write the program's files and start it.

@@ -37,7 +37,7 @@ from splitbrain.contracts.substrate_capabilities import (
     RunsProcesses,
     Settles,
 )
-from splitbrain.contracts.testbed import Links, Net, NodeCrash, RunInfo
+from splitbrain.contracts.testbed import FindsUnixLinks, Links, Net, NodeCrash, RunInfo
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
 from splitbrain.env.platforms import platform_problem
@@ -45,7 +45,9 @@ from splitbrain.env.tasks import run_loop
 from splitbrain.errors import HostError, UnknownName
 from splitbrain.substrates.clocks.client import impossible_faults, problems_here
 from splitbrain.substrates.real.clock_faults import RealClocks
+from splitbrain.substrates.real.links import RealNet
 from splitbrain.substrates.real.node import Host, Paths, RealNode
+from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
 HOST = "127.0.0.1"
@@ -279,7 +281,7 @@ class _EventReader:
         self._fds.clear()
 
 
-class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
+class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Generic[H]):
     """The part of ``contracts.testbed.Testbed`` that is common to all substrates with real nodes.
 
     Args:
@@ -298,6 +300,8 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
         self._start_ns = time.monotonic_ns()
         self._crashes: list[NodeCrash] = []
         self._event_task: asyncio.Task[None] | None = None
+        self._unix_links = UnixLinks(self._pids)
+        self._unix_task: asyncio.Task[None] | None = None
         self._closed = False
         files = {name: self.files.events(name) for name in run.spec.nodes}
         self._events = _EventReader(files, self._start_ns, run.events)
@@ -311,7 +315,15 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
             with contextlib.suppress(Exception):
                 await self.close()
             raise
+        if isinstance(net := self.net, RealNet):
+            self._unix_task = asyncio.create_task(self._unix_links.watch(lambda: net.cut_links))
         return self
+
+    def _pids(self) -> Mapping[str, Sequence[int]]:
+        return {name: node.host.pids() for name, node in self.nodes.items()}
+
+    def unix_links(self) -> Sequence[UnixLink]:
+        return self._unix_links.bypasses
 
     @abc.abstractmethod
     async def _open(self) -> None:
@@ -402,6 +414,7 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
         self._closed = True
         failures: list[Exception] = []
         for step in (
+            self._stop_unix_watch,
             self._end_nodes,
             self._end_clock_agents,
             self._end_links,
@@ -416,6 +429,12 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, abc.ABC, Generic[H]):
                 failures.append(error)
         if failures:
             raise failures[0]
+
+    async def _stop_unix_watch(self) -> None:
+        if self._unix_task is not None:
+            self._unix_task.cancel()
+            with contextlib.suppress(asyncio.CancelledError):
+                await self._unix_task
 
     async def _end_nodes(self) -> None:
         await gather_all(node.kill() for node in self.nodes.values())

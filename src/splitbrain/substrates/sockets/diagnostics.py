@@ -1,4 +1,4 @@
-"""Reads the TCP connections to given ports from the kernel, through sock_diag(7).
+"""Reads the TCP connections to given ports, and the peers of Unix sockets, through sock_diag(7).
 
 A dump shows the open connections. The kernel also announces each socket that it destroys, however
 briefly it existed and however it was closed, but no longer with its inode.
@@ -20,6 +20,8 @@ from splitbrain.substrates.sockets.listeners import host_of
 _NETLINK_SOCK_DIAG: Final = 4
 _TCPDIAG_GETSOCK: Final = 18
 """Unlike its successor, this request covers IPv4 and IPv6 in one pass over the kernel's table."""
+_SOCK_DIAG_BY_FAMILY: Final = 20
+_SHOW_PEER, _PEER = 4, 2
 _DUMP_REQUEST: Final = 0x301
 _ERROR, _DONE = 2, 3
 _DESTROYED_TCP_GROUPS: Final = 0b0101
@@ -38,6 +40,8 @@ _OWN_PORT, _REMOTE_PORT, _INODE, _ATTRIBUTES = 20, 22, 84, 88
 """Offsets in a message."""
 _DATA_SEGMENTS: Final = 152
 """The offset of the received and the sent segments with data in ``struct tcp_info``."""
+_UNIX_SOCKET: Final = struct.Struct("=20xI10xHI")
+"""The inode in a message about a Unix socket, and the type and value of its first attribute."""
 
 Ends = tuple[int, str, int]
 """The caller's port, and the callee's host and port."""
@@ -132,20 +136,38 @@ class Connections:
 
 def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[TcpConnection]:
     """Either end describes a connection, because the end that resets it loses its address."""
+    for message in _messages(datagrams):
+        family, own_port, port, own_host, host = _ENDS.unpack_from(message, _HEADER.size)
+        size = 4 if family == socket.AF_INET else 16
+        received, sent = _data_segments(message)
+        if port in ports:
+            (inode,) = struct.unpack_from("I", message, _INODE)
+            yield TcpConnection(own_port, host_of(host[:size]), port, inode, sent)
+        if port and own_port in ports:
+            yield TcpConnection(port, host_of(own_host[:size]), own_port, 0, received)
+
+
+def unix_peers() -> Iterator[tuple[int, int]]:
+    """Yield the inodes of each connected Unix socket and its peer.
+
+    Raises:
+        FileNotFoundError: the kernel has no diagnostics for Unix sockets.
+    """
+    body = struct.pack("B3xI4xI8x", socket.AF_UNIX, _ALL_STATES, _SHOW_PEER)
+    for message in _messages(_request(_SOCK_DIAG_BY_FAMILY, body)):
+        if len(message) >= _UNIX_SOCKET.size:
+            inode, attribute, peer = _UNIX_SOCKET.unpack_from(message)
+            if attribute == _PEER:
+                yield inode, peer
+
+
+def _messages(datagrams: Iterable[bytes]) -> Iterator[bytes]:
     for datagram in datagrams:
         start = 0
         while start < len(datagram):
             length, _, _, _, _ = _HEADER.unpack_from(datagram, start)
-            message = datagram[start : start + length]
+            yield datagram[start : start + length]
             start += _aligned(length)
-            family, own_port, port, own_host, host = _ENDS.unpack_from(message, _HEADER.size)
-            size = 4 if family == socket.AF_INET else 16
-            received, sent = _data_segments(message)
-            if port in ports:
-                (inode,) = struct.unpack_from("I", message, _INODE)
-                yield TcpConnection(own_port, host_of(host[:size]), port, inode, sent)
-            if port and own_port in ports:
-                yield TcpConnection(port, host_of(own_host[:size]), own_port, 0, received)
 
 
 def _data_segments(message: bytes) -> tuple[int, ...]:
@@ -176,7 +198,11 @@ def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
         code = test + struct.pack("BBH", _JUMP, 4, 4 + len(code)) + code
     body = struct.pack("BxxB48xI4x", socket.AF_INET, 1 << (_INFO - 1), states)
     body += struct.pack("HH", 4 + len(code), _BYTECODE) + code
-    header = _HEADER.pack(_HEADER.size + len(body), _TCPDIAG_GETSOCK, _DUMP_REQUEST, 0, 0)
+    return _request(_TCPDIAG_GETSOCK, body)
+
+
+def _request(kind: int, body: bytes) -> list[bytes]:
+    header = _HEADER.pack(_HEADER.size + len(body), kind, _DUMP_REQUEST, 0, 0)
     with _netlink() as kernel:
         kernel.send(header + body)
         return list(_responses(kernel))

@@ -151,3 +151,14 @@ def find_program(name: str) -> str | None:
         return path
     versions = os.pathsep.join(sorted(glob("/usr/lib/*/*/bin"), reverse=True))
     return shutil.which(name, path=versions)
+
+
+def socket_inodes(pid: int) -> set[int]:
+    inodes = set()
+    with contextlib.suppress(OSError):
+        for entry in os.scandir(f"/proc/{pid}/fd"):
+            with contextlib.suppress(OSError):  # the descriptor may have been closed
+                kind, _, inode = os.readlink(entry.path).partition(":")
+                if kind == "socket":
+                    inodes.add(int(inode[1:-1]))
+    return inodes

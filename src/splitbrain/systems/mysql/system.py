@@ -250,7 +250,9 @@ class MySqlSystem(SqlDatabase):
         if not replication_of(spec):
             return super().timeouts(spec)
         return Timeouts(
-            election_s=_REJOIN_S if _is_galera(spec) else self.election_s, operation_s=_REJOIN_S
+            election_s=_REJOIN_S if _is_galera(spec) else self.election_s,
+            operation_s=_REJOIN_S,
+            failover_s=0,  # Galera has no leader, and replicas are never promoted
         )
 
     def alternative(self, spec: TestSpec) -> str:
