@@ -80,3 +80,12 @@ def false_conditions(client: Client) -> None:
         client.delete("key")
         result = outcome(write, "key", IfMatch=stale)
         finding(f"{write.__name__} with If-Match after a delete", result, correct="rejected")
+
+
+def early_start_key(client: Client) -> None:
+    """A start key that sorts before the prefix must not change a listing."""
+    for key in ("early/a", "early/b/a", "early/c", "early/d"):
+        client.put(key)
+    control("prefix without a start key", client.listing("early/d"), correct=["early/d"])
+    listed = client.listing("early/d", StartAfter="early/b/a")
+    finding("start key before the prefix", listed, correct=["early/d"])

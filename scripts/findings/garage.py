@@ -1,10 +1,10 @@
-"""Garage 2.2.0 lists deleted objects. Requires ``garage`` on the PATH."""
+"""Bugs in the listings of Garage 2.2.0. Requires ``garage`` on the PATH."""
 
 import os
 import subprocess
 from pathlib import Path
 
-from scripts.findings.checks import control, finding
+from scripts.findings.checks import control, early_start_key, finding
 from scripts.findings.client import ACCESS_KEY, REGION, SECRET_KEY, Client
 from scripts.findings.servers import HOST, Server, isolation, retry, running
 
@@ -75,6 +75,7 @@ def main() -> None:
     with running(*servers):
         form_cluster()
         missed_deletion(servers[2])
+        early_start_key(Client(9001))
 
 
 if __name__ == "__main__":

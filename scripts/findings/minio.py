@@ -138,11 +138,21 @@ def reads_on_a_stale_node(servers: list[Server], stale: Client, writer: Client) 
     control("get with four nodes", stale.get("overwritten"), correct="new")
 
 
+def folder_as_prefix(client: Client) -> None:
+    """The prefix of the listing is also the key of an object."""
+    keys = ["folder/", "folder/a"]
+    for key in keys:
+        client.put(key, "")
+    control("pages of two keys", client.listing("folder/", MaxKeys=2), correct=keys)
+    finding("pages of one key", client.listing("folder/", MaxKeys=1), correct=keys)
+
+
 def one_node() -> None:
     client = Client(SINGLE_PORT)
     with running(server(SINGLE_PORT, ["single"])):
         retry(client.create_bucket)
         false_conditions(client)
+        folder_as_prefix(client)
         listing_during_deletes(client)
 
 

@@ -3,7 +3,14 @@
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
-from scripts.findings.checks import control, false_conditions, finding, outcome, reads_during
+from scripts.findings.checks import (
+    control,
+    early_start_key,
+    false_conditions,
+    finding,
+    outcome,
+    reads_during,
+)
 from scripts.findings.client import ACCESS_KEY, SECRET_KEY, Client
 from scripts.findings.servers import HOST, Server, isolation, retry, running
 
@@ -70,6 +77,14 @@ def listings(client: Client) -> None:
         check("prefixes after all deletes", client.listing(top, Delimiter="/"), correct=[])
 
 
+def folders(client: Client) -> None:
+    """Clients represent a folder by an empty object whose key ends with a slash."""
+    for check, top, name in ((control, "files/", "a."), (finding, "folders/", "a/")):
+        folder = top + name
+        client.s3.put_object(Bucket=client.bucket, Key=folder)
+        check("empty folder", client.listing(top), correct=[folder])
+
+
 def main() -> None:
     server = Server(
         "weed", COMMAND.split(), AWS_ACCESS_KEY_ID=ACCESS_KEY, AWS_SECRET_ACCESS_KEY=SECRET_KEY
@@ -83,6 +98,8 @@ def main() -> None:
         etags(client)
         reads_during_copies(client)
         listings(client)
+        early_start_key(client)
+        folders(client)
 
 
 if __name__ == "__main__":

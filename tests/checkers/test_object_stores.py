@@ -14,7 +14,14 @@ from splitbrain.checkers.object_store.objects import ObjectsChecker
 from splitbrain.checkers.read_after_write import ReadAfterWriteChecker
 
 COUNTS = [600, pytest.param(10_000, marks=pytest.mark.deep)]
-NAMES = ("a", "b/a", "b/b")
+NAMES = ("a", "b/", "b/a", "b/b")
+LISTINGS = [
+    ({}, NAMES, ()),
+    ({"delimiter": "/"}, NAMES[:1], NAMES[1:]),
+    ({"start-after": "b/a"}, NAMES[3:], ()),
+    ({"prefix": "b/", "delimiter": "/", "start-after": "a"}, NAMES[1:], ()),
+]
+"""Each request, the names that it shows as objects, and those that it groups as ``b/``."""
 
 
 class Call(NamedTuple):
@@ -42,6 +49,8 @@ def history_of(calls):
 
 def outcomes(state, f, request):
     """Return the pairs of a result and a new state that S3 allows."""
+    if request.get("variant") == "put-cut":
+        return [("abandoned", state)]
     if f == "get" and state is None:
         return [(None, None)] + [("precondition-failed", None)] * ("if-match" in request)
     if request.get("if-match", state) != state:
@@ -106,6 +115,11 @@ def object_calls(rng, conditional):
             request[name] = rng.choice(known[-2:])
         elif conditional and f == "put" and rng.random() < 0.4:
             request["if-absent"] = True
+        elif conditional and f == "put" and end < math.inf and rng.random() < 0.3:
+            request["variant"] = "put-cut"
+            states.append(rng.choice([states[-1], None, moment]))
+        elif f == "get" and rng.random() < 0.3:
+            request |= {"variant": "get-suffix", "tail": -3}
         state = rng.choice(states[-3:]) if rng.random() < 0.6 else states[-1]
         result, after = rng.choice(outcomes(state, f, request))
         if f != "get" and result is None:
@@ -154,45 +168,50 @@ def test_read_after_write_agrees_with_the_oracle(count):
     )
 
 
+def names_of(request):
+    return [request.get("name"), *request.get("others", ())]
+
+
 def listing_calls(rng):
     calls, states = [], {name: [None] for name in NAMES}
     for moment in range(1, 12):
         f, name = rng.choice(["put", "put", "delete", "list", "list"]), rng.choice(NAMES)
         request, result = {"name": name}, None
         if f == "put":
-            request["version"] = moment
+            request["version"] = 0 if name == "b/" else moment
         if f == "list":
-            request = rng.choice([{}, {"delimiter": "/"}, {"start-after": "b/a"}])
+            request, shown, grouped = rng.choice(LISTINGS)
             entries = {}
-            for name in NAMES[2:] if "start-after" in request else NAMES:
-                if version := rng.choice(states[name][-2:] + states[name][-1:] * 3):
-                    is_grouped = "delimiter" in request and name != "a"
-                    entries |= {"b/": None} if is_grouped else {name: version}
+            for name in (*shown, *grouped):
+                version = rng.choice(states[name][-2:] + states[name][-1:] * 3)
+                if version is not None:
+                    entries |= {"b/": None} if name in grouped else {name: version}
             result = list(entries.items())
         else:
-            states[name].append(request.get("version"))
+            if name.startswith("b/") and name != "b/" and rng.random() < 0.2:
+                request["others"] = ["a"]
+            for changed in names_of(request):
+                states[changed].append(request.get("version"))
         calls.append(Call(*interval(rng, moment), f, request, result))
     return calls
 
 
 def is_correct_listing(calls, is_correct_object):
-    writes = {name: [c for c in calls if c.request.get("name") == name] for name in NAMES}
+    writes = {name: [c for c in calls if name in names_of(c.request)] for name in NAMES}
     reads = {name: [] for name in NAMES}
     for call in calls:
         if call.f != "list" or call.end == math.inf:
             continue
-        entries, names = (
-            dict(call.result),
-            NAMES[2:] if "start-after" in call.request else NAMES,
-        )
+        shown, grouped = next(each[1:] for each in LISTINGS if each[0] == call.request)
+        entries, names = dict(call.result), (*shown, *grouped)
         read = call._replace(f="get", request={})
-        if "b/" in entries:
-            names = NAMES[:1]
+        if grouped and "b/" in entries:
+            names = shown
             if not any(
                 reads_after_writes(
                     [*writes[name], read._replace(result=put.request["version"])]
                 )
-                for name in NAMES[1:]
+                for name in grouped
                 for put in writes[name]
                 if put.f == "put"
             ):

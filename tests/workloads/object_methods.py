@@ -47,7 +47,7 @@ class ObjectMethods:
             return None
         self.require(stored, **conditions)
         first, last = byte_range or (0, stored.size)
-        if first >= stored.size:
+        if byte_range and first >= stored.size:
             raise Definite("invalid-range")
         return replace(stored, body=stored.body[first : last + 1])
 
@@ -55,6 +55,25 @@ class ObjectMethods:
 
     async def delete_object(self, key, **conditions):
         await self.change(key, None, **conditions)
+
+    async def put_object_partly(self, key, body, metadata):
+        await self.get(key)
+
+    upload_and_abort = put_object_partly
+    upload_with_resends = upload_object
+
+    async def copy_onto_itself(self, key, metadata):
+        await self.copy_object(key, key)
+
+    async def get_object_tail(self, key, start):
+        stored = await self.get(key)
+        if stored and start >= stored.size:
+            raise Definite("invalid-range")
+        return stored and replace(stored, body=stored.body[start:])
+
+    async def delete_object_batch(self, prefix, names):
+        for name in names:
+            await self.delete_object(prefix + name)
 
     async def list_objects(self, prefix, delimiter, start_after, page_size, token):
         entries = {}

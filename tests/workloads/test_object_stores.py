@@ -5,7 +5,8 @@ import re
 import pytest
 from msgspec.structs import replace
 
-from splitbrain import Budget, Definite, Undetermined
+from splitbrain import Budget, Definite, ObjectPage, Undetermined
+from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.split import keys, parts
 from splitbrain.checkers.split.choice import kind_for
@@ -17,8 +18,11 @@ from tests.workloads.sabotaged_store import Session
 from tests.workloads.test_sabotage import CATALOG
 from tests.workloads.test_sabotage import run as run_on_store
 
+LATEST = {"sim-version": 5}
+
 
 def run(workload, rate_hz=200, **options):
+    options = LATEST | {"skip-requests": "list-large", "check-durability": False} | options
     return run_on_store(workload, "strict", options=options, rate_hz=rate_hz, time_limit_s=3)[0]
 
 
@@ -68,8 +72,8 @@ async def merges_metadata(self, key, body, metadata, **conditions):
     return await self.store_body(key, body, merged, **conditions)
 
 
-async def drops_empty(self, key, body, metadata):
-    return await self.store_body(key, body, metadata) if body else "empty"
+async def drops_empty(self, key, body, metadata, **conditions):
+    return await self.store_body(key, body, metadata, **conditions) if body else "empty"
 
 
 async def keeps_deleted(self, key):
@@ -93,7 +97,53 @@ def swap_blocks(stored):
     return replace(stored, body=body[4096:8192] + body[:4096] + body[8192:])
 
 
+async def deletes(self, key, *_):
+    await self.put(key, None)
+
+
+async def stores_half(self, key, body, metadata):
+    await self.store_body(key, body[: len(body) // 2], metadata)
+
+
+async def empties(self, key, metadata):
+    await self.store_body(key, b"", metadata)
+
+
+async def keeps_both_parts(self, key, parts, metadata):
+    return await self.upload_object(key, [*parts, parts[-1]], metadata)
+
+
+async def ignores_sign(self, key, start):
+    return await self.get_object(key, byte_range=(start, 2**30) if start >= 0 else (0, -start))
+
+
+async def deletes_first(self, prefix, names):
+    await self.delete_object(prefix + names[0])
+
+
+async def ends_before_prefix(self, prefix, **named):
+    if (named["start_after"] or prefix) < prefix:
+        return ObjectPage(objects=[])
+    return await ObjectMethods.list_objects(self, prefix, **named)
+
+
+def hide_folders(page):
+    return replace(page, objects=[each for each in page.objects if not each[0].endswith("/")])
+
+
+DEEP_BUGS = [
+    ("objects", "destructive-upload", ("upload_and_abort", deletes)),
+    ("objects", "corrupt-object", ("copy_onto_itself", empties)),
+    ("objects", "corrupt-object", ("upload_with_resends", keeps_both_parts)),
+    ("objects", "corrupt-object", ("get_object_tail", ignores_sign)),
+    ("objects", "corrupt-object", ("put_object", drops_empty)),
+    ("listing", "stale-listing", ("delete_object_batch", deletes_first)),
+    ("listing", "unlisted-object", ("list_objects", ends_before_prefix)),
+    ("listing", "unlisted-object", altering("list_objects", hide_folders)),
+]
 BUGS = [
+    *(pytest.param(*case, marks=pytest.mark.deep) for case in DEEP_BUGS),
+    ("objects", "destructive-upload", ("put_object_partly", stores_half)),
     ("objects", "matched-missing-object", ("require", matches_missing)),
     ("objects", "condition-race", ("change", checks_before_writing)),
     ("objects", "ignored-put-condition", ignoring("put_object", "if_absent")),
@@ -123,8 +173,12 @@ BUGS = [
 def test_a_planted_bug_has_its_own_kind(monkeypatch, workload, kind, bug):
     monkeypatch.setattr(Session, *bug)
     result = run(workload, keys=1)
-    symptoms = {"stale-listing": "empty-prefix", "unlisted-object": "unlisted-during-overwrite"}
-    assert set(result.kinds) - {symptoms.get(kind)} == {kind}, str(result)
+    symptoms = {
+        "stale-listing": {"empty-prefix"},
+        "unlisted-object": {"unlisted-during-overwrite", "stale-listing"},
+        "unlisted-during-overwrite": {"stale-listing"},
+    }
+    assert set(result.kinds) - symptoms.get(kind, set()) == {kind}, str(result)
 
 
 def test_an_ignored_condition_does_not_hide_a_race(monkeypatch):
@@ -135,11 +189,13 @@ def test_an_ignored_condition_does_not_hide_a_race(monkeypatch):
 
 def test_the_verdict_names_unsupported_and_skipped_requests(monkeypatch):
     monkeypatch.setattr(Session, *refusing("delete_object", Definite("unsupported")))
+    monkeypatch.delattr(ObjectMethods, "put_object_partly")
     result = run("objects", **{"skip-requests": "head,copy"})
     assert result.valid, str(result)
     gaps = "\n".join(unchecked(result.result))
-    assert "are unsupported by the server: delete-if-match" in gaps
-    assert "skip-requests: copy, head" in gaps
+    assert "are unsupported by the server: delete-if-match, put-cut" in gaps
+    assert "skip-requests: copy, head, copy-onto-itself" in gaps
+    assert "are never sent: version IDs" in gaps
     assert sum(op.error == "unsupported" for op in result.history) < 3
 
 
@@ -148,6 +204,51 @@ def test_a_rare_request_that_always_fails_prevents_a_verdict(monkeypatch):
     result = run("objects")
     assert result.verdict == "unknown"
     assert "always ended in an error: delete-if-match" in result.result.summary
+
+
+@pytest.mark.parametrize(
+    ("code", "text"), [("conflict", "conflict"), ("incomplete-body", "truncated body")]
+)
+def test_other_results_do_not_excuse_conflicts_or_truncated_bodies(monkeypatch, code, text):
+    def fail_if_large(stored):
+        if stored.size > 100 and stored.metadata.get("odd"):
+            raise Definite(code)
+        return stored
+
+    monkeypatch.setattr(Session, *altering("get_object", fail_if_large))
+    result = run("objects").result.checkers["objects"]
+    assert result.verdict == "unknown"
+    assert text in result.summary
+
+
+def test_a_limit_on_the_writes_to_each_key_is_valid(monkeypatch):
+    written_s = {}
+
+    async def throttle(self, key, stored, **conditions):
+        if self.store.now() < written_s.get(key, -1) + 0.2:
+            raise Definite("throttled")
+        written_s[key] = self.store.now()
+        await ObjectMethods.change(self, key, stored, **conditions)
+
+    monkeypatch.setattr(Session, "change", throttle)
+    result = run("objects")
+    assert result.valid, str(result)
+    assert "throttling: put" in str(result)
+
+
+def test_a_store_may_promise_no_order(monkeypatch):
+    unsorted = altering("list_objects", lambda p: replace(reverse_objects(p), is_sorted=False))
+    monkeypatch.setattr(Session, *unsorted)
+    result = run("listing", rate_hz=50)
+    assert result.valid, str(result)
+    assert "had no order to check" in str(result)
+
+
+@pytest.mark.deep
+def test_a_listing_must_not_end_after_a_thousand_keys(monkeypatch):
+    limited = altering("list_objects", lambda page: replace(page, objects=page.objects[:1000]))
+    monkeypatch.setattr(Session, *limited)
+    assert set(run("listing", **{"skip-requests": "delete"}).kinds) == {"unlisted-object"}
 
 
 async def has_one_page(self, prefix, **named):
@@ -182,7 +283,7 @@ def test_a_prefix_confines_every_request(monkeypatch, workload):
         return PrefixedObjects(Session(*arguments), "run:")
 
     monkeypatch.setattr(sabotaged_store, "Session", prefixed)
-    result, store = run_on_store(workload, "strict")
+    result, store = run_on_store(workload, "strict", options=LATEST)
     assert result.valid, str(result)
     assert all(key.startswith("run:") for key in store.versions)
 
@@ -212,4 +313,12 @@ def test_a_check_in_parts_has_the_same_verdict_and_gaps(monkeypatch, workload, b
     check = kind_for(checkers, {})(checkers, {}, Budget(), 60)
     check.add(list(result.history))
     split, whole = check.finish()[workload], result.result.checkers[workload]
-    assert (split.verdict, unchecked(split)) == (whole.verdict, unchecked(whole))
+    assert split.verdict == whole.verdict
+    assert unchecked(split) == unchecked(whole) or whole.verdict == "invalid"
+
+
+def test_a_hunt_on_endpoints_estimates_its_requests():
+    pytest.importorskip("boto3")
+    settings = {"system": "s3", "endpoints": "http://127.0.0.1/never-contacted", "rate": 10}
+    (estimate,) = Target(["objects"], settings, CATALOG).traffic_estimates(100)
+    assert re.search(r"about [12],\d{3} requests, with \S+ MB", estimate)

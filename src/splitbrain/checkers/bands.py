@@ -262,12 +262,16 @@ def merge(bands: Iterable[Band], *, recovery_ns: int, end_ns: int) -> Sequence[t
     >>> merge([band], recovery_ns=3, end_ns=100)
     [(5, 12)]
     """
-    spans = sorted(
+    return union(
         (band.begin_ns, end_ns if band.end_ns is None else band.end_ns + recovery_ns)
         for band in bands
     )
+
+
+def union(spans: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
+    """Return sorted, disjoint intervals that cover the same times."""
     merged: list[tuple[int, int]] = []
-    for begin, end in spans:
+    for begin, end in sorted(spans):
         if merged and begin <= merged[-1][1]:
             merged[-1] = (merged[-1][0], max(merged[-1][1], end))
         else:

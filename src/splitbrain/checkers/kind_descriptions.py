@@ -394,6 +394,10 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "The body, size or metadata that a read returned does not belong to one version of "
             "the object.",
         ),
+        "destructive-upload": _Entry(
+            "unfinished upload destroyed an object",
+            "An object was missing or changed after an upload to its key was cut off or aborted.",
+        ),
         "matched-missing-object": _Entry(
             "If-Match accepted for a deleted object",
             "A write with If-Match succeeded, although that version was gone and the object may "

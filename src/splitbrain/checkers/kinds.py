@@ -57,7 +57,7 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     (
         "write-applied-twice", "duplicate-element", "duplicate-elements", "garbage-read",
         "phantom-element", "value-missing", "phantom-event", "revision-conflict",
-        "predicate-mismatch", "corrupt-object",
+        "predicate-mismatch", "corrupt-object", "destructive-upload",
     ),
     # Clients disagree on what was written, or never learned of a write.
     ("incompatible-order", "offset-conflict", "lost-event"),

@@ -212,7 +212,7 @@ def command(
             click.echo(f"note: {reason}", err=True)
     if target.real is not None and "on" not in settings:
         click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
-    for note in target.omitted_faults():
+    for note in (*target.omitted_faults(), *target.traffic_estimates(request.seconds)):
         click.echo(f"note: {note}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
     screen.end(request, outcome, target.places, system if target.simulates_program else "")

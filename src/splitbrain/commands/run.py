@@ -169,11 +169,10 @@ def _stored_spec(settings: dict[str, Any]) -> TestSpec:
 
 def _print_dry_run(test: Test, *, as_json: bool) -> None:
     """Print the commands that the test would execute, or its spec if there are none."""
-    from splitbrain.runner.dry_run import rehearse
-    from splitbrain.workloads.object_store.traffic import traffic_estimate
+    from splitbrain.runner.dry_run import object_store_notes, rehearse
 
-    if estimate := traffic_estimate(test.spec, test.workload):
-        click.echo(f"note    {estimate}", err=True)
+    for note in object_store_notes(test):
+        click.echo(f"note    {note}", err=True)
     lines = rehearse(test)
     if as_json and lines is not None:
         click.echo(json.dumps({"spec": msgspec.to_builtins(test.spec), "commands": lines}))

@@ -7,9 +7,10 @@ from typing import Final, Protocol
 
 import msgspec
 
-OBJECT_WRITES: Final = ("put_object", "upload_object", "copy_object")
+_REQUIRED_WRITES: Final = ("put_object", "upload_object", "copy_object")
+OBJECT_WRITES: Final = (*_REQUIRED_WRITES, "upload_with_resends")
 LISTING_METHODS: Final = ("put_object", "delete_object", "list_objects")
-OBJECTS_METHODS: Final = (*OBJECT_WRITES, "get_object", "head_object", "delete_object")
+OBJECTS_METHODS: Final = (*_REQUIRED_WRITES, "get_object", "head_object", "delete_object")
 """The methods that the workloads ``listing`` and ``objects`` call."""
 
 
@@ -37,11 +38,13 @@ class ObjectPage(msgspec.Struct, frozen=True, kw_only=True):
         prefixes: the common prefixes. Each starts with the listing's prefix, and ends with its
             delimiter.
         token: the token that requests the next page, or None if this is the last one.
+        is_sorted: false if the store does not promise any order of the entries.
     """
 
     objects: Sequence[tuple[str, StoredObject]]
     prefixes: Sequence[str] = ()
     token: str | None = None
+    is_sorted: bool = True
 
 
 class Objects(Protocol):
@@ -55,6 +58,8 @@ class Objects(Protocol):
     - ``no-such-key``: a write with ``if_match`` found no object, or a copy found no source.
     - ``invalid-range``: the range starts after the object's last byte.
     - ``conflict``: the server rejected the request because of a concurrent one.
+    - ``throttled``: the server rejected the request because of a rate limit.
+    - ``incomplete-body``: the response ended before the length that it had announced.
     - ``unsupported``: the server does not implement the request or its condition.
     """
 
@@ -113,3 +118,29 @@ class Objects(Protocol):
         token: str | None = None,
     ) -> ObjectPage:
         """Return one page of the keys that start with ``prefix``."""
+
+    # The remaining methods are optional. A missing one counts as ``unsupported``.
+
+    async def put_object_partly(
+        self, key: str, body: bytes, metadata: Mapping[str, str]
+    ) -> None:
+        """Announce the whole body, send half of it, and disconnect."""
+
+    async def upload_and_abort(
+        self, key: str, parts: Sequence[bytes], metadata: Mapping[str, str]
+    ) -> None:
+        """Send the parts of a multipart upload, and abort it."""
+
+    async def upload_with_resends(
+        self, key: str, parts: Sequence[bytes], metadata: Mapping[str, str]
+    ) -> str:
+        """Upload an object like ``upload_object``, but first send a part with other bytes."""
+
+    async def copy_onto_itself(self, key: str, metadata: Mapping[str, str]) -> None:
+        """Copy an object to its own key, and replace its metadata."""
+
+    async def get_object_tail(self, key: str, start: int) -> StoredObject | None:
+        """Read ``body[start:]``. A negative start counts from the end."""
+
+    async def delete_object_batch(self, prefix: str, names: Sequence[str]) -> None:
+        """Delete ``prefix + name`` for each name, in one request that need not be atomic."""

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from importlib.util import find_spec
 from typing import Any
 
 import msgspec
@@ -29,8 +30,20 @@ from splitbrain.harness.interpreter import Interpreter, Invoke, Pseudo, WaitUnti
 from splitbrain.harness.phases import Until, schedule_timing, scheduled_faults
 from splitbrain.harness.setup import ComposedNemesis
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.systems.s3.system import S3System, removal_forecast
+from splitbrain.workloads.object_store.traffic import traffic_estimate
 
 _REQUEST_S = 1.0
+
+
+def object_store_notes(test: Test) -> Iterator[str]:
+    """Describe the traffic of a test of an object store, and whether it could remove its data."""
+    spec = test.spec
+    if estimate := traffic_estimate(spec, test.workload):
+        yield estimate
+    is_reachable = spec.has_endpoints and not spec.traits.has_pods
+    if isinstance(test.system, S3System) and is_reachable and find_spec("boto3"):
+        yield asyncio.run(removal_forecast(spec))
 
 
 def rehearse(test: Test) -> list[str] | None:

@@ -16,6 +16,7 @@ from splitbrain.checkers.object_store.requests import (
     ANSWERS,
     PART_BYTES,
     SEVERAL_PARTS,
+    VARIANTS,
     ObjectRequest,
 )
 from splitbrain.contracts.objects import OBJECTS_METHODS
@@ -47,7 +48,18 @@ _READS: Final = {
     "get-range": 6, "get-range-if-match": 3, "copy-from": 2,
     "head": 7, "head-if-match": 2, "head-if-none-match": 2,
 }  # fmt: skip
-_WEIGHTS: Final = _WRITES | _READS
+_SPECIAL_CASES: Final = {
+    "put-cut": 2, "put-empty": 1, "multipart-aborted": 1, "multipart-resent": 2,
+    "copy-onto-itself": 1, "copy-escaped": 1, "delete-batch": 1,
+    "get-suffix": 2, "get-open-range": 2,
+}  # fmt: skip
+_WEIGHTS: Final = _WRITES | _READS | _SPECIAL_CASES
+_UNUSED: Final = (
+    "version IDs", "conditions on dates or copy sources", "copies with new metadata",
+    "copied or omitted parts", "reads of parts", "checksums", "chunked or presigned uploads",
+    "content headers", "appends", "renames", "tags", "ACLs", "encryption", "storage classes",
+    "Object Lock",
+)  # fmt: skip
 _MISSING_FACTOR: Final = 3
 """Creations are this much more frequent while the object is missing, so that they race."""
 _NEWEST_SHARE: Final = 0.7
@@ -69,6 +81,8 @@ class ObjectDraws(msgspec.Struct, frozen=True):
         kind = stream.weighted({kind: _weight(kind, state) for kind in kinds})
         method, _, condition = kind.partition("-if-")
         fields: dict[str, Any] = {"if_absent": condition == "absent"}
+        if kind in VARIANTS:
+            method, fields["variant"] = VARIANTS[kind][0], kind
         if _refers_to_version(kind):
             is_newest = stream.random() < _NEWEST_SHARE
             version, size = state.seen[0] if is_newest else stream.choice(state.seen)
@@ -76,6 +90,12 @@ class ObjectDraws(msgspec.Struct, frozen=True):
                 fields["if_match"] = version
             if condition == "none-match":
                 fields["if_none_match"] = version
+            if kind == "get-suffix":  # it may be longer than the object
+                return "get", ObjectRequest(tail=-stream.randint(1, size + size // 2), **fields)
+            if kind == "get-open-range":
+                return "get", ObjectRequest(
+                    tail=stream.randrange(size), within=version, **fields
+                )
             if method == "get-range":
                 first = stream.randrange(size)
                 byte_range = (first, first + stream.randrange(size))
@@ -86,7 +106,9 @@ class ObjectDraws(msgspec.Struct, frozen=True):
             fields["via"] = method
         if method == "copy-from":
             return "get", ObjectRequest(version=state.number, **fields)
-        size = min(self._size(stream, method), self.size_max)
+        size = min(
+            self._size(stream, "put" if kind == "multipart-aborted" else method), self.size_max
+        )
         return "put", ObjectRequest(version=state.number, size=size, **fields)
 
     def _size(self, stream: Stream, method: str) -> int:
@@ -103,7 +125,7 @@ class ObjectDraws(msgspec.Struct, frozen=True):
 
 
 def _refers_to_version(kind: str) -> bool:
-    return kind.endswith("-match") or kind == "get-range"
+    return kind.endswith("-match") or kind in ("get-range", "get-suffix", "get-open-range")
 
 
 def _weight(kind: str, state: KeyState) -> int:
@@ -129,7 +151,7 @@ def objects(spec: TestSpec) -> Workload:
         impossible = {kind: why for kind in _WRITES if "-if-" in kind}
     if options.object_bytes <= PART_BYTES:
         impossible[SEVERAL_PARTS] = "of the option object-bytes"
-    plan = request_plan((*_WEIGHTS, SEVERAL_PARTS), options, impossible)
+    plan = request_plan(spec, (*_WEIGHTS, SEVERAL_PARTS), impossible, _UNUSED)
     drawn_kinds = [kind for kind in plan.kinds if kind in _WEIGHTS]
     generator = store_requests(ObjectDraws(options.object_bytes), drawn_kinds, options)
     workload = Workload(

@@ -20,6 +20,7 @@ from splitbrain.systems.s3.bucket import Bucket, existing_buckets
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
 from splitbrain.systems.s3.connection import Connection
 from splitbrain.systems.s3.credentials import find_credentials
+from splitbrain.systems.s3.preflight import RemovalProof
 from splitbrain.systems.s3.session import S3Session
 from tests.commands.conftest import wait_for
 
@@ -138,6 +139,32 @@ def test_run_with_client_faults_leaves_no_data_and_no_credentials(
 
 
 @pytest.mark.processes
+def test_a_bucket_with_object_lock_is_refused(bucket, certificate, invoke, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", ACCESS_KEY)
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", SECRET)
+    locked = replace(bucket, name="locked")
+    request(locked, "create_bucket", ObjectLockEnabledForBucket=True)
+    rule = {"DefaultRetention": {"Mode": "COMPLIANCE", "Days": 1}}
+    configuration = {"ObjectLockEnabled": "Enabled", "Rule": rule}
+    request(locked, "put_object_lock_configuration", ObjectLockConfiguration=configuration)
+    url = f"https://{bucket.address}/locked?region=test-1&cafile={certificate}"
+    command = ("objects", "--system", "s3", "--endpoints", url)
+    assert "Object Lock" in invoke("run", *command, "--dry-run").stderr
+    assert "Object Lock" in invoke("run", *command).stderr
+    assert not {"Versions", "DeleteMarkers"} & request(locked, "list_object_versions").keys()
+
+    async def probe():  # as with credentials that cannot read the configuration
+        async with closing(Connection(locked, CREDENTIALS, 60)) as connection:
+            await RemovalProof(connection, "run/", Leftovers()).remove_object()
+
+    with pytest.raises(sb.HostError, match="could not remove its data"):
+        asyncio.run(probe())
+    remains = request(locked, "list_object_versions")
+    assert [version["Key"] for version in remains["Versions"]] == ["run/probe"]
+    assert "DeleteMarkers" not in remains
+
+
+@pytest.mark.processes
 def test_every_request_works_on_a_virtual_host_behind_another_address(bucket):
     virtual = replace(bucket, host="s3.test", addressing="virtual")
     connection = Connection(virtual, CREDENTIALS, 60, address=f"127.0.0.1:{bucket.port}")
@@ -158,6 +185,13 @@ def test_every_request_works_on_a_virtual_host_behind_another_address(bucket):
             first = await session.list_objects("", delimiter="/", page_size=1)
             second = await session.list_objects("", delimiter="/", token=first.token)
             assert (first.objects[0][0], second.prefixes, second.token) == (key, ["d+ /"], None)
+            etag = await session.upload_with_resends(key, [large, b"new"], {})
+            await session.put_object_partly(key, large, {})
+            await session.upload_and_abort(key, [b"aborted"], {})
+            assert (await session.get_object_tail(key, -3)).body == b"new"
+            await session.copy_onto_itself("d+ /copy", {})
+            await session.delete_object_batch("d+ /", ["copy", "missing"])
+            assert await session.head_object("d+ /copy") is None
             await session.delete_object(key, if_match=etag)
             assert await session.head_object(key) is None
             leftovers.begin_upload("run/unfinished")

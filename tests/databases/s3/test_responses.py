@@ -15,6 +15,7 @@ from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.s3.bucket import Bucket
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
 from splitbrain.systems.s3.connection import Connection
+from splitbrain.systems.s3.preflight import RemovalProof
 from splitbrain.systems.s3.session import S3Session
 
 CREDENTIALS = Credentials("the-access-key", "the-secret")
@@ -84,6 +85,7 @@ CALLS = {
     "upload": lambda session: session.upload_object("key", [b"part"], {}, if_absent=True),
     "get": lambda session: session.get_object("key", byte_range=(1, 2)),
     "head": lambda session: session.head_object("key"),
+    "batch": lambda session: session.delete_object_batch("", ["a", "b"]),
     "list": lambda session: session.list_objects(""),
 }
 CREATED = reply(200, "<Result><UploadId>1</UploadId></Result>")
@@ -96,6 +98,8 @@ OTHER_REGION = error(400, "AuthorizationHeaderMalformed", "<Region>other</Region
     [
         ("put", [error(404, "NoSuchKey")], "fail no-such-key"),
         ("put", [error(409, "ConditionalRequestConflict")], "fail conflict"),
+        ("put", [error(429, "TooManyRequests")], "fail throttled"),
+        ("batch", [page("<Error><Code>InternalError</Code></Error>")], "info batch-failed"),
         ("put", [reply(501)], "fail unsupported"),
         ("put", [OTHER_REGION], "fail AuthorizationHeaderMalformed"),
         ("put", [error(503, "SlowDown")], "info SlowDown"),
@@ -165,3 +169,46 @@ def test_cleanup_spares_foreign_keys_and_reports_what_remains(server):
     assert "the test's versions and delete markers (AccessDenied" in str(failure)
     assert ("DELETE", "/bucket/run/a", b"") in server.requests
     assert "foreign" not in str(server.requests)
+
+
+DENIED = error(403, "AccessDenied")
+VERSIONED = page("<Status>Enabled</Status>")
+VERSION = reply(200, **{"x-amz-version-id": "1"})
+
+
+@pytest.mark.parametrize(
+    ("step", "responses", "permission", "puts"),
+    [
+        ("inspect", [DENIED, VERSIONED, DENIED], "ListBucketVersions", 0),
+        ("remove_object", [VERSIONED, DENIED], "DeleteObjectVersion", 0),
+        ("remove_object", [DENIED, DENIED], "DeleteObject,", 0),
+        ("remove_object", [DENIED, VERSION, page(), DENIED], "DeleteObjectVersion", 0),
+        (
+            "remove_object",
+            [DENIED, reply(204), VERSION, page(), DENIED],
+            "DeleteObjectVersion",
+            1,
+        ),
+    ],
+)
+def test_a_missing_permission_is_found_with_the_fewest_writes(
+    server, step, responses, permission, puts
+):
+    def prove(session):
+        return getattr(RemovalProof(session._connection, "run/", Leftovers()), step)()
+
+    assert f"Grant s3:{permission}" in str(result_of(server, prove, responses))
+    assert sum(method == "PUT" for method, _, _ in server.requests) == puts
+
+
+def test_no_upload_begins_unless_it_can_be_aborted(server):
+    async def upload(session):
+        await RemovalProof(session._connection, "run/", session._leftovers).remove_upload()
+        await CALLS["upload"](session)
+
+    assert result_of(server, upload, [page(), DENIED]).code == "unsupported"
+
+
+def test_a_cut_put_sends_half_of_its_body(server):
+    result_of(server, lambda session: session.put_object_partly("key", b"body", {}), [HANG_UP])
+    assert server.requests == [("PUT", "/bucket/run/key", b"bo")]

@@ -32,10 +32,11 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import node_settings, traits_of
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import RequestError, UnknownName, Unsupported
-from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.specify import options_of
 from splitbrain.systems.lifecycle import validate_system
+from splitbrain.workloads.object_store.traffic import hunt_estimate
 
 _SAMPLES = 20
 """How many configurations are examined for the faults that they support."""
@@ -170,6 +171,18 @@ class Target:
     def omitted_faults(self) -> list[str]:
         """Explain why main kinds of faults are never drawn."""
         return [] if self._scope is None else self._scope.omitted_faults()
+
+    def traffic_estimates(self, seconds: float) -> list[str]:
+        """Describe the traffic of each workload on an existing object store."""
+        if self.real is None:
+            return []
+        rate_hz = self._settings.get("rate")
+        estimates = (
+            hunt_estimate(spec, make_workload(spec, self._catalog), seconds, rate_hz)
+            for spec in self.real.plain.values()
+            if spec.has_endpoints and spec.vocabulary == "objects"
+        )
+        return list(filter(None, estimates))
 
     def _substrates(self) -> tuple[str, ...]:
         """Return the substrates to consider."""

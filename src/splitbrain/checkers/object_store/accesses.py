@@ -81,6 +81,8 @@ class ObjectCalls(RegisterCalls):
         text = f"process {call.invoke.process}'s {_METHOD_TEXTS.get(method, method)}"
         if call.invoke.f == "put":
             text += f" of version {request.version}"
+        if request.variant:
+            text += f" ({request.variant})"
         if request.if_match is not None:
             text += f" with If-Match version {request.if_match}"
         if request.if_none_match is not None:

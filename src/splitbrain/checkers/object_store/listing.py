@@ -24,6 +24,7 @@ from splitbrain.checkers.object_store.coverage import RequestTally
 from splitbrain.checkers.object_store.etags import wrong_etag
 from splitbrain.checkers.object_store.requests import (
     MALFORMED,
+    PAGE_MAX,
     ListingRequest,
     error_code,
 )
@@ -46,8 +47,9 @@ class ListingChecker(ObjectStoreChecker):
         tally, search = RequestTally(history), ObjectSearch(budget)
         for key, part in history.by_key().items():
             directory = _Directory(key, part)
+            tally.begin_key(part)
             for invoke, end, request in directory.operations:
-                tally.add(_exercised_kinds(invoke, end, request), end)
+                tally.add(_exercised_kinds(invoke, end, request), invoke, end)
                 if end is not None and error_code(end) == MALFORMED:
                     anomalies.append(reported_anomaly(invoke, end))
                 elif end is not None and end.type == "ok" and invoke.f == "list":
@@ -82,6 +84,8 @@ def _exercised_kinds(invoke: Op, end: Op | None, request: ListingRequest) -> lis
     kinds = request.kinds(invoke.f)
     if request.page_size and end is not None and (end.ext or {}).get("pages") == 1:
         kinds.remove("list-pages")
+    if invoke.f == "list" and end and end.type == "ok" and len(_entries(end)) > PAGE_MAX:
+        kinds.append("list-large")
     return kinds or [invoke.f]
 
 
@@ -114,12 +118,15 @@ class _Directory:
         self.operations = [
             (invoke, end, ListingRequest.of(invoke)) for invoke, end in history.invocations()
         ]
-        self._names = sorted({request.name for _, _, request in self.operations} - {""})
+        self._names = sorted(
+            {name for _, _, request in self.operations for name in request.names}
+        )
         calls: dict[str, list[Call]] = defaultdict(list)
         failed_writes: dict[str, dict[Any, Op]] = defaultdict(dict)
         for invoke, end, request in self.operations:
             if end is not None and end.type == "fail":
-                failed_writes[request.name][request.version] = end
+                for name in request.names:
+                    failed_writes[name][request.version] = end
                 continue
             for name, action in self._actions(invoke, end, request):
                 calls[name].append(new_call(len(calls[name]), invoke, end, action))
@@ -132,12 +139,13 @@ class _Directory:
         self, invoke: Op, end: Op | None, request: ListingRequest
     ) -> Iterator[tuple[str, Action]]:
         if invoke.f != "list":
-            yield request.name, ("write", as_state(request.version))
+            for name in request.names:
+                yield name, ("write", as_state(request.version))
         elif end is not None and end.type == "ok":
             entries = _entries(end)
             for name in self._names:
                 entry = request.entry_for(name)
-                if entry == name or (entry is not None and entry not in entries):
+                if entry is not None and not (request.is_grouped(name) and entry in entries):
                     yield name, ("read", as_state(entries.get(name)))
 
     def unexpected_entries(
@@ -151,7 +159,7 @@ class _Directory:
         for entry, version in _entries(end).items():
             is_prefix = version is None
             steps = [step(end, f"{_listing_text(invoke)} showed {show(entry)}")]
-            if entry not in members or is_prefix == (entry in self.objects):
+            if entry not in members or is_prefix != request.is_grouped(entry):
                 steps.append(
                     because("with these parameters, no object is listed as that entry")
                 )
@@ -176,6 +184,8 @@ def _entries(end: Op) -> dict[str, int | None]:
 
 
 def _etags(name: str, register: RegisterCalls) -> Iterator[tuple[Call, str]]:
+    if name.endswith("/"):  # its versions are indistinguishable
+        return
     for call in register.calls:
         etag = (call.last.ext or {}).get("etags", {}).get(name)
         if etag is not None:

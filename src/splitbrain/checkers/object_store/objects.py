@@ -18,7 +18,12 @@ from splitbrain.checkers.object_store.base import ObjectStoreChecker, reported_a
 from splitbrain.checkers.object_store.conditions import IGNORED, Conditions, two_winners
 from splitbrain.checkers.object_store.coverage import RequestTally
 from splitbrain.checkers.object_store.etags import wrong_etag
-from splitbrain.checkers.object_store.requests import CORRUPT, MISSING_COPY, error_code
+from splitbrain.checkers.object_store.requests import (
+    CORRUPT,
+    DESTRUCTIVE_UPLOAD,
+    MISSING_COPY,
+    error_code,
+)
 from splitbrain.checkers.object_store.search import ObjectSearch
 from splitbrain.checkers.read_after_write import impossible_reads, order_conflict
 from splitbrain.checkers.scope import declare_scope
@@ -36,9 +41,14 @@ class ObjectsChecker(ObjectStoreChecker):
         readable = []
         for key, part in history.by_key().items():
             calls = ObjectCalls(key, part)
+            tally.begin_key(part)
             for invoke, end in part.invocations():
-                tally.add(calls.requests[invoke.index].kinds(invoke.f), end)
-                if end is not None and error_code(end) in (CORRUPT, MISSING_COPY):
+                tally.add(calls.requests[invoke.index].kinds(invoke.f), invoke, end)
+                if end is not None and error_code(end) in (
+                    CORRUPT,
+                    MISSING_COPY,
+                    DESTRUCTIVE_UPLOAD,
+                ):
                     anomalies.append(reported_anomaly(invoke, end))
             for write in _read_back(calls):
                 tally.add_read_back(calls.requests[write.begin].kinds(write.invoke.f))

@@ -13,6 +13,10 @@ from splitbrain.history.op import Op
 
 T = TypeVar("T")
 
+ObjectVariant = Literal[
+    "put-cut", "put-empty", "multipart-aborted", "multipart-resent",
+    "copy-onto-itself", "copy-escaped", "get-suffix", "get-open-range", "delete-batch",
+]  # fmt: skip
 RequestKind = Literal[
     "put-if-absent", "put-if-match",
     "multipart", "multipart-if-absent", "multipart-if-match",
@@ -21,9 +25,29 @@ RequestKind = Literal[
     "get-if-match", "get-if-none-match", "get-range", "get-range-if-match",
     "head", "head-if-match", "head-if-none-match",
     "list-pages", "list-delimiter", "list-start-after", "list-prefix",
+    "list-partial-prefix", "list-start-before-prefix", "list-large", "put-slash-key",
+    ObjectVariant,
 ]  # fmt: skip
 """The kinds of requests that a test can do without. It always needs plain writes and reads."""
 OPTIONAL_KINDS: Final[tuple[str, ...]] = get_args(RequestKind)
+VARIANTS: Final = {
+    "put-cut": ("put",),
+    "put-empty": ("put",),
+    "put-slash-key": ("put",),
+    "multipart-aborted": ("multipart",),
+    "multipart-resent": ("multipart",),
+    "copy-onto-itself": ("copy",),
+    "copy-escaped": ("copy",),
+    "get-suffix": ("get-range",),
+    "get-open-range": ("get-range",),
+    "delete-batch": ("delete",),
+    "list-partial-prefix": ("list-prefix",),
+    "list-start-before-prefix": ("list-prefix", "list-start-after"),
+    "list-large": ("list-pages",),
+}
+"""The kinds that are special cases of others, and are skipped together with those."""
+PAGE_MAX: Final = 1000
+"""The largest page that S3 returns. A listing with more entries has the kind ``list-large``."""
 
 PART_BYTES: Final = 5 * 2**20
 """The smallest part of an upload that S3 accepts, unless it is the last one."""
@@ -39,12 +63,18 @@ REJECTIONS: Final = frozenset({NOT_MODIFIED, NO_SUCH_KEY, INVALID_RANGE, PRECOND
 UNSUPPORTED: Final = "unsupported"
 NO_ETAG: Final = "no-etag"
 """The error code of a request that was not sent. A shrunk script may refer to an unwritten version."""
-ANSWERS: Final = REJECTIONS | {UNSUPPORTED, NO_ETAG, "conflict"}
+ABANDONED: Final = "abandoned"
+"""The error code of a write that the client deliberately left unfinished."""
+CONFLICT: Final = "conflict"
+THROTTLED: Final = "throttled"
+TRUNCATED: Final = "incomplete-body"
+ANSWERS: Final = REJECTIONS | {UNSUPPORTED, NO_ETAG, ABANDONED, CONFLICT, THROTTLED}
 """The error codes that are normal results."""
 CORRUPT: Final = "corrupt-object"
 MISSING_COPY: Final = "stale-read"
+DESTRUCTIVE_UPLOAD: Final = "destructive-upload"
 MALFORMED: Final = "malformed-listing"
-"""The workloads' clients use these three kinds of anomalies as error codes."""
+"""The workloads' clients use these four kinds of anomalies as error codes."""
 
 
 class ObjectRequest(
@@ -66,6 +96,8 @@ class ObjectRequest(
         via: how a put or get is made, if not with one plain request.
         if_match, if_none_match: the version whose ETag the request sends.
         byte_range: the first and the last byte to read. The first lies within version ``within``.
+        tail: the first byte of a range without an end. If negative, it counts from the end.
+        variant: the kind of a request that is a special case. It has no condition.
     """
 
     version: int | None = None
@@ -76,6 +108,8 @@ class ObjectRequest(
     if_absent: bool = False
     byte_range: tuple[int, int] | None = None
     within: int | None = None
+    tail: int | None = None
+    variant: ObjectVariant | None = None
 
     @staticmethod
     def of(invoke: Op) -> ObjectRequest:
@@ -93,12 +127,14 @@ class ObjectRequest(
         return "if-absent" if self.if_absent else ""
 
     def method(self, f: str) -> str:
-        return "get-range" if self.byte_range else self.via or f
+        return "get-range" if self.byte_range or self.tail is not None else self.via or f
 
     def kind(self, f: str) -> str:
         return f"{self.method(f)}-{self.condition}" if self.condition else self.method(f)
 
     def kinds(self, f: str) -> list[str]:
+        if self.variant:
+            return [self.variant]
         if self.via == "multipart" and (self.size or 0) > PART_BYTES:
             return [self.kind(f), SEVERAL_PARTS]
         return [self.kind(f)]
@@ -119,11 +155,14 @@ class ListingRequest(
 
     Attributes:
         name: the object that a put or delete changes.
+        others: further objects that it changes, each at its own time.
         version: the number of the version that a put writes. It is also the object's size, because
             a listing has no metadata, and the ETag of a write that timed out is not available.
+            An object whose name ends with a slash is always empty.
     """
 
     name: str = ""
+    others: tuple[str, ...] = ()
     version: int | None = None
     prefix: str = ""
     delimiter: str | None = None
@@ -139,14 +178,29 @@ class ListingRequest(
             raise BadOperation(invoke, "a put needs a version")
         return request
 
+    @property
+    def names(self) -> tuple[str, ...]:
+        return (self.name, *self.others) if self.name else ()
+
     def kinds(self, f: str) -> list[str]:
+        if f == "delete" and self.others:
+            return ["delete-batch"]
+        if f == "put" and self.name.endswith("/"):
+            return ["put-slash-key"]
+        starts_early = self.start_after is not None and self.start_after < self.prefix
         parameters = {
             "list-pages": self.page_size,
             "list-delimiter": self.delimiter,
-            "list-start-after": self.start_after,
-            "list-prefix": self.prefix,
+            "list-start-before-prefix": starts_early,
+            "list-start-after": self.start_after and not starts_early,
+            "list-prefix": self.prefix.endswith("/") and not starts_early,
+            "list-partial-prefix": self.prefix and not self.prefix.endswith("/"),
         }
         return [kind for kind, value in parameters.items() if value] or [f]
+
+    def is_grouped(self, name: str) -> bool:
+        """Whether this listing shows a name in its range as a common prefix."""
+        return bool(self.delimiter and self.delimiter in name.removeprefix(self.prefix))
 
     def entry_for(self, name: str) -> str | None:
         """Return the entry under which this listing shows an object, or None if it is out of range.

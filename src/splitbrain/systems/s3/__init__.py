@@ -5,6 +5,7 @@ credentials.py  the user's credentials
 transport.py    the HTTP connection below boto3
 connection.py   boto3's requests, and the classification of their errors
 session.py      the ``objects`` vocabulary
+preflight.py    proves that a run can remove its data from an existing bucket
 cleanup.py      removes a run's data from an existing bucket
 system.py       the system ``s3``
 servers.py      what the servers that splitbrain starts have in common

@@ -36,6 +36,11 @@ class Bucket(msgspec.Struct, frozen=True, kw_only=True):
     tls: ssl.SSLContext | None = None
 
     @property
+    def is_directory_bucket(self) -> bool:
+        """Amazon reserves these suffixes for directory buckets and their access points."""
+        return self.name.endswith(("--x-s3", "--xa-s3"))
+
+    @property
     def service_url(self) -> str:
         """The URL for boto3. A default port is omitted, because signatures omit it."""
         scheme = "https" if self.tls else "http"

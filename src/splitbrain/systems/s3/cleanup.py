@@ -30,11 +30,13 @@ class Leftovers:
     Attributes:
         uploads: the number of unfinished uploads by key. MinIO lists them only for an exact key.
         has_versions: whether the server has returned the ID of a version.
+        can_abort: whether the run can remove an unfinished upload. Otherwise it begins none.
     """
 
     def __init__(self) -> None:
         self.uploads: Counter[str] = Counter()
         self.has_versions = False
+        self.can_abort = True
 
     def begin_upload(self, key: str) -> None:
         self.uploads[key] += 1
@@ -48,8 +50,9 @@ class Leftovers:
 async def remove_prefix(connection: Connection, prefix: str, leftovers: Leftovers) -> None:
     """Remove as much as possible, and raise HostError if anything may remain."""
     problems = []
+    exact_keys = () if connection.bucket.is_directory_bucket else leftovers.uploads
     try:
-        for each in (*leftovers.uploads, prefix):
+        for each in (*exact_keys, prefix):
             await _remove_listed(connection, "list_multipart_uploads", each)
     except (Definite, Undetermined) as error:
         if leftovers.uploads or error.code not in ("unsupported", "AccessDenied"):
@@ -75,17 +78,20 @@ async def remove_prefix(connection: Connection, prefix: str, leftovers: Leftover
 
 
 async def _remove_listed(connection: Connection, listing: str, prefix: str) -> None:
-    for number in range(_PASSES + 1):
-        is_empty = True
+    """A faulty listing may end early, so only an entry that keeps reappearing ends the attempts."""
+    attempts: Counter[str] = Counter()
+    while True:
+        repeats = None
         async with contextlib.aclosing(_pages(connection, listing, prefix)) as pages:
             async for entries in pages:
-                if number == _PASSES:
+                repeats = attempts[str(entries[0])]
+                if repeats == _PASSES:
                     raise Definite("still-listed", entries[0]["Key"])
-                is_empty = False
+                attempts[str(entries[0])] += 1
                 await _remove(connection, entries)
-        if is_empty:
+        if repeats is None:
             return
-        await asyncio.sleep(number * _PAUSE_S)
+        await asyncio.sleep(repeats * _PAUSE_S)
 
 
 async def _pages(
@@ -114,7 +120,7 @@ async def _pages(
 async def _remove(connection: Connection, entries: list[dict[str, str]]) -> None:
     is_upload = "UploadId" in entries[0]
     if not is_upload:
-        with contextlib.suppress(Definite):  # some servers can only delete single objects
+        with contextlib.suppress(Definite, Undetermined):  # some servers have no batches
             batch = {"Objects": entries, "Quiet": True}
             response = await connection.request("delete_objects", Delete=batch)
             if not response.get("Errors"):
@@ -122,7 +128,7 @@ async def _remove(connection: Connection, entries: list[dict[str, str]]) -> None
     method = "abort_multipart_upload" if is_upload else "delete_object"
     for entry in entries:
         try:
-            await connection.request(method, **entry)
+            await connection.request_patiently(method, **entry)
         except (Definite, Undetermined) as error:
             if error.code not in ("NoSuchUpload", "NoSuchVersion", "no-such-key"):
                 raise

@@ -6,6 +6,7 @@ is known to precede any change. A status of 4xx alone does not prove that.
 
 from __future__ import annotations
 
+import asyncio
 import base64
 import hashlib
 import os
@@ -38,6 +39,7 @@ _RESULT_OF_STATUS: Final = {
     304: "not-modified",
     412: "precondition-failed",
     416: "invalid-range",
+    429: "throttled",
     501: "unsupported",
 }
 _EARLY_REJECTIONS: Final = frozenset(
@@ -55,9 +57,17 @@ _EARLY_REJECTIONS: Final = frozenset(
         "XMinioServerNotInitialized",
     }
 )
-_WRITES: Final = ("put_object", "copy_object", "complete_multipart_upload", "delete_object")
+_WRITES: Final = (
+    "put_object",
+    "copy_object",
+    "complete_multipart_upload",
+    "delete_object",
+    "delete_objects",
+)
 """The requests of a workload that change what a read returns."""
 _ATTEMPTS: Final = 3
+_THROTTLE_S: Final = 1.1
+"""Some hosted stores accept one write a second to each key."""
 _DETAIL_MAX: Final = 300
 
 _LOADER: Final = Loader([Loader.BUILTIN_DATA_PATH], include_default_search_paths=False)
@@ -98,11 +108,32 @@ class Connection:
         given = {name: value for name, value in parameters.items() if value is not None}
         return await self._thread.call(partial(self._request, method, given))
 
+    async def request_patiently(self, method: str, **parameters: Any) -> dict[str, Any]:
+        """Send a request of the setup or the cleanup, and repeat it if it is throttled."""
+        for _ in range(_ATTEMPTS - 1):
+            try:
+                return await self.request(method, **parameters)
+            except (Definite, Undetermined) as error:
+                if error.code != "throttled":
+                    raise
+            await asyncio.sleep(_THROTTLE_S)
+        return await self.request(method, **parameters)
+
+    async def send_partly(self, method: str, **parameters: Any) -> None:
+        """Send half of a request's body, and disconnect. Such a request must have no effect."""
+        try:
+            await self._thread.call(partial(self._request, method, parameters, is_cut=True))
+        except Undetermined as error:
+            raise Definite(error.code, error.detail) from error
+
     async def close(self) -> None:
         self._thread.submit(self._transport.close)
         self._thread.end()
 
-    def _request(self, method: str, parameters: dict[str, Any]) -> dict[str, Any]:
+    def _request(
+        self, method: str, parameters: dict[str, Any], *, is_cut: bool = False
+    ) -> dict[str, Any]:
+        self._transport.cuts_body = is_cut
         self._transport.sent_count = 0
         try:
             response = getattr(self._client, method)(Bucket=self.bucket.name, **parameters)
@@ -201,11 +232,7 @@ def _describe(error: Exception) -> tuple[str, str, bool]:
     if isinstance(cause, TimeoutError):
         return "timeout", str(cause), False
     if isinstance(cause, IncompleteRead):
-        return (
-            "incomplete-body",
-            f"the response ended after {len(cause.partial):,} bytes",
-            False,
-        )
+        return "incomplete-body", "the response ended before its announced length", False
     return "connection-failed", str(cause), False
 
 

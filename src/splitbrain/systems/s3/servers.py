@@ -93,6 +93,13 @@ class StoreDeployment(S3Deployment):
             await self._write_probe(node)
         self._created.add(bucket.name)
 
+    async def _write_probe(self, node: str) -> None:
+        key = f"{self._prefix()}ready-{node}"
+        async with closing(self._connect(self._bucket(node))) as connection:
+            await connection.request("put_object", Key=key, Body=b"ready")
+            with contextlib.suppress(Definite):
+                await connection.request("delete_object", Key=key)
+
     async def _enable_versioning(self, node: str) -> None:
         """Each node caches the bucket's configuration, so each one must confirm it."""
         async with closing(self._connect(self._bucket(node))) as connection:

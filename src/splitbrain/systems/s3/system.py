@@ -14,6 +14,7 @@ from splitbrain import (
     DriverOptions,
     HostError,
     Options,
+    RequestError,
     SystemUnderTest,
     TestSpec,
     option,
@@ -24,6 +25,7 @@ from splitbrain.systems.common.options import reject_server_options
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.s3.bucket import Bucket, existing_buckets
 from splitbrain.systems.s3.cleanup import Leftovers, remove_prefix
+from splitbrain.systems.s3.preflight import RemovalProof
 from splitbrain.systems.s3.session import S3Session
 
 if TYPE_CHECKING:
@@ -89,7 +91,7 @@ class S3Deployment(
         return S3Session(connection, self._prefix(), self._leftovers)
 
     async def check_servers(self) -> None:
-        """Load the credentials, and confirm that the cleanup will be able to list the prefix."""
+        """Load the credentials, and inspect the bucket without changing it."""
         from splitbrain.systems.s3.credentials import find_credentials
 
         profile = self._bucket(self.spec.nodes[0]).profile
@@ -97,28 +99,16 @@ class S3Deployment(
         for url, given in self._existing.items():
             bucket = self._existing[url] = replace(given, region=given.region or region)
             self._routes[bucket.address] = await proxied(bucket.address)
-            try:
-                await self._list(bucket)
-            except Definite as error:
-                raise HostError(
-                    f"cannot list the bucket {bucket.name} at {bucket.address}: "
-                    f"{str(error).rstrip('.')}. Check the URL, the credentials and the region "
-                    f"({bucket.region})."
-                ) from error
-
-    async def _list(self, bucket: Bucket) -> dict[str, Any]:
-        async with closing(self._connect(bucket)) as connection:
-            return await connection.request("list_objects_v2", Prefix=self._prefix(), MaxKeys=1)
+            async with closing(self._connect(bucket)) as connection:
+                await _inspect(connection, self._prefix())
 
     async def create_namespace(self) -> None:
         """Confirm that the run can delete what it writes."""
-        await self._write_probe(self.spec.nodes[0])
-
-    async def _write_probe(self, node: str) -> None:
-        connection = self._connect(self._bucket(node))
-        async with closing(S3Session(connection, self._prefix(), self._leftovers)) as session:
-            await session.put_object(f"ready-{node}", b"ready", {})
-            await session.delete_object(f"ready-{node}")
+        async with closing(self._connect(self._bucket(self.spec.nodes[0]))) as connection:
+            proof = RemovalProof(connection, self._prefix(), self._leftovers)
+            await proof.remove_object()
+            if self.spec.workload != "listing":
+                await proof.remove_upload()
 
     async def drop_namespace(self) -> None:
         """Clean up through every endpoint, because they may not replicate to each other."""
@@ -134,8 +124,49 @@ class S3Deployment(
 
     async def server_version(self, node: str) -> str:
         """Return the header ``Server``, because the S3 API has no request for a version."""
-        response = await self._list(self._bucket(node))
+        async with closing(self._connect(self._bucket(node))) as connection:
+            response = await connection.request(
+                "list_objects_v2", Prefix=self._prefix(), MaxKeys=1
+            )
         return str(response["ResponseMetadata"]["HTTPHeaders"].get("server", ""))
+
+
+async def _inspect(connection: Connection, prefix: str) -> None:
+    """Raise HostError if reads show that the bucket is unusable."""
+    bucket = connection.bucket
+    try:
+        await connection.request_patiently("list_objects_v2", Prefix=prefix, MaxKeys=1)
+    except Definite as error:
+        remedy = f"Check the URL, the credentials and the region ({bucket.region})."
+        if error.code == "no-such-key":
+            remedy = (
+                "The server took the bucket's name for a key, so the host already names a bucket. "
+                "Instead of https://BUCKET.HOST, write https://HOST/BUCKET?addressing=virtual."
+            )
+        raise HostError(
+            f"cannot list the bucket {bucket.name} at {bucket.address}: "
+            f"{str(error).rstrip('.')}. {remedy}"
+        ) from error
+    await RemovalProof(connection, prefix, Leftovers()).inspect()
+
+
+async def removal_forecast(spec: TestSpec) -> str:
+    """For a dry run, describe whether the test could remove its data. This sends only reads."""
+    from splitbrain.systems.s3.connection import Connection
+    from splitbrain.systems.s3.credentials import find_credentials
+
+    bucket = next(iter(existing_buckets(spec).values()))
+    try:
+        credentials, region = find_credentials(bucket.profile)
+        bucket = replace(bucket, region=bucket.region or region)
+        async with closing(Connection(bucket, credentials, _SETUP_TIMEOUT_S)) as connection:
+            await _inspect(connection, f"{bucket.directory}splitbrain_dry-run/")
+    except (HostError, RequestError) as error:
+        return f"the run would be refused: {error}"
+    return (
+        f"no readable setting of the bucket {bucket.name} prevents the cleanup. The run will "
+        "first write one small object, and is refused if it cannot delete it"
+    )
 
 
 class S3System(SystemUnderTest):

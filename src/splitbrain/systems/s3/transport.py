@@ -7,9 +7,10 @@ the requests that may have reached the server.
 
 from __future__ import annotations
 
+import contextlib
 import io
 import socket
-from http.client import HTTPConnection, HTTPException
+from http.client import HTTPConnection, HTTPException, IncompleteRead
 from typing import Any, Final
 from urllib.parse import urlsplit
 
@@ -24,6 +25,7 @@ from splitbrain.systems.s3.bucket import Bucket
 _SMALL_BYTES: Final = 64 * 1024
 """Bodies up to this size are sent without waiting for ``100 Continue``. A fault that delays a
 request or loses its reply then affects the write itself."""
+_CUT_WAIT_S: Final = 1.0
 
 
 class _HttpConnection(AWSConnection, HTTPConnection):  # type: ignore[misc]
@@ -35,6 +37,7 @@ class Transport:
 
     Attributes:
         sent_count: the number of requests of which any part may have been sent.
+        cuts_body: whether a request ends after half of its body. It then gets an empty response.
     """
 
     def __init__(self, bucket: Bucket, address: str, timeout_s: float) -> None:
@@ -44,6 +47,7 @@ class Transport:
         self._timeout_s = timeout_s
         self._http = _HttpConnection(*self._address, blocksize=_SMALL_BYTES)
         self.sent_count = 0
+        self.cuts_body = False
 
     def send(self, request: Any, **_event: Any) -> Any:
         """Return the complete response. This handles botocore's event ``before-send``."""
@@ -69,14 +73,38 @@ class Transport:
         url = urlsplit(request.url)
         target = f"{url.path}?{url.query}" if url.query else url.path
         headers = {"Host": url.netloc, **request.headers}
+        if self.cuts_body and request.body:
+            headers.pop("Expect", None)
+            half = request.body.read(int(headers["Content-Length"]) // 2)
+            self._http.request(request.method, target, half, headers)
+            self._hang_up()
+            return AWSResponse(request.url, 200, {}, _stream(b""))
         if int(headers.get("Content-Length", 0)) <= _SMALL_BYTES:
             headers.pop("Expect", None)
         self._http.request(request.method, target, request.body, headers)
         with self._http.getresponse() as response:
-            body = HTTPResponse(io.BytesIO(response.read()), preload_content=False)
+            try:
+                body = _stream(response.read())
+            except (
+                OSError
+            ) as error:  # the server may also reset the connection, or leave it open
+                raise IncompleteRead(b"") from error
         if request.body and response.status >= 300:
             self.close()  # the server may not have read the request's body
         return AWSResponse(request.url, response.status, response.getheaders(), body)
 
+    def _hang_up(self) -> None:
+        """Stop sending, and give the server time to react before the object is read."""
+        with contextlib.suppress(OSError):
+            self._http.sock.settimeout(min(self._timeout_s, _CUT_WAIT_S))
+            self._http.sock.shutdown(socket.SHUT_WR)
+            while self._http.sock.recv(_SMALL_BYTES):
+                pass
+        self.close()
+
     def close(self) -> None:
         self._http.close()
+
+
+def _stream(body: bytes) -> HTTPResponse:
+    return HTTPResponse(io.BytesIO(body), preload_content=False)

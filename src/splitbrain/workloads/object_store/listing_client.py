@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from splitbrain.checkers.object_store.requests import MALFORMED, ListingRequest
 from splitbrain.checkers.result_text import show
 from splitbrain.contracts.objects import ObjectPage, Objects, StoredObject
-from splitbrain.errors import Definite
+from splitbrain.errors import Definite, Undetermined
 from splitbrain.history.op import Op
 from splitbrain.workloads.clients import SessionClient
 from splitbrain.workloads.object_store.bodies import VersionId
-from splitbrain.workloads.object_store.responses import returned
+from splitbrain.workloads.object_store.responses import require_method, returned
 
-_PAGES_MAX: Final = 100
+_EMPTY_PAGES_MAX: Final = 100
 """Pages may be empty, for example while a server skips deleted versions."""
 
 
@@ -30,19 +30,34 @@ class ListingClient(SessionClient):
         if op.f == "list":
             listing = await self._list(directory, request)
             return listing.completion(op)
-        if request.version is None:
+        if request.version is not None:
+            body = VersionId(op.key, request.version, size=request.version).body()
+            etags = await self._put(directory, request.names, body)
+            return replace(op, type="ok", ext={"etags": etags})
+        if request.others:
+            require_method(self._session, "delete_object_batch")
+            await self._session.delete_object_batch(directory, request.names)
+        else:
             await self._session.delete_object(directory + request.name)
-            return replace(op, type="ok")
-        body = VersionId(op.key, request.version, size=request.version).body()
-        etag = await self._session.put_object(directory + request.name, body, {})
-        etags = {request.name: returned("put_object", etag, str)}
-        return replace(op, type="ok", ext={"etags": etags})
+        return replace(op, type="ok")
+
+    async def _put(self, directory: str, names: Iterable[str], body: bytes) -> dict[str, str]:
+        etags: dict[str, str] = {}
+        for name in names:
+            try:
+                etag = await self._session.put_object(directory + name, body, {})
+            except Definite as error:
+                if etags:  # the earlier objects were written
+                    raise Undetermined(error.code, error.detail) from error
+                raise
+            etags[name] = returned("put_object", etag, str)
+        return etags
 
     async def _list(self, directory: str, request: ListingRequest) -> _Listing:
         listing = _Listing(directory, request.page_size)
         start_after = directory + request.start_after if request.start_after else None
         token = None
-        for _ in range(_PAGES_MAX):
+        while listing.empty_pages < _EMPTY_PAGES_MAX:
             page = await self._session.list_objects(
                 directory + request.prefix,
                 delimiter=request.delimiter,
@@ -56,7 +71,7 @@ class ListingClient(SessionClient):
             if page.token == token:
                 raise Definite(MALFORMED, "a page of a listing named itself as the next page")
             token = page.token
-        raise Definite("endless-listing", f"the listing has over {_PAGES_MAX:,} pages")
+        raise Definite("endless-listing", f"the listing has {_EMPTY_PAGES_MAX:,} empty pages")
 
 
 class _Listing:
@@ -68,11 +83,15 @@ class _Listing:
         self._entries: dict[str, StoredObject | None] = {}
         """A common prefix has no object."""
         self._unsorted: list[str] = []
-        self._pages = 0
+        self._is_sorted = True
+        self._pages = self.empty_pages = 0
 
     def add(self, page: ObjectPage) -> None:
         self._pages += 1
         entries = [*page.objects, *((prefix, None) for prefix in page.prefixes)]
+        self._is_sorted = page.is_sorted
+        if not entries:
+            self.empty_pages += 1
         if self._page_size and len(entries) > self._page_size:
             problem = f"had {len(entries)} entries, but its limit was {self._page_size}"
             raise Definite(MALFORMED, f"a page of a listing {problem}")
@@ -104,6 +123,8 @@ class _Listing:
             "etags": {name: stored.etag for name, stored in entries if stored}
         }
         ext["pages"] = self._pages
-        if self._unsorted:
+        if not self._is_sorted:
+            ext["unordered"] = True
+        elif self._unsorted:
             ext["unsorted"] = self._unsorted
         return replace(op, type="ok", value=value, ext=ext)

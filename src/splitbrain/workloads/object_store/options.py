@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from splitbrain.checkers.object_store.coverage import RequestPlan
-from splitbrain.checkers.object_store.requests import RequestKind
+from splitbrain.checkers.object_store.requests import VARIANTS, RequestKind
 from splitbrain.checkers.read_after_write import READ_AFTER_WRITE
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
+from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.keys import KeyWindow
 
 MIB: Final = 2**20
 SIZE_MIN: Final = 8
 """Smaller bodies could be equal by chance, and then have the same ETag."""
+_VARIANTS_VERSION: Final = 5
+"""The first ``sim-version`` in which the workloads send the special cases of requests."""
 
 
 class ObjectStoreOptions(KeyWindow, owner="workloads"):
@@ -54,13 +57,17 @@ def is_linearizable(spec: TestSpec) -> bool:
 
 
 def request_plan(
-    kinds: Iterable[str], options: ObjectStoreOptions, impossible: Mapping[str, str]
+    spec: TestSpec, kinds: Iterable[str], impossible: Mapping[str, str], unused: Sequence[str]
 ) -> RequestPlan:
     """Return the plan for a workload's kinds of requests, given the reasons against some."""
     sent, omitted = [], dict(impossible)
+    skipped: set[str] = set(ObjectStoreOptions.of(spec).skip_requests)
+    is_old = spec.is_simulated and PythonOptions.of(spec).sim_version < _VARIANTS_VERSION
     for kind in kinds:
-        if kind in options.skip_requests:
+        if skipped.intersection((kind, *VARIANTS.get(kind, ()))):
             omitted[kind] = "of the option skip-requests"
+        elif is_old and kind in VARIANTS and kind != "list-partial-prefix":
+            omitted[kind] = "of the option sim-version"
         elif kind not in omitted:
             sent.append(kind)
-    return RequestPlan(tuple(sent), omitted)
+    return RequestPlan(tuple(sent), omitted, unused)

@@ -1,10 +1,11 @@
-"""Validates the results of a plugin's session."""
+"""Validates the methods and results of a plugin's session."""
 
 from __future__ import annotations
 
 from typing import TypeVar
 
-from splitbrain.errors import HarnessError
+from splitbrain.checkers.object_store.requests import UNSUPPORTED
+from splitbrain.errors import Definite, HarnessError
 
 T = TypeVar("T")
 
@@ -17,3 +18,9 @@ def returned(method: str, result: object, kind: type[T]) -> T:
             "required. See docs/reference/object-stores.md"
         )
     return result
+
+
+def require_method(session: object, method: str) -> None:
+    """Fail the request as unsupported if the session does not have an optional method."""
+    if not hasattr(session, method):
+        raise Definite(UNSUPPORTED, f"the client has no method {method}")

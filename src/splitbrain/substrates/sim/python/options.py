@@ -8,7 +8,7 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import StallOptions
 from splitbrain.errors import RequestError
 
-LATEST_VERSION = 4
+LATEST_VERSION = 5
 WITNESS_KEYS_VERSION = 3
 """The first version in which a simulation of any system writes witness keys."""
 REPEATED_WITNESS_READS_VERSION = 4
@@ -22,7 +22,8 @@ class PythonOptions(StallOptions, owner="sim"):
         1,
         "Version of the rules by which a system is simulated. Version 3 adds witness keys. "
         "Version 4 reads a missing witness key again, shortens the fault sequences of a "
-        "system that reports no leader, and confines random faults to a minority more strictly. A "
+        "system that reports no leader, and confines random faults to a minority more strictly. "
+        "Version 5 sends more kinds of requests to object stores. A "
         "stored run or a script of operations without this option uses version 1, so that it "
         "repeats exactly, and so does minitikv. Every other run records the latest version.",
         between=(1, LATEST_VERSION),

@@ -1,0 +1,146 @@
+"""Proves that a run can remove its data from an existing bucket, before it writes that data.
+
+The steps are ordered by what a failure leaves behind: reads, deletions of things that do not exist,
+and finally one small object and one empty upload.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import TYPE_CHECKING, Any, Final
+
+from splitbrain import Definite, HostError, Undetermined
+
+if TYPE_CHECKING:
+    from splitbrain.systems.s3.cleanup import Leftovers
+    from splitbrain.systems.s3.connection import Connection
+
+_logger = logging.getLogger(__name__)
+
+_DENIALS: Final = ("AccessDenied", "http-403")
+_PAUSES_S: Final = (0.0, 0.5, 1.5, 3.0)
+"""A deletion that takes effect late is an anomaly for the workload to report."""
+
+
+class RemovalProof:
+    """The public methods raise HostError if data under ``prefix`` could not be removed."""
+
+    def __init__(self, connection: Connection, prefix: str, leftovers: Leftovers) -> None:
+        self._connection = connection
+        self._prefix = prefix
+        self._probe = f"{prefix}probe"
+        self._leftovers = leftovers
+
+    async def inspect(self) -> None:
+        """Read the bucket's configuration, as far as the credentials allow. This changes nothing."""
+        lock = await self._attempt("get_object_lock_configuration")
+        if lock.get("ObjectLockConfiguration", {}).get("Rule", {}).get("DefaultRetention"):
+            raise self._refusal(
+                "Object Lock retains every new object",
+                "Use a bucket without a default retention",
+            )
+        if await self._is_versioned():
+            await self._require(
+                "list_object_versions", "ListBucketVersions", Prefix=self._prefix
+            )
+
+    async def remove_object(self) -> None:
+        if await self._is_versioned() and await self._is_denied(
+            "delete_object", Key=self._probe, VersionId="null"
+        ):
+            raise self._refusal("deleting a version is denied", "Grant s3:DeleteObjectVersion")
+        await self._delete(f"{self._prefix}never-written")
+        written = await self._connection.request_patiently(
+            "put_object", Key=self._probe, Body=b"probe"
+        )
+        if not await self._delete_version(self._probe, written):
+            await self._delete(self._probe)
+        for pause_s in _PAUSES_S:
+            await asyncio.sleep(pause_s)
+            listing = await self._attempt("list_objects_v2", Prefix=self._prefix)
+            if not (
+                listing.get("Contents") and await self._attempt("head_object", Key=self._probe)
+            ):
+                return
+        raise self._refusal(
+            f"{self._probe} still exists after its deletion", "Use another bucket"
+        )
+
+    async def remove_upload(self) -> None:
+        """Without the permissions to remove uploads, the run continues and begins none."""
+        if await self._is_denied(
+            "list_multipart_uploads", Prefix=self._prefix
+        ) or await self._is_denied("abort_multipart_upload", Key=self._probe, UploadId="none"):
+            self._leftovers.can_abort = False
+            _logger.warning(
+                "splitbrain: warning: the test sends no multipart uploads, because it could not "
+                "remove them. Grant s3:ListBucketMultipartUploads and s3:AbortMultipartUpload."
+            )
+            return
+        upload = await self._attempt("create_multipart_upload", Key=self._probe)
+        if upload_id := upload.get("UploadId"):
+            self._leftovers.begin_upload(self._probe)
+            await self._require(
+                "abort_multipart_upload",
+                "AbortMultipartUpload",
+                Key=self._probe,
+                UploadId=upload_id,
+            )
+            self._leftovers.end_upload(self._probe)
+
+    async def _delete(self, key: str) -> None:
+        marker = await self._require("delete_object", "DeleteObject", Key=key)
+        await self._delete_version(key, marker)
+
+    async def _delete_version(self, key: str, response: dict[str, Any]) -> bool:
+        """Delete the version or delete marker that a response names, and return whether it does."""
+        version = response.get("VersionId")
+        if not version:
+            return False
+        if await self._error_of("list_object_versions", Prefix=self._prefix) == "unsupported":
+            return False  # Garage returns the IDs of versions, but does not keep old ones
+        self._leftovers.has_versions = True
+        await self._require("delete_object", "DeleteObjectVersion", Key=key, VersionId=version)
+        await self._require("list_object_versions", "ListBucketVersions", Prefix=self._prefix)
+        return True
+
+    async def _is_versioned(self) -> bool:
+        return (await self._attempt("get_bucket_versioning")).get("Status") in (
+            "Enabled",
+            "Suspended",
+        )
+
+    async def _attempt(self, method: str, **parameters: Any) -> dict[str, Any]:
+        """Return the response, or an empty one if the request fails."""
+        try:
+            return await self._connection.request_patiently(method, **parameters)
+        except Definite:
+            return {}
+
+    async def _error_of(self, method: str, **parameters: Any) -> str:
+        try:
+            await self._connection.request_patiently(method, **parameters)
+        except (Definite, Undetermined) as error:
+            return error.code
+        return ""
+
+    async def _is_denied(self, method: str, **parameters: Any) -> bool:
+        return await self._error_of(method, **parameters) in _DENIALS
+
+    async def _require(self, method: str, permission: str, **parameters: Any) -> dict[str, Any]:
+        try:
+            return await self._connection.request_patiently(method, **parameters)
+        except (Definite, Undetermined) as error:
+            if error.code in ("no-such-key", "NoSuchVersion", "NoSuchUpload"):
+                return {}
+            raise self._refusal(
+                f"{method} failed ({error})",
+                f"Grant s3:{permission}, and use a bucket that does not retain objects",
+            ) from error
+
+    def _refusal(self, problem: str, remedy: str) -> HostError:
+        return HostError(
+            f"the test could not remove its data from the bucket {self._connection.bucket.name}, "
+            f"because {problem}. {remedy}."
+        )
