@@ -103,6 +103,25 @@ def test_layers_find_the_same_cycles(monkeypatch):
     assert [sb.check(it, txn="list-append").stats for it in histories] == expected
 
 
+@pytest.mark.parametrize(
+    ("read", "kind"),
+    [
+        ([1, 2, 3, 3], "duplicate-elements"),
+        ([1, 2, 2, 3], "duplicate-elements"),
+        ([3, 1, 2, 3], "duplicate-elements"),
+        ([1, 3, 2], "incompatible-order"),
+        ([1, 3], "incompatible-order"),
+    ],
+)
+def test_a_read_of_own_appends_is_checked_whole(tmp_path, read, kind):
+    micros = [["append", 0, 2], ["append", 0, 3], ["r", 0, read]]
+    events = history([Txn(0, 0, 1, [["append", 0, 1]]), Txn(0, 2, 3, micros)])
+    (tmp_path / "file").write_bytes(b"\n".join(map(msgspec.json.encode, events)))
+    for source in events, tmp_path / "file":
+        result = sb.check(source, txn="list-append", level="read-committed")
+        assert kind in {anomaly.kind for anomaly in result.anomalies}
+
+
 def test_true_is_not_the_element_one():
     txns = [Txn(0, 0, 1, [["append", 0, 1]]), Txn(0, 2, 3, [["r", 0, [True]]])]
     with pytest.raises(sb.RequestError, match="neither a number nor a string"):

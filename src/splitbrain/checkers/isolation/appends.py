@@ -22,7 +22,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
-from itertools import chain, compress, repeat
+from itertools import chain, compress, repeat, takewhile
 from typing import Any, Final, NamedTuple, NoReturn
 
 import msgspec
@@ -233,7 +233,11 @@ class _Reader:
     def _without_own_appends(
         self, txn: int, key: Any, elements: Sequence[Any]
     ) -> Sequence[Any]:
-        """Strip the reader's own appends from a read, as another transaction may commit first."""
+        """Strip the reader's own appends from a read, as another transaction may commit first.
+
+        No later step examines the stripped elements. The read therefore stays whole unless they
+        are the reader's first appends to the key, in order, and occur nowhere else in the read.
+        """
         writers, end = self._appends.writers.get(key, {}), len(elements)
         while (
             end
@@ -241,7 +245,12 @@ class _Reader:
             and writers.get(last) == txn
         ):
             end -= 1
-        return elements[:end]
+        if end == len(elements):
+            return elements
+        others, tail = elements[:end], elements[end:]
+        own = [*takewhile(lambda element: writers[element] == txn, reversed(writers))][::-1]
+        is_intact = tail == own[: len(tail)] and not any(map(others.__contains__, tail))
+        return others if is_intact else elements
 
     def _reject_booleans(self) -> None:
         """Reject true and false in the reads in which they would pass for 1 and 0."""
