@@ -14,8 +14,19 @@ from splitbrain.checkers.isolation.graph import PROCESS
 from splitbrain.checkers.isolation.registers import Registers, gather_registers
 from splitbrain.checkers.isolation.registers_saturation import Spans, schedule
 from splitbrain.checkers.isolation.registers_solve import Reason, _Search, contradiction
+from splitbrain.checkers.isolation.registers_versions import add_choices
 
 from .schedules import Txn, history
+
+
+def search_of_all_pairs(*arguments):
+    """Return a search that also orders the writes that were never read."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(
+            "splitbrain.checkers.isolation.registers_solve.add_choices",
+            lambda *given, snapshot: add_choices(*given, snapshot=True),
+        )
+        return _Search(*arguments)
 
 
 def busy_txns(seed: int, count: int = 40) -> list[Txn]:
@@ -66,7 +77,7 @@ def test_vector_clocks_derive_the_same_orders_as_pairwise_comparison(snapshot: b
     outcomes = []
     for seed in range(24):
         data = registers(seed)
-        by_pairs = _Search(data, snapshot, 1, Budget())
+        by_pairs = search_of_all_pairs(data, snapshot, 1, Budget())
         by_clocks = _Search(data, snapshot, 1, Budget(), starts=())
         outcomes.append(by_pairs._derive_orders())
         assert by_clocks._is_saturated == outcomes[-1], seed
@@ -96,7 +107,7 @@ def test_verdicts_match_pairwise_comparison(snapshot: bool, time: int) -> None:
     outcomes = []
     for seed in range(100, 120):
         data = registers(seed)
-        reason_by_pairs = _Search(data, snapshot, time, Budget()).reason()
+        reason_by_pairs = search_of_all_pairs(data, snapshot, time, Budget()).reason()
         reason = contradiction(data, snapshot, time, Budget())
         outcomes.append(reason is None)
         assert outcomes[-1] == (reason_by_pairs is None), seed

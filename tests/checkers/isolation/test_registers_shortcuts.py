@@ -7,6 +7,7 @@ from collections.abc import Callable
 from itertools import product
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -28,6 +29,7 @@ from splitbrain.checkers.isolation.registers_subsets import Windows, subset
 
 from .schedules import Txn, history
 from .test_registers_oracle import compare
+from .test_registers_search import search_of_all_pairs
 
 
 def timed_txns(
@@ -62,7 +64,7 @@ def timed_txns(
 @pytest.fixture
 def methods(monkeypatch: pytest.MonkeyPatch) -> Counter[str]:
     """Apply the shortcuts to short histories, and count how they end."""
-    for name, value in (("_LONG", 0), ("_LOOSE_MARGIN", 1), ("_ADJUSTMENTS_MAX", 2)):
+    for name, value in (("_LONG", 0), ("_LOOSE_MARGIN", 1), ("_ADJUSTMENTS_MAX", 1)):
         monkeypatch.setattr(registers_shortcuts, name, value)
     for name, value in (("_MARGIN_MIN", 2), ("_SPANS", 0), ("_STEP", 15), ("_GROUP_MAX", 6)):
         monkeypatch.setattr(registers_subsets, name, value)
@@ -116,7 +118,7 @@ def compare_with_all_pairs(seeds: range) -> Counter[str]:
                     "splitbrain.checkers.isolation.registers_versions._add_realtime_order",
                     lambda builder, registers, chains, ends: ends,
                 )
-                reason = _Search(registers, *SEARCHES[level], Budget()).reason()
+                reason = search_of_all_pairs(registers, *SEARCHES[level], Budget()).reason()
             assert result.verdict == ("invalid" if reason else "valid"), seed
             verdicts[result.verdict] += 1
     return verdicts
@@ -169,6 +171,19 @@ def test_a_long_history_with_lagging_reads_needs_no_general_search(
     assert result.verdict == verdict
     if verdict == "invalid":  # no effort was left for the levels in between
         assert result.stats["holds"] == ["strong-read-committed"]
+
+
+def test_many_stale_reads_need_no_failed_search_each(monkeypatch: pytest.MonkeyPatch) -> None:
+    txns = []
+    for number in range(600):
+        stale_read = [["r", 0, number - 5]] * (number % 20 == 19)
+        txns.append(Txn(number, number, number + 0.5, [*stale_read, ["w", 0, number]]))
+    search = Mock(wraps=registers_shortcuts.contradiction)
+    monkeypatch.setattr(registers_shortcuts, "contradiction", search)
+    assert (
+        RwRegisterChecker("serializable").check(history(txns), {}, Budget()).verdict == "valid"
+    )
+    assert search.call_count <= 3
 
 
 def test_a_bridge_keeps_the_order_of_two_distant_windows() -> None:

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cached_property
 from typing import Final
 
 import msgspec
@@ -33,7 +34,13 @@ from splitbrain.checkers.isolation.registers_solve import (
     contradiction,
     quick_contradiction,
 )
-from splitbrain.checkers.isolation.registers_subsets import Windows, renamed, subset
+from splitbrain.checkers.isolation.registers_subsets import (
+    Windows,
+    renamed,
+    stale_reads,
+    subset,
+    without_isolated_writes,
+)
 from splitbrain.checkers.isolation.registers_versions import NEAR_PAIRS
 
 _CLIENT_ORDER: Final = 1
@@ -50,7 +57,7 @@ _LOOSE_MARGIN: Final = 50
 _RELAXATIONS_MAX: Final = 5
 """The maximum number of searches of the whole history in relaxed real time."""
 _ADJUSTMENTS_MAX: Final = 8
-"""The maximum number of searches of one window in relaxed real time."""
+"""How often the search of one window may fail at transactions that were already widened."""
 _RELAXING_SECONDS: Final = 5.0
 _RELAXING_SECONDS_EACH: Final = 0.001
 """Relaxed real time gets that much CPU time, plus this much for each transaction."""
@@ -73,6 +80,14 @@ class Shortcuts:
         self._session_starts: dict[bool, set[int]] = {False: set(), True: set()}
         """Transactions that cannot follow their client's earlier ones, keyed by ``snapshot``."""
 
+    @cached_property
+    def _linked(self) -> Registers:
+        return without_isolated_writes(self._registers)
+
+    def _relevant(self, time: int) -> Registers:
+        """Return the accesses that can affect the verdict under a time order."""
+        return self._registers if time else self._linked
+
     def contradiction(
         self, snapshot: bool, time: int, budget: Budget, *, may_relax: bool
     ) -> Reason | None:
@@ -93,7 +108,7 @@ class Shortcuts:
         if not reason:
             reason = self.refute_window(snapshot, time, budget, is_thorough=True)
         if reason is None:
-            reason = contradiction(self._registers, snapshot, time, budget, starts=starts)
+            reason = contradiction(self._relevant(time), snapshot, time, budget, starts=starts)
             if reason is not None and count >= _LONG:
                 self._suspects = _suspects(self._registers, reason)
         if reason is not None:
@@ -122,7 +137,7 @@ class Shortcuts:
                 continue
             margin = multiple * windows.margin
             is_kept = windows.bridged(windows.around(suspects, margin))
-            part = subset(self._registers, is_kept)
+            part = subset(self._relevant(time), is_kept)
             if reason := quick_contradiction(part, snapshot, time, budget, pairs=pairs):
                 return renamed(reason, np.flatnonzero(is_kept))
             self._examined[snapshot, time, multiple] = windows.around(suspects, margin // 2)
@@ -132,16 +147,20 @@ class Shortcuts:
         """Search with ever wider intervals. Return whether that decided the level, and the proof."""
         windows = self._windows
         intervals = _Intervals(self._registers, windows, sessions=time == _CLIENT_ORDER)
+        intervals.widen_stale_reads(self._relevant(time))
         is_swept = False
         for _ in range(_RELAXATIONS_MAX):
             parts: Iterable[Mask] = [windows.around(self._suspects, windows.margin)]
-            if intervals.is_widened.any() and not is_swept:  # a second failure suggests more
+            # Several stale reads, or a second failure, suggest more failures.
+            if intervals.is_widened.any() and not is_swept:
+                if reason := quick_contradiction(self._relevant(time), snapshot, time, budget):
+                    return True, reason
                 parts = windows.consecutive()
                 is_swept = True
             intervals.widen(self._suspects)
             if reason := self._adjust(intervals, parts, snapshot, time, budget):
                 return True, reason
-            relaxed = intervals.applied(self._registers, np.arange(len(windows.rank)))
+            relaxed = intervals.applied(self._relevant(time), np.arange(len(windows.rank)))
             reason = contradiction(relaxed, snapshot, _REAL_TIME, budget)
             if reason is None or not _uses_real_time(reason):
                 return True, reason
@@ -160,9 +179,10 @@ class Shortcuts:
     ) -> Reason | None:
         """Widen intervals until each part has an order. Return a violation if one is found."""
         for is_kept in parts:
-            part = subset(self._registers, is_kept)
+            part = subset(self._relevant(time), is_kept)
             numbers = np.flatnonzero(is_kept)
-            for _ in range(_ADJUSTMENTS_MAX):
+            repeats = 0
+            while repeats < _ADJUSTMENTS_MAX:
                 relaxed = intervals.applied(part, numbers)
                 reason = contradiction(relaxed, snapshot, _REAL_TIME, budget)
                 if reason is None:
@@ -171,6 +191,7 @@ class Shortcuts:
                     return renamed(reason, numbers)
                 self._suspects = numbers[_suspects(part, reason)]
                 if intervals.is_widened[self._suspects].any():  # these have failed before
+                    repeats += 1
                     reason = self.refute_window(snapshot, time, budget, is_thorough=True)
                     if reason is not None:
                         return reason
@@ -231,6 +252,20 @@ class _Intervals:
             self._extend(self._windows.with_groups(suspects), self._span(suspects))
         else:
             self._extend(suspects, self._span(suspects))
+
+    def widen_stale_reads(self, registers: Registers) -> None:
+        """Widen both ends of all stale reads at once, because a search reveals only one.
+
+        ``widen`` has better methods for a single read, a distant one, and read-only transactions.
+        """
+        reader, writer = stale_reads(registers)
+        rank = self._windows.rank
+        is_near = rank[reader] - rank[writer] <= _WIDE_MARGINS * self._windows.margin
+        pairs = np.column_stack((reader, writer))[is_near & ~self._is_current_reader[reader]]
+        if len(pairs) > 1:
+            for extension, numbers in (self._earlier, pairs[:, 0]), (self._later, pairs[:, 1]):
+                np.maximum.at(extension, numbers, np.ptp(self._invoke[pairs], axis=1))
+            self.is_widened[pairs] = True
 
     def loosen(self, suspects: Ints) -> None:
         """Widen the intervals of all transactions near the suspects, if ``widen`` has not helped."""

@@ -153,7 +153,9 @@ class _Search:
         if near_pairs is not None:
             choices = near_choices(chains, builder.invoke, near_pairs)
         elif sessions is None or sessions.number.max(initial=0) >= _SESSIONS:
-            choices = add_choices(builder, registers, chains, time, budget.bytes_max)
+            choices = add_choices(
+                builder, registers, chains, time, budget.bytes_max, snapshot=snapshot
+            )
         edges = builder.edges(registers.keys)
         if starts:  # drop their client-order edges
             starts_session = np.isin(edges.target, np.fromiter(starts, np.int64))

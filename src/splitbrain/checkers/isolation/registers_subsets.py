@@ -22,7 +22,7 @@ import msgspec
 import numpy as np
 
 from splitbrain.checkers.isolation.components import Ints, Mask, rows, sorting
-from splitbrain.checkers.isolation.graph import Selection
+from splitbrain.checkers.isolation.graph import Selection, column
 from splitbrain.checkers.isolation.registers import INITIAL, Registers
 from splitbrain.checkers.isolation.registers_solve import Reason
 
@@ -184,6 +184,37 @@ def subset(registers: Registers, is_kept: Mask) -> Registers:
         older=number[registers.older[pairs]],
         newer=number[registers.newer[pairs]],
         ordered=registers.ordered[pairs],
+    )
+
+
+def stale_reads(registers: Registers) -> tuple[Ints, Ints]:
+    """Return the readers and writers between which another write of the key began and ended."""
+    invoke, end = (column(registers.transactions, name) for name in ("invoke", "end"))
+    stride = max(invoke.max(initial=0), end.max(initial=0)) + 2
+    end = np.where(end < 0, stride - 1, end)
+    # A code combines a key and a time, so that one sorted array serves all keys.
+    begins, ends = (
+        registers.write_key * stride + at[registers.write_by] for at in (invoke, end)
+    )
+    order = sorting(begins)
+    first_end = np.minimum.accumulate(np.append(ends[order], sys.maxsize)[::-1])[::-1]
+    reader, writer, key = registers.read_by, registers.read_from, registers.read_key
+    following = np.searchsorted(begins[order], key * stride + end[writer])
+    is_stale = (writer != INITIAL) & (first_end[following] < key * stride + invoke[reader])
+    return reader[is_stale], writer[is_stale]
+
+
+def without_isolated_writes(registers: Registers) -> Registers:
+    """Drop the writes of the transactions that neither read nor were read.
+
+    Unless time constrains them, these can run after all others, so they cannot change the verdict.
+    """
+    is_linked: Mask = np.zeros(len(registers.transactions) + 1, bool)  # the last is INITIAL
+    for numbers in registers.read_by, registers.read_from, registers.older, registers.newer:
+        is_linked[numbers] = True
+    kept = is_linked[registers.write_by]
+    return msgspec.structs.replace(
+        registers, write_by=registers.write_by[kept], write_key=registers.write_key[kept]
     )
 
 

@@ -159,9 +159,18 @@ class Choices(msgspec.Struct, frozen=True, eq=False):
 
 
 def add_choices(
-    builder: GraphBuilder, registers: Registers, chains: Chains, time: int, memory: int
+    builder: GraphBuilder,
+    registers: Registers,
+    chains: Chains,
+    time: int,
+    memory: int,
+    *,
+    snapshot: bool,
 ) -> Choices:
     """Create a choice for each pair of chains of a key, unless real time applies and orders them.
+
+    Two writes that were never read need no choice, because either serial order explains them.
+    With ``snapshot`` they do, because their transactions must not overlap.
 
     Raises:
         OutOfBudget: the choices would need more than ``memory`` bytes.
@@ -172,7 +181,12 @@ def add_choices(
         ends = _add_realtime_order(builder, registers, chains, ends)
     if (ends - np.arange(1, count + 1)).sum() * PAIR_BYTES > memory:
         raise OutOfBudget
-    return choices_between(chains, *spread(np.arange(1, count + 1), ends))
+    first, second = spread(np.arange(1, count + 1), ends)
+    if not snapshot:
+        is_read = (chains.end >= 0) | (chains.first != chains.last)
+        matters = is_read[first] | is_read[second]
+        first, second = first[matters], second[matters]
+    return choices_between(chains, first, second)
 
 
 def near_choices(chains: Chains, invoke: Ints, pairs: int) -> Choices:
