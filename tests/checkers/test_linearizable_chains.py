@@ -6,6 +6,7 @@ from functools import partial
 
 import pytest
 
+from splitbrain.checkers.linearizable import chains
 from splitbrain.checkers.linearizable.chains import check_chains
 from splitbrain.checkers.linearizable.depth_first import check_depth_first
 from splitbrain.checkers.linearizable.final_states import final_states
@@ -13,6 +14,7 @@ from splitbrain.checkers.linearizable.model import NIL, make_model
 from splitbrain.checkers.linearizable.prepare import is_linearization, renumbered
 from splitbrain.checkers.linearizable.reference import check_reference
 from splitbrain.checkers.verdict import INVALID, VALID
+from tests.rotation import deep_seeds
 
 from .calls import UNLIMITED, make_calls
 
@@ -85,7 +87,7 @@ def decided(calls, model, searched):
     return outcome
 
 
-def compare(seed):
+def compare(seed, reused=()):
     """Compare the engines on one history.  Return the engine and verdict, if there is one."""
     rng = random.Random(seed)
     model = make_model("kv", initial=rng.choice([None, None, "", "a", 1]))
@@ -96,6 +98,8 @@ def compare(seed):
     def values(kind):
         if kind != "append" and rng.random() < repeats:
             return rng.choice([NIL, NIL, 1, 12, "a"])
+        if reused and rng.random() < 0.3:
+            return rng.choice(reused)
         return rng.choice(pool) if rng.random() < 0.05 else pool.pop()
 
     shape = {"count": rng.randint(2, 11), "clients": rng.randint(1, 5)}
@@ -139,6 +143,34 @@ def test_chains_agree_with_the_reference(count):
     assert verdicts["jit", VALID] > 0.03 * count
     assert verdicts["jit", INVALID] > 0.003 * count
     assert verdicts[None] > 0.02 * count
+
+
+@pytest.mark.parametrize("seeds", [range(600), *deep_seeds(range(600, 100_000))])
+def test_repeated_and_empty_updates_agree_with_the_reference(monkeypatch, seeds):
+    monkeypatch.setattr(chains, "_DISTINCT_MIN", 0)
+    reused = [[""], ["x;"], ["", "x;", "y;"]]
+    verdicts = Counter(compare(seed, reused[seed % 3]) for seed in seeds)
+    assert verdicts["jit", VALID] > 0.15 * len(seeds)
+    assert verdicts["jit", INVALID] > 0.03 * len(seeds)
+
+
+@pytest.mark.parametrize(
+    ("kinds", "value", "positions"),
+    [
+        (("read", "write"), "0;", range(150)),
+        (("read", "write", "cas"), "0;", range(200, 250)),
+        (MIXES[1], "", range(0, 500, 50)),
+        (MIXES[1], "0;", range(0, 500, 50)),
+    ],
+)
+def test_some_equal_values_do_not_send_every_call_to_the_search(kinds, value, positions):
+    values = (value if number in positions else f"<{number}>" for number in range(800))
+    spans, _ = simulated(
+        random.Random(1), KV, kinds, lambda kind: next(values), count=800, clients=10, crash=0
+    )
+    calls, searched = calls_from(spans), []
+    assert is_linearization(calls, decided(calls, KV, searched).order, KV)
+    assert sum(map(len, searched)) < 0.8 * len(calls)
 
 
 @pytest.mark.parametrize("count", [1_000, pytest.param(20_000, marks=pytest.mark.deep)])

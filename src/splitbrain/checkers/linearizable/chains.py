@@ -20,13 +20,16 @@ fails, a search decides.
 
 If a shared value is observed, each of its writes forms a chain, and so does each version that was
 derived from it.  The conditions are then necessary but not sufficient, and ``condensed`` or
-``condensed_mismatches`` continues.
+``condensed_mismatches`` continues.  ``partial_lineage`` extends this to other repeated updates.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from itertools import chain as concatenated
+from operator import countOf
 from typing import Any, Final
 
 from splitbrain.checkers.linearizable.condensed import Search, check_condensed
@@ -34,11 +37,15 @@ from splitbrain.checkers.linearizable.condensed_mismatches import check_with_mis
 from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, LineageVersion
 from splitbrain.checkers.linearizable.mismatches import order_with_mismatches
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
+from splitbrain.checkers.linearizable.partial_lineage import PartialLineage
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome
 from splitbrain.checkers.linearizable.zones import Cluster, cluster_order, conflict
 from splitbrain.checkers.verdict import INVALID, VALID
 
-_SAMPLE: Final = 200
+_DISTINCT_MIN: Final = 16
+"""Chains are worth tracing if this many values are written only once, wherever in the history."""
+_REPEATS_MAX: Final = 4
+"""With fewer, they are traced only if the average value is written at most this often."""
 
 
 def check_chains(calls: Calls, model: Model, search: Search | None = None) -> Outcome | None:
@@ -47,26 +54,28 @@ def check_chains(calls: Calls, model: Model, search: Search | None = None) -> Ou
     Args:
         search: decides the condensed calls if a shared value is observed.
     """
-    if model.family != "register" or _has_few_values(calls):
+    if model.family != "register":
         return None
-    try:
-        return _Chains(calls, model).decide(search)
-    except Ambiguous:
-        return None
-
-
-def _has_few_values(calls: Calls) -> bool:
-    """Return whether the first calls repeat their values so often that tracing would waste time."""
-    values = [call.action[-1] for call in calls[:_SAMPLE] if call.action[0] not in OBSERVING]
-    return 4 * len(set(values)) < len(values)
+    updates = [call for call in calls if call.action[0] not in OBSERVING]
+    counts = Counter([call.action[-1] for call in updates])
+    has_distinct = countOf(counts.values(), 1) >= _DISTINCT_MIN
+    if has_distinct or _REPEATS_MAX * len(counts) >= len(updates):
+        with suppress(Ambiguous):
+            return _Chains(calls, updates, model, Lineage).decide(search)
+    if has_distinct and search is not None:
+        with suppress(Ambiguous):
+            return _Chains(calls, updates, model, PartialLineage).decide(search)
+    return None
 
 
 class _Chains:
-    def __init__(self, calls: Calls, model: Model) -> None:
+    def __init__(
+        self, calls: Calls, updates: Calls, model: Model, tracer: type[Lineage]
+    ) -> None:
         self.calls = calls
         self.model = model
-        self.updates = [call for call in calls if call.action[0] not in OBSERVING]
-        self.lineage = Lineage(self.updates, model.init())
+        self.updates = updates
+        self.lineage = tracer(updates, model.init())
         self.reads: dict[LineageVersion, list[Call]] = {}
         self.successors: dict[LineageVersion, LineageVersion] = {}
 
@@ -87,7 +96,7 @@ class _Chains:
             misordered.append([self.calls[number] for number in numbers])
         if misordered:
             return self._blame(min(misordered, key=_last_end))
-        if not self.lineage.shared:
+        if not self.lineage.shared and not self.lineage.searched:
             return self._valid(clusters, chains)
         if search is None:
             return None
@@ -115,6 +124,7 @@ class _Chains:
                 )
             if lineage.reapplied:
                 return self._invalid(lineage.reapplied)
+        lineage.finish()
         self.reads = {lineage.of_value[value]: reads for value, reads in reads_by_value.items()}
         return None
 
@@ -136,7 +146,7 @@ class _Chains:
         for update in self.updates:
             version = self.lineage.versions.get(update.number)
             if version is None:
-                if update.end != OPEN:
+                if update.end != OPEN and update.action != ("append", ""):
                     chains[update.number] = [update]
             elif version.predecessor is None or version.predecessor in self.lineage.shared:
                 chains[update.number] = self._chain_from(version)
@@ -208,7 +218,20 @@ class _Chains:
                 ancestor = ancestor.predecessor
         blamed += [version.update for version in ancestors if version.update is not None]
         last_end = _last_end(blamed)
-        for version in ancestors.intersection(self.lineage.shared):
+        shared = ancestors.intersection(self.lineage.shared)
+        if shared and isinstance(self.lineage, PartialLineage):
+            # Any earlier update may have contributed to these values.
+            last = min(
+                (call for call in self.calls if last_end <= call.end < OPEN),
+                key=lambda call: call.end,
+                default=None,
+            )
+            if last is None:
+                raise Ambiguous
+            return Outcome(
+                verdict=INVALID, engine="zones", failed_at=last.number, explored=len(self.calls)
+            )
+        for version in shared:
             writes = self.lineage.writers_of(self.lineage.shared[version])
             blamed += [write for write in writes if write.begin <= last_end]
         numbers = tuple(sorted({call.number for call in blamed}))

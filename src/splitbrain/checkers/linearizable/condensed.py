@@ -11,12 +11,17 @@ is known, so only its zone and the value that it starts from matter to the other
 The update is a cas if the chain starts from a shared value, and otherwise a write.  The writes and
 reads of shared values are kept.  The result is linearizable if and only if the original calls are,
 but it has no appends, and far fewer of its calls are concurrent.
+
+With a ``PartialLineage``, the other updates that may have produced a shared value are also kept.  If
+one of them can continue a chain, or the chain ends in a shared value, it leaves its real last value.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
+from itertools import product
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
@@ -41,6 +46,8 @@ class Condensed(NamedTuple):
     end: int
     action: Action
     originals: Calls
+    observer: Call | None = None
+    """A call that reveals the originals, if the last of them is an append."""
 
 
 def check_condensed(
@@ -49,15 +56,16 @@ def check_condensed(
     """Decide the calls other than mismatches, given their chains, starting with the initial one."""
     shared = set(lineage.shared.values())
     parts = list(_condense(chains, lineage, shared, model.init()))
-    return search_parts(calls, parts + shared_parts(calls, shared), search)
+    return search_parts(calls, parts + shared_parts(calls, lineage), search)
 
 
-def shared_parts(calls: Calls, shared: set[Any]) -> list[Condensed]:
-    """Return the writes and reads of the shared values."""
+def shared_parts(calls: Calls, lineage: Lineage) -> list[Condensed]:
+    """Return the reads of the shared values, and their updates that are in no chain."""
+    actions = lineage.searched.union(product(("read", "write"), lineage.shared.values()))
     return [
         Condensed(call.begin, call.end, call.action, [call])
         for call in calls
-        if call.action[0] in ("read", "write") and call.action[1] in shared
+        if call.action in actions and call.number not in lineage.versions
     ]
 
 
@@ -81,21 +89,62 @@ def search_parts(calls: Calls, unsorted: Iterable[Condensed], search: Search) ->
 def _condense(
     chains: Sequence[Chain], lineage: Lineage, shared: set[Any], initial: Any
 ) -> Iterator[Condensed]:
+    needed = shared | lineage.inputs
     for cluster, chain in chains:
-        if cluster.write is None:
+        start, finish, update = cluster.start, cluster.finish, cluster.write
+        observer = None
+        if chain and chain[-1].action[0] == "append" and chain[-1].number in lineage.versions:
+            observer = lineage.versions[chain[-1].number].observer
+        if update is None:
             if chain:
-                yield Condensed(cluster.start, cluster.start, ("read", initial), chain)
+                last = _value_after(chain[-1], lineage)
+                yield Condensed(start, start, _closing(initial, last, needed), chain, observer)
             continue
-        if cluster.write.action[0] == "write" and cluster.write.action[1] in shared:
+        version = lineage.versions.get(update.number)
+        if version is None:
+            is_shared = update.action[0] == "write" and update.action[1] in shared
+            if not is_shared and update.action not in lineage.searched:
+                yield Condensed(start, finish, ("write", _UNOBSERVED), chain)
             continue
-        value = object() if cluster.forward else _UNOBSERVED
-        version = lineage.versions.get(cluster.write.number)
-        action: Action = ("write", value)
-        if version is not None and version.predecessor is not None:
-            action = ("cas", lineage.shared[version.predecessor], value)
-        yield Condensed(min(cluster.start, cluster.finish), cluster.finish, action, chain)
+        origin = version.predecessor
+        is_converted = origin in lineage.converted and update.action[0] == "append"
+        opening: Action = ("write",) if origin is None else ("cas", lineage.shared[origin])
+        first = _value_after(update, lineage)
+        last = _value_after(chain[-1], lineage)
         if cluster.forward:
-            yield Condensed(cluster.start, cluster.start, ("read", value), ())
+            action = update.action if is_converted else (*opening, first)
+            yield Condensed(finish, finish, action, chain, observer)
+            yield Condensed(start, start, _closing(first, last, needed), ())
+        elif is_converted:  # a cas cannot expect both nil and ""
+            yield Condensed(start, finish, update.action, [update], version.observer)
+            yield Condensed(start, finish, ("cas", first, last), chain[1:], observer)
+        else:
+            action = (*opening, last if last in needed else _UNOBSERVED)
+            yield Condensed(start, finish, action, chain, observer)
+
+
+def _value_after(call: Call, lineage: Lineage) -> Any:
+    if call.action[0] != "append":
+        return call.action[-1]
+    version = lineage.versions[call.number]
+    return version.text[: version.length]
+
+
+def _closing(first: Any, last: Any, needed: set[Any]) -> Action:
+    """Return the action that ends the zone of a chain with this first and last value."""
+    return ("cas", first, last) if first in needed or last in needed else ("read", first)
+
+
+def _in_time(parts: Iterable[Condensed]) -> list[Call]:
+    """Return the original calls of ordered parts, with each empty append inside its chain."""
+    points: list[tuple[int, Call]] = []
+    now = -OPEN
+    for part in parts:
+        point = now = max(now, part.begin)
+        for call in part.originals:
+            point = max(point, call.begin)
+            points.append((point, call))
+    return [call for _, call in sorted(points, key=itemgetter(0))]
 
 
 def _expanded(outcome: Outcome, parts: Sequence[Condensed]) -> Outcome:
@@ -103,6 +152,8 @@ def _expanded(outcome: Outcome, parts: Sequence[Condensed]) -> Outcome:
     if outcome.verdict == VALID:
         assert outcome.order is not None
         order = [call for number in outcome.order for call in parts[number].originals]
+        if any(part.action == ("append", "") for part in parts):
+            order = _in_time(parts[number] for number in outcome.order)
         return replace(
             outcome,
             order=tuple([call.number for call in order]),
@@ -112,7 +163,9 @@ def _expanded(outcome: Outcome, parts: Sequence[Condensed]) -> Outcome:
         # The violation is certain once every chain that had begun has been revealed completely.
         failed = outcome.blamed if outcome.failed_at is None else (outcome.failed_at,)
         end = max((parts[n].end for n in failed if parts[n].end != OPEN), default=OPEN)
-        involved = [call for part in parts if part.begin <= end for call in part.originals]
+        begun = [part for part in parts if any(call.begin <= end for call in part.originals)]
+        involved = [call for part in begun for call in part.originals]
+        involved += [part.observer for part in begun if part.observer is not None]
         last = max((call for call in involved if not call.crashed), key=lambda call: call.end)
         return replace(outcome, failed_at=last.number, blamed=(), states=())
     if outcome.resume is None:

@@ -120,7 +120,7 @@ class _Segments:
 
     def parts(self, chains: Sequence[Chain]) -> Iterator[Condensed]:
         shared = set(self.lineage.shared.values())
-        yield from shared_parts(self.calls, shared)
+        yield from shared_parts(self.calls, self.lineage)
         for cluster, chain in chains:
             first = cluster.write
             if first is None or first.number in self.lineage.versions:
@@ -131,7 +131,7 @@ class _Segments:
                 guess = self.guesses.get(value)
                 action = ("not", value if guess is None else _ResultOf(guess))
                 yield Condensed(call.begin, call.end, action, [call])
-            elif call.number in self.lineage.versions:
+            elif call.number in self.lineage.versions or call.action in self.lineage.searched:
                 continue
             elif kind == "append":
                 is_named = call.number in self.guessed_appends

@@ -21,10 +21,13 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.linearizable.model import NIL
+from splitbrain.checkers.linearizable.model import NIL, Action
 from splitbrain.checkers.linearizable.prepare import Call, Calls
 
 _SEVERAL: Final = -1
+
+Origin = tuple[int, Any]
+"""The length of a string's prefix, and the version or written value that has this text."""
 
 
 class Ambiguous(Exception):
@@ -55,6 +58,10 @@ class Lineage:
         of_value: the version of each traced value.
         shared: the value of each version that stands for several writes.
         reapplied: two versions that the same append produced, if there are any.
+        searched: the appends and crashed cas actions that may have produced a shared value.
+        inputs: the values to which those actions may have been applied.
+        converted: the shared strings for which an append may have found nil or a number instead.
+            These three are empty, except in a ``PartialLineage``.
 
     Raises:
         Ambiguous: the empty string was appended, which can happen unnoticed in any string.
@@ -66,6 +73,11 @@ class Lineage:
         self.of_value: dict[Any, LineageVersion] = {}
         self.shared: dict[LineageVersion, Any] = {}
         self.reapplied: tuple[LineageVersion, ...] = ()
+        self.searched: set[Action] = set()
+        self.inputs: set[Any] = set()
+        self.converted: set[LineageVersion] = set()
+        self._values_by_text: dict[str, list[Any]] = {}
+        """The written values by their text.  It is empty if there are no appends."""
         self._writers: dict[Any, list[Call | None]] = {initial: [None]}
         self._appends: dict[str, Call | None] = {}
         """The call that appended each string, or None if several did."""
@@ -81,7 +93,7 @@ class Lineage:
             self._index_strings()
 
     def _index_strings(self) -> None:
-        values_by_text: dict[str, list[Any]] = {}
+        values_by_text = self._values_by_text
         for value in self._writers:
             text = "" if value is NIL else f"{value}"
             if value is not NIL and any(
@@ -89,9 +101,8 @@ class Lineage:
             ):
                 raise Ambiguous  # 1 and 1.0 are equal, but an append distinguishes them
             values_by_text.setdefault(text, []).append(value)
-        self._values_by_text = values_by_text
         self._written_lengths = set(map(len, values_by_text))
-        self._shortest = shortest = min(map(len, self._appends))
+        self._shortest = shortest = min(map(len, self._appends), default=1)
         self._lengths_by_ending: dict[str, tuple[int, ...]] = {}
         for text in self._appends:
             ending = text[-shortest:]
@@ -118,6 +129,9 @@ class Lineage:
             if version.predecessor is None:
                 return False
         return True
+
+    def finish(self) -> None:
+        """Complete the lineage after the last call of ``trace``."""
 
     def writers_of(self, value: Any) -> list[Call]:
         """Return the writes and cas calls whose new value this is."""
@@ -152,7 +166,7 @@ class Lineage:
         version = self.of_value.get(value)
         if version is not None:
             return version
-        if self._appends and isinstance(value, str):
+        if self._values_by_text and isinstance(value, str):
             version = self._parse(value, observer)
         elif value in self._writers:
             version = self._written(value, observer)
@@ -165,28 +179,40 @@ class Lineage:
         origins, piece_ends = self._divisions(text)
         if not origins:
             return None
+        position, version = self._origin(text, origins, piece_ends, observer)
+        while position < len(text):
+            end = piece_ends[position]
+            if end == _SEVERAL:
+                raise Ambiguous
+            append = self._appends[text[position:end]]
+            if append is None:
+                version = self._repeated(text[:end], position)
+            else:
+                version = LineageVersion(append, observer, version, text, end)
+                first = self.versions.setdefault(append.number, version)
+                if first is not version:
+                    self.reapplied = (first, version)
+            position = end
+        return version
+
+    def _origin(
+        self, text: str, origins: list[Origin], piece_ends: dict[int, int], observer: Call
+    ) -> tuple[int, LineageVersion | None]:
+        """Return where the new appends of a string begin, and the version before them."""
         if len(origins) > 1:
             raise Ambiguous
         position, origin = origins[0]
         if isinstance(origin, LineageVersion):
-            version = origin
-        elif position == len(text) and text not in self._writers:
-            return None  # nil is not the empty string, and 1 is not "1"
-        else:
-            version = self._written(origin, observer)
-        while position < len(text):
-            end = piece_ends[position]
-            append = None if end == _SEVERAL else self._appends[text[position:end]]
-            if append is None:
-                raise Ambiguous
-            version = LineageVersion(append, observer, version, text, end)
-            first = self.versions.setdefault(append.number, version)
-            if first is not version:
-                self.reapplied = (first, version)
-            position = end
-        return version
+            return position, origin
+        if position == len(text) and text not in self._writers:
+            return position, None  # nil is not the empty string, and 1 is not "1"
+        return position, self._written(origin, observer)
 
-    def _divisions(self, text: str) -> tuple[list[tuple[int, Any]], dict[int, int]]:
+    def _repeated(self, text: str, begin: int) -> LineageVersion:
+        """Return the version of a string whose end, from ``begin``, was appended several times."""
+        raise Ambiguous
+
+    def _divisions(self, text: str) -> tuple[list[Origin], dict[int, int]]:
         """Remove appended strings from the end of ``text`` in every possible way.
 
         Returns:
@@ -194,7 +220,7 @@ class Lineage:
             version or written value.  Also, for each position that was reached, the end of the appended
             string that begins there, or _SEVERAL.
         """
-        origins: list[tuple[int, Any]] = []
+        origins: list[Origin] = []
         piece_ends: dict[int, int] = {}
         ends = [len(text)]
         while ends:
