@@ -9,6 +9,7 @@ import json
 import math
 import os
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from types import UnionType
 from typing import Annotated, Any, Final, Literal, Union, get_args, get_origin
@@ -90,6 +91,12 @@ def flag_of(option: str) -> str:
     return flags.get(option, f"--{option.replace('_', '-')}")
 
 
+@cache
+def _option_types() -> Mapping[str, Any]:
+    """Evaluate the annotations once, because that takes as long as checking a short history."""
+    return {field.name: field.type for field in msgspec.structs.fields(CheckOptions)}
+
+
 def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> CheckOptions:
     """Validate arguments that are named after the flags. None means unset, except for ``initial``.
 
@@ -99,7 +106,7 @@ def parse_arguments(arguments: Mapping[str, Any], *, own_process: bool) -> Check
     Raises:
         RequestError: an argument is unknown, has an invalid value, or conflicts with another one.
     """
-    types = {field.name: field.type for field in msgspec.structs.fields(CheckOptions)}
+    types = dict(_option_types())
     del types["initial_is_nil"], types["own_process"]
     types |= {"txn": TxnModel, "guarantee": types["promise"]}
     values: dict[str, Any] = {}
