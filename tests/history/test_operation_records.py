@@ -102,7 +102,7 @@ def test_other_numberings_and_members_need_options(tmp_path: Path) -> None:
     with pytest.raises(RequestError, match="--field f:read=1"):
         splitbrain.check(path)
     fields = ["f:read=0", "f:write=1", "f:cas=2"]
-    with pytest.raises(RequestError, match="the value of this write is missing"):
+    with pytest.raises(RequestError, match=r"--field input=write:Input\.Arg1"):
         splitbrain.check(path, fields=fields)
     fields += ["input=write:Input.Arg1,cas:Input.Arg1+Input.Arg2"]
     with pytest.raises(RequestError, match=r"--field output=cas:Output\.Ok"):

@@ -47,6 +47,7 @@ from splitbrain.runner.checking.options import (
 )
 
 if TYPE_CHECKING:
+    from splitbrain.history.client_files import Footprint
     from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.checking.check import Checked
 
@@ -241,6 +242,7 @@ def command(
     the stored verdict is printed.
     """
     start_s = time.monotonic()
+    from splitbrain.history.client_files import advice_to_join
     from splitbrain.runner.checking.evaluation import worst_exit
 
     if arguments["report"] is not None and len(paths) > 1:
@@ -259,6 +261,13 @@ def command(
             click.echo(note, err=True)
         for line in path_report.lines:
             click.echo(line)
+    footprints = {
+        path: path_report.footprint
+        for path, path_report in zip(paths, reports, strict=True)
+        if path_report.footprint is not None and not path.is_dir()
+    }
+    if advice := advice_to_join(footprints):
+        click.echo(f"note: {advice}", err=True)
     if as_json:
         rows = [path_report.row for path_report in reports]
         click.echo(json.dumps(rows[0] if len(rows) == 1 else combined_row(rows)))
@@ -282,7 +291,7 @@ def _json_value(text: str) -> Any:
 
 
 class Request(msgspec.Struct, frozen=True, kw_only=True):
-    """The settings that apply to every path. In a batch, a valid verdict takes only one line."""
+    """The settings that apply to every path. In a batch, most valid verdicts take one line."""
 
     options: CheckOptions
     load: tuple[str, ...]
@@ -298,6 +307,7 @@ class PathReport(msgspec.Struct, frozen=True, kw_only=True):
     lines: Sequence[str] = ()
     notes: Sequence[str] = ()
     row: dict[str, Any] = {}
+    footprint: Footprint | None = None
 
 
 def _reports(paths: Sequence[Path], request: Request, start_s: float) -> Iterator[PathReport]:
@@ -325,17 +335,19 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     lines = [] if request.as_json else [f"{checked.path}: {checked.sentence}"]
     notes = checked.notes
     is_valid = checked.result.verdict == VALID
-    if lines and not (request.is_batch and is_valid):
+    is_brief = request.is_batch and is_valid and "unused_fields" not in checked.result.stats
+    if lines and not is_brief:
         lines += checked.details
         if is_valid:  # the details already list the assumptions
             assumed = checked.result.assumed
             notes = tuple(
                 n for n in notes if n not in assumed and not n.startswith("assumed: ")
             )
-    elif lines and (skipped := unchecked(checked.result)):
-        lines[0] += f" (skipped: {skipped[0]})"
-    elif lines and (unused := checked.result.stats.get("unused_fields")):
-        lines[0] += f" (unused: {visible(shorten(', '.join(unused), 80))})"
+    elif lines:
+        if skipped := unchecked(checked.result):
+            lines[0] += f" (skipped: {skipped[0]})"
+        if functions := checked.result.stats.get("never_succeeded"):
+            lines[0] += f" (no {visible(shorten(' or '.join(functions), 80))} succeeded)"
     if request.options.witness and is_valid and not request.as_json:
         from splitbrain.results.verdict_text import witness_lines
 
@@ -348,6 +360,7 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
         lines=lines,
         notes=[f"note: {note}" for note in notes],
         row=checked_row(checked) if request.as_json else {},
+        footprint=checked.footprint,
     )
 
 
@@ -365,7 +378,7 @@ def checked_row(checked: Checked) -> dict[str, Any]:
     checks = {"notes": list(checked.notes), "undecided": list(checked.result.undecided)}
     stats = checked.result.stats
     # These are top-level statistics only for files. For a run, they belong to its checkers.
-    names = ("witness", "missing_writes", "unused_fields")
+    names = ("witness", "missing_writes", "unused_fields", "understood", "never_succeeded")
     checks |= {name: stats[name] for name in names if name in stats}
     checks["observations"] = msgspec.to_builtins(list(checked.result.observations))
     return {"path": str(checked.path), **row, **checks}

@@ -25,9 +25,6 @@ _INTERRUPTED: Final = re.compile(
 )
 _REJECTED: Final = re.compile(r"aborted|rejected|rolled.?back", re.IGNORECASE)
 _QUOTED: Final = re.compile(r"""(?<!\w)("[^"]*"|'[^']*'|`[^`]*`)(?!\w)""")
-_SUGGESTS_ABSENCE: Final = re.compile(
-    r"not.?found|no.?(such.?)?key|(not|n't).?exist|empty|exhausted", re.IGNORECASE
-)
 
 
 def stated_meaning(text: str, stated: Mapping[str, str]) -> str | None:
@@ -77,11 +74,3 @@ def _without_quoted(text: str) -> str:
     if text.startswith(("{", '["', "[{")):
         return text
     return " ".join(_QUOTED.sub("", text).split()) or text
-
-
-def contradicts_success(text: str, *, has_result: bool) -> bool:
-    """Return whether an error is surprising in a completion that the file itself calls ok."""
-    meaning = meaning_of(text)
-    if meaning == "ok" or text == "{}":
-        return False
-    return has_result or meaning == "info" or not _SUGGESTS_ABSENCE.search(text)

@@ -9,6 +9,8 @@
     outcome=swapped        a completion failed if this field is false
     failed=aborted         a completion failed if this field is true
     error:absent=no rows   an error that contains this text means that a read found no value
+    version=rev            a put requires this version, and a get returns it
+    expected=old           a put requires this value
     ignore=id              the field is harmless
 
 ``splitbrain --help`` imports this module, so it must stay fast to import.
@@ -25,8 +27,9 @@ from splitbrain.errors import RequestError
 
 TARGETS: Final = (
     "process", "type", "f", "key", "value", "input", "output", "time", "call", "return", "index",
-    "node", "error", "outcome", "failed", "ignore",
+    "node", "error", "outcome", "failed", "version", "expected", "ignore",
 )  # fmt: skip
+CONDITIONS: Final = ("version", "expected")
 _TRANSLATED: Final = ("f", "type", "error")
 _MEANINGS: Final = ("ok", "absent", "fail", "info")
 
@@ -60,6 +63,18 @@ class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
     def removed(self) -> tuple[str, ...]:
         """The harmless members of values, which the reader removes before a model sees them."""
         return tuple(path for path in self.ignored if path.startswith("value."))
+
+    def joined(self, other: FieldMap) -> FieldMap:
+        """Return the map of both lists of options."""
+        sources = {
+            name: (*self.sources.get(name, ()), *other.sources.get(name, ()))
+            for name in (*self.sources, *other.sources)
+        }
+        words = {
+            name: {**self.words.get(name, {}), **other.words.get(name, {})}
+            for name in (*self.words, *other.words)
+        }
+        return FieldMap(sources=sources, words=words, ignored=self.ignored + other.ignored)
 
 
 NO_FIELDS: Final = FieldMap()

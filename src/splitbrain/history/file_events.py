@@ -35,6 +35,9 @@ class Remarks(msgspec.Struct, frozen=True, kw_only=True):
         used: the fields that the reader used, although they remain in ``ext``.
         unused: the parts of the file that belong to no event, each with a count.
         skipped: for each description such as "watches were not checked", the count before it.
+        wrapper: the other members of the object that holds the records.
+        roles: the field in which the reader found each role, if its name is not fixed.
+        clients: the names of the clients, if the processes do not identify them.
     """
 
     model: str | None = None
@@ -43,10 +46,13 @@ class Remarks(msgspec.Struct, frozen=True, kw_only=True):
     used: tuple[str, ...] = ()
     unused: Mapping[str, int] = {}
     skipped: Mapping[str, int] = {}
+    wrapper: Mapping[str, Any] = {}
+    roles: Mapping[str, str] = {}
+    clients: frozenset[str] | None = None
 
     def export_notes(self) -> tuple[str, ...]:
         """Return the remarks for a command that converts the file."""
-        omitted = [f"{name} was not exported" for name in self.unused]
+        omitted = [f"{name} was not exported" for name in (*self.unused, *self.wrapper)]
         if self.skipped:
             omitted.append("only the reads and writes of single keys were exported")
         return (*(f"assumed: {text}" for text in self.assumed), *omitted)

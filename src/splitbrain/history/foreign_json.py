@@ -59,17 +59,17 @@ def gather_foreign(data: bytes, path: str | os.PathLike[str]) -> FileEvents:
     Raises:
         MalformedFile: a value is not an operation. The error includes the line number.
     """
-    unused: dict[str, int] = {}
-    return gather_entries(entries(data, path, unused), path, unused=unused)
+    wrapper: dict[str, Any] = {}
+    source = gather_entries(entries(data, path, wrapper), path)
+    return msgspec.structs.replace(source, remarks=Remarks(wrapper=wrapper))
 
 
 def gather_entries(
     values: Iterable[Entry],
     path: str | os.PathLike[str],
     fields: FieldMap = NO_FIELDS,
-    unused: Mapping[str, int] = {},
 ) -> FileEvents:
-    """Convert decoded records to events. ``unused`` holds the parts of the file outside them."""
+    """Convert decoded records to events."""
     ops: list[Op] = []
     lines: list[int | None] = []
     names = ProcessNames()
@@ -104,9 +104,8 @@ def gather_entries(
                 f"cannot use --field time={label}, because {error}. Give each event a time"
             )
             raise MalformedFile(path, None, problem) from None
-    remarks = Remarks(unused=unused)
     return with_invocations(
-        FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes, remarks=remarks)
+        FileEvents(path=path, ops=ops, line_at=lines.__getitem__, notes=notes)
     )
 
 
@@ -114,11 +113,11 @@ def gather_entries(
 
 
 def entries(
-    data: bytes, path: str | os.PathLike[str], unused: dict[str, int] | None = None
+    data: bytes, path: str | os.PathLike[str], wrapper: dict[str, Any] | None = None
 ) -> Iterator[Entry]:
     """Yield each value in a file with its line number, which is None for array elements.
 
-    If the values are in a member of an object, its other members are added to ``unused``.
+    If the values are in a member of an object, its other members are added to ``wrapper``.
 
     Raises:
         MalformedFile: the file is not valid JSON. The error includes the line number.
@@ -130,7 +129,7 @@ def entries(
         except (msgspec.DecodeError, UnicodeDecodeError):
             pass
         else:
-            operations = _operations_in(document, path, {} if unused is None else unused)
+            operations = _operations_in(document, path, {} if wrapper is None else wrapper)
             first_line = data.count(b"\n", 0, start) + 1
             line = first_line if len(operations) == 1 and operations[0] is document else None
             return ((line, value) for value in operations)
@@ -143,7 +142,7 @@ def value_start(data: bytes) -> int:
 
 
 def _operations_in(
-    document: Any, path: str | os.PathLike[str], unused: dict[str, int]
+    document: Any, path: str | os.PathLike[str], wrapper: dict[str, Any]
 ) -> list[Any]:
     """Return the operations in a file that consists of a single JSON value."""
     if isinstance(document, list):
@@ -156,7 +155,7 @@ def _operations_in(
             if other != name and _has_same_records(document[name], document[other]):
                 problem = f'both "{name}" and "{other}" contain operations. Put all in "{name}"'
                 raise MalformedFile(path, None, problem)
-        unused |= {other: 1 for other in document if other != name}
+        wrapper |= {other: document[other] for other in document if other != name}
         return cast(list[Any], document[name])
     if "type" in document:
         return [document]

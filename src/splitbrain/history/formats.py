@@ -103,6 +103,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
         settled: all possible orders of the events. ``history`` is the first of them.
         is_validated: whether the reader has ruled out what ``find_contradictions`` rejects.
         file: the file that was read, or None for events in memory.
+        read_again: reads the same input with other ``fields``.
     """
 
     history: History
@@ -113,6 +114,7 @@ class Recorded(msgspec.Struct, frozen=True, kw_only=True):
     settled: OrderedEvents
     is_validated: bool = False
     file: str | os.PathLike[str] | None = None
+    read_again: Callable[..., Recorded] | None = None
 
     @property
     def by_time(self) -> History | None:
@@ -202,6 +204,7 @@ def read(
         format_ = detect_format(file) if format == "auto" else format
         if format_ not in _FORMAT_TABLE:
             raise UnknownName("format", format_, FORMATS)
+        read_again = partial(read, path, format_, independent=independent, keep_text=False)
         is_unchanged = not independent and not fields.renames
         if format_ in ("jsonl", "edn") and model == "list-append" and is_unchanged:
             from splitbrain.history.append_table import read_appends  # loads numpy
@@ -214,6 +217,7 @@ def read(
                     options=implied_options(format_),
                     settled=settled,
                     is_validated=True,
+                    read_again=read_again,
                 )
         source = _gather(file, format_, independent, fields, keep_text=keep_text)
         if format_ == PLUME:
@@ -227,11 +231,12 @@ def read(
         history=settled.history,
         format=OPERATIONS if "call" in fields.sources else format_,
         file=path,
-        model=model or source.remarks.model,
+        model=source.remarks.model or model,
         options={**options, **source.remarks.options},
         notes=settled.notes,
         settled=msgspec.structs.replace(settled, remarks=source.remarks),
         is_validated=format_ == PLUME,
+        read_again=read_again,
     )
 
 
@@ -264,7 +269,13 @@ def from_events(
     if independent or (independent is None and detect_tuples(source)):
         source = split_tuples(source, recognised=independent is None)
     settled = order_events(source)
-    return Recorded(history=settled.history, format="jsonl", settled=settled)
+    return Recorded(
+        history=settled.history,
+        format="jsonl",
+        model=source.remarks.model,
+        settled=msgspec.structs.replace(settled, remarks=source.remarks),
+        read_again=partial(from_events, name, ops, independent=independent),
+    )
 
 
 def is_history_directory(path: str | os.PathLike[str]) -> bool:
@@ -363,5 +374,5 @@ def _with_times(source: FileEvents) -> FileEvents:
     notes = set_times(ops, name, [(op.ext or {}).get(name) for op in ops])
     remarks = source.remarks
     if ops[0].time_ns != -1:
-        remarks = msgspec.structs.replace(remarks, used=(name,))
+        remarks = msgspec.structs.replace(remarks, used=(*remarks.used, name))
     return msgspec.structs.replace(source, notes=source.notes + notes, remarks=remarks)

@@ -11,10 +11,11 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.errors import MalformedFile
+from splitbrain.history.conditions import with_conditions
 from splitbrain.history.edn_data import EdnError, Reader, plain
 from splitbrain.history.error_texts import meaning_of
 from splitbrain.history.excerpt import Unsplittable
-from splitbrain.history.field_map import FieldMap
+from splitbrain.history.field_map import CONDITIONS, FieldMap
 from splitbrain.history.file_events import FileEvents, ProcessNames
 from splitbrain.history.foreign_json import Entry, entries, gather_entries, op_of_record
 from splitbrain.history.functions import READS, WITH_ARGUMENT
@@ -55,13 +56,13 @@ def gather_json(
     data = read_utf8(path)
     reject_too_deep(data, path)
     torn_bytes = torn_length(data)
-    unused = dict[str, int]()
-    records = entries(data[: len(data) - torn_bytes], path, unused)
+    wrapper = dict[str, Any]()
+    records = entries(data[: len(data) - torn_bytes], path, wrapper)
     source = _gather(records, path, fields, has_operations=has_operations)
     return msgspec.structs.replace(
         source,
         notes=torn_line_notes(path, data.count(b"\n") + 1, torn_bytes) + source.notes,
-        remarks=msgspec.structs.replace(source.remarks, unused=unused),
+        remarks=msgspec.structs.replace(source.remarks, wrapper=wrapper),
     )
 
 
@@ -85,7 +86,7 @@ def _gather(
 ) -> FileEvents:
     if has_operations or "call" in fields.sources:
         return gather_operations(records, path, fields)
-    return gather_entries(records, path, fields)
+    return with_conditions(gather_entries(records, path, fields), fields)
 
 
 def renamed(source: FileEvents, fields: FieldMap) -> FileEvents:
@@ -105,8 +106,11 @@ def renamed(source: FileEvents, fields: FieldMap) -> FileEvents:
         ):
             raise source.malformed(position, f"this {op.f} has no value. Add the field value")
         records.append((source.line_at(position), record))
-    mapped = gather_entries(records, source.path, fields, source.remarks.unused)
-    return msgspec.structs.replace(mapped, notes=(*source.notes, *mapped.notes))
+    mapped = gather_entries(records, source.path, fields)
+    notes = (*source.notes, *mapped.notes)
+    return with_conditions(
+        msgspec.structs.replace(mapped, notes=notes, remarks=source.remarks), fields
+    )
 
 
 def renamed_blocks(blocks: Iterable[FileEvents], fields: FieldMap) -> Iterator[FileEvents]:
@@ -115,7 +119,7 @@ def renamed_blocks(blocks: Iterable[FileEvents], fields: FieldMap) -> Iterator[F
     Raises:
         Unsplittable: the map affects the order or the pairing of events.
     """
-    if needs_records(fields) or fields.sources.keys() & {"time", "index"}:
+    if needs_records(fields) or fields.sources.keys() & {"time", "index", *CONDITIONS}:
         raise Unsplittable("--field changes how its events are ordered or paired")
     if fields.derives_types:
         return _with_certain_errors(_renamed_blocks(blocks, fields), fields)

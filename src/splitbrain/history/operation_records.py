@@ -20,22 +20,27 @@ import os
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from itertools import count
+from itertools import chain, count
 from typing import Any, Final, cast
 
 import msgspec
 
 from splitbrain.errors import MalformedFile
+from splitbrain.history.conditions import REPLIES, with_conditions
 from splitbrain.history.edn_ops import is_transaction
-from splitbrain.history.field_map import FieldMap
+from splitbrain.history.field_map import CONDITIONS, FieldMap
+from splitbrain.history.field_roles import Roles, as_time, rejection
+from splitbrain.history.field_sample import FieldSample, flattened
 from splitbrain.history.file_events import FileEvents, Remarks
 from splitbrain.history.foreign_json import Entry, times_and_unit, without_colons
 from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.op import Op, OpType
 from splitbrain.history.renaming import (
+    OUTCOMES,
     PRESENCE_FLAGS,
     FieldFinder,
     Found,
+    flags,
     matching_name,
     unit_suffix,
     word_of,
@@ -83,6 +88,7 @@ class Operation(msgspec.Struct, kw_only=True, gc=False):
     error: str | None = None
     request_ext: dict[str, Any] | None = None
     ext: dict[str, Any] | None = None
+    lacks_argument: bool = False
 
 
 def is_operation_record(record: Any) -> bool:
@@ -91,6 +97,9 @@ def is_operation_record(record: Any) -> bool:
         return False
     if word_of(record.get("type")).lower() == "invoke":
         return False
+    f = word_of(record.get(matching_name([*record], _DEFAULTS["f"]))).lower()
+    if f in _KV_FUNCTIONS and "f" not in record and "invoke" not in record.values():
+        return True
     return matching_name([*record], [*_DEFAULTS["return"], "input", "op"]) is not None
 
 
@@ -102,18 +111,21 @@ def gather_operations(
     Raises:
         MalformedFile: a record is not an operation.
     """
-    finder = FieldFinder(fields, _DEFAULTS, nested=("input", "output"))
+    finder = FieldFinder(fields, _DEFAULTS, nested=("input", "output"), numbered=_KV_INPUT)
     operations: list[Operation] = []
     first: Mapping[str, Any] = {}
-    for line, record in entries:
+    for line, record in _with_omitted_flags(entries, fields, finder):
         try:
             operations.append(_operation(record, line, finder))
         except ValueError as error:
             raise _malformed(path, line, len(operations), str(error)) from None
         if not first:
             first = record
+    _require_return_times(operations, fields, path)
+    _reject_outcomes_as_results(operations, finder, path)
     notes = _convert_times(operations, finder.name_of(first, "call") or "call", path)
     assumed = _name_functions(operations, path)
+    _require_arguments(operations, finder, fields, path)
     is_kv = {operation.f for operation in operations} <= _KV_FUNCTIONS
     is_go = "." in (finder.name_of(first, "f") or "")  # a member such as Input.Op
     assumed += _convert_absent_updates(operations, is_kv=is_kv)
@@ -130,13 +142,119 @@ def gather_operations(
             if operation.f == "delete":
                 operation.f = "write"
                 operation.argument = zero
-    assumed += _unknown_errors(operations)
+    if versions := _version_fields(first, operations, fields):
+        fields = fields.joined(FieldMap(sources={"version": versions}))
+        assumed += (f"a put requires the version in {versions[0]}, as in MIT's 6.5840",)
     remarks = Remarks(
         model="kv" if is_kv else None,
         options={} if zero is None else {"initial": zero},
-        assumed=assumed,
+        roles=finder.roles,
+        clients=frozenset(op.client for op in operations if op.client is not None),
     )
-    return msgspec.structs.replace(events_of(operations, path), notes=notes, remarks=remarks)
+    source = msgspec.structs.replace(events_of(operations, path), notes=notes, remarks=remarks)
+    source = with_conditions(source, fields)
+    assumed += _unknown_errors(source.ops)
+    return msgspec.structs.replace(
+        source, remarks=msgspec.structs.replace(source.remarks, assumed=assumed)
+    )
+
+
+def _version_fields(
+    first: Mapping[str, Any], operations: Sequence[Operation], fields: FieldMap
+) -> tuple[str, ...]:
+    """Return the fields with the versions, if the records have the form of MIT's 6.5840."""
+    names = {name.lower(): name for name in flattened(first)}
+    if not names.keys() >= {"input.version", "output.version", "output.err"}:
+        return ()
+    versions = names["input.version"], names["output.version"]
+    is_settled = versions[0] in fields.ignored or fields.sources.keys() & CONDITIONS
+    is_other_model = any(op.f not in ("get", "put", "read", "write") for op in operations)
+    return () if is_settled or is_other_model else versions
+
+
+def _with_omitted_flags(
+    entries: Iterable[Entry], fields: FieldMap, finder: FieldFinder
+) -> Iterable[Entry]:
+    """Make one function's flag false where it is omitted, if it is only ever true, as in Go."""
+    for text in (*fields.sources.get("outcome", ()), *fields.sources.get("output", ())):
+        f, _, path = text.rpartition(":")
+        if not f or (f != "cas" and text not in fields.sources.get("outcome", ())):
+            continue
+        entries = [*entries]
+        *parents, name = path.split(".")
+        maps = [record for _, record in entries if isinstance(record, dict)]
+        maps = [record for record in maps if finder.function_of(record) == f]
+        for parent in parents:
+            maps = [item[parent] for item in maps if isinstance(item.get(parent), dict)]
+        if {word_of(item[name]) for item in maps if name in item} == {"true"}:
+            for item in maps:
+                item.setdefault(name, False)
+    return entries
+
+
+def _require_return_times(
+    operations: Sequence[Operation], fields: FieldMap, path: str | os.PathLike[str]
+) -> None:
+    """Reject a function that never returned without an error, if a field could be its return time."""
+    returned = {str(op.f) for op in operations if op.end is not None and op.type != "fail"}
+    for position, op in enumerate(operations):
+        if op.end is not None or op.error is not None or str(op.f) in returned:
+            continue
+        call = as_time(op.call) or 0
+        times = {
+            name: time
+            for name, value in flattened(op.ext or {}).items()
+            if name not in fields.ignored and (time := as_time(value)) is not None
+        }
+        later = sorted((name for name in times if times[name] >= call), key=times.__getitem__)
+        if returned:  # a field that also accompanies return times is something else
+            other = next(other for other in operations if other.end is not None)
+            later = [name for name in later if name not in flattened(other.ext or {})]
+        advice = [f'If it is in "{name}", add {flags(f"return={name}")}' for name in later[:3]]
+        if advice or (times and not returned):
+            ignore = flags(f"ignore={','.join(later or times)}")
+            problem = ". ".join(advice) or "Add the field return, which is not a duration"
+            problem = f"the return time is missing. {problem}. If there is none, add {ignore}"
+            raise _malformed(path, op.line, position, problem)
+
+
+def _reject_outcomes_as_results(
+    operations: Sequence[Operation], finder: FieldFinder, path: str | os.PathLike[str]
+) -> None:
+    """Reject a field that holds the results by default, if reads only return words such as ok."""
+    reads = (op for op in operations if str(op.f) in READS and op.result)
+    read = next(reads, None)
+    if read is None or "output" not in finder.roles:
+        return
+    if not all(word_of(op.result).lower() in OUTCOMES for op in chain([read], reads)):
+        return
+    word = word_of(read.result)
+    if not word.isdecimal() and all(word not in word_of(op.argument) for op in operations):
+        name = finder.roles["output"]
+        problem = (
+            f'the field "{name}" of this {read.f} is {word}. If that is its outcome, add '
+            f"{flags(f'outcome={name}')}. If it is the value, add {flags(f'output={name}')}"
+        )
+        raise _malformed(path, read.line, operations.index(read), problem)
+
+
+def _require_arguments(
+    operations: Sequence[Operation],
+    finder: FieldFinder,
+    fields: FieldMap,
+    path: str | os.PathLike[str],
+) -> None:
+    lacking = [op for op in operations if op.lacks_argument]
+    if not lacking:
+        return
+    sample = FieldSample(fields.ignored)
+    sample.add(events_of(operations, path).ops)
+    roles = Roles(sample.calls(), finder.roles, has_events=False)
+    readings = [*roles.arguments(dict.fromkeys(op.f for op in lacking))]
+    problem = f"the value of this {lacking[0].f} is missing. Add the field input"
+    if readings:  # ignoring the fields would not supply the value
+        problem = rejection([msgspec.structs.replace(r, paths=()) for r in readings])
+    raise _malformed(path, lacking[0].line, operations.index(lacking[0]), problem)
 
 
 def _convert_absent_updates(operations: Sequence[Operation], *, is_kv: bool) -> tuple[str, ...]:
@@ -167,10 +285,8 @@ def _drop_zero_results(operations: Sequence[Operation]) -> None:
                 op.result = None
 
 
-def _unknown_errors(operations: Sequence[Operation]) -> tuple[str, ...]:
-    counts = Counter(
-        op.error for op in operations if op.type == "info" and op.error is not None
-    )
+def _unknown_errors(ops: Sequence[Op]) -> tuple[str, ...]:
+    counts = Counter(op.error for op in ops if op.type == "info" and op.error is not None)
     if not counts:
         return ()
     listed = ", ".join(f'"{text:.60}" ({n:,})' for text, n in counts.most_common(_TEXTS_MAX))
@@ -206,8 +322,6 @@ def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
     if f is None:
         f = "txn"
     if isinstance(f, str):
-        if f in WITH_ARGUMENT and not standard.keys() & {"input", "value"}:
-            raise ValueError(_missing(f"value of this {f}", "input", others))
         argument, result = _without_zero_values(f, argument, result, standard)
     end = standard.get("return", [None])[0]
     if _is_never(end, standard["call"][0]):
@@ -220,6 +334,8 @@ def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
         type_ = "absent"
     if others and not result and _found_nothing(named_f, others):
         result = None
+    if type_ == "fail" and f != "cas" and not others.get("observed"):
+        others.pop("observed", None)  # a register would take this zero value for a read
     request = {
         name: others.pop(name) for name in [*others] if name.lower().startswith("input.")
     }
@@ -234,9 +350,12 @@ def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
         argument=argument,
         result=result,
         node=word_of(standard["node"][0]) if "node" in standard else None,
-        error=error,
+        error=None if end is None and error in REPLIES else error,
         request_ext=request or None,
         ext=others or None,
+        lacks_argument=argument is None
+        and str(f) in WITH_ARGUMENT
+        and not standard.keys() & {"input", "value"},
     )
 
 
@@ -253,11 +372,6 @@ def _found_nothing(f: Any, others: Mapping[str, Any]) -> bool:
 
 def _missing(what: str, target: str, others: Mapping[str, Any]) -> str:
     names = [*others]
-    parents = {
-        name.partition(".")[0] for name in names if name.lower().startswith(f"{target}.")
-    }
-    if len(names) > 1:
-        names = [*parents, *names]
     remedy = f"--field {target}={names[0] if len(names) == 1 else 'FIELD'}"
     if not names:
         return f"the {what} is missing. Add the field {target}"

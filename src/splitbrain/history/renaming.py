@@ -8,21 +8,22 @@ value into a false anomaly.
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.history.edn_ops import MARK
-from splitbrain.history.error_texts import contradicts_success, meaning_of, stated_meaning
-from splitbrain.history.field_map import FieldMap
-from splitbrain.history.functions import NEEDS_KEY, READS
+from splitbrain.history.error_texts import meaning_of, stated_meaning
+from splitbrain.history.field_map import CONDITIONS, FieldMap
+from splitbrain.history.functions import NEEDS_KEY, READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.op import NEMESIS, Op
 
 Found = dict[str, list[Any]]
 """For each standard name, the values of the fields that hold it, in the order of the option."""
 
-_OUTCOMES: Final = {
+OUTCOMES: Final = {
     **dict.fromkeys(("ok", "true", "success", "succeeded", "committed"), "ok"),
     **dict.fromkeys(("fail", "false", "failed", "failure", "aborted", "rejected"), "fail"),
     **dict.fromkeys(("info", "null", "unknown", "timeout", "error"), "info"),
@@ -46,19 +47,15 @@ def word_of(value: Any) -> str:
     return msgspec.json.encode(value).decode()
 
 
+def flags(*options: str) -> str:
+    """Return these values of ``--field`` as they are typed in a shell."""
+    return " ".join(f"--field {shlex.quote(option)}" for option in dict.fromkeys(options))
+
+
 def unit_suffix(name: str) -> str:
     """Return the unit in the name of a time field, such as ``_ms`` for ``StartMs``, or ""."""
     match = re.search(r"[-_](ns|us|ms|s)$|[a-z](Ns|Us|Ms)$", name)
     return "" if match is None else f"_{(match[1] or match[2]).lower()}"
-
-
-def is_error(value: Any, result: Any) -> bool:
-    """Return whether an error field reports a problem, and not only that ``result`` is empty.
-
-    >>> is_error("timeout", None), is_error("OK", 3), is_error("ErrNoKey", None)
-    (True, False, False)
-    """
-    return contradicts_success(word_of(value), has_result=bool(result))
 
 
 class _Source(msgspec.Struct, frozen=True):
@@ -69,6 +66,18 @@ class _Source(msgspec.Struct, frozen=True):
     names: tuple[str, ...]
 
 
+class _Plan(msgspec.Struct, frozen=True):
+    """How to read the records that have the same fields and the same function.
+
+    Attributes:
+        rivals: a role, the field that fills it by default, and another field that could.
+    """
+
+    sources: list[_Source]
+    others: list[str]
+    rivals: list[tuple[str, str, str]]
+
+
 class FieldFinder:
     """Separates the fields of a record that have a standard meaning from the others.
 
@@ -76,6 +85,10 @@ class FieldFinder:
         defaults: for each standard name that ``fields`` does not map, patterns for the field that
             holds it. They see names in lower case, without hyphens and underscores.
         nested: the fields, in lower case, whose members count as separate fields.
+        numbered: the names by which an option may refer to the functions 0, 1 and so on.
+
+    Attributes:
+        roles: for each standard name, the first field that held it by default.
     """
 
     def __init__(
@@ -83,7 +96,11 @@ class FieldFinder:
         fields: FieldMap,
         defaults: Mapping[str, Sequence[str]] = {},
         nested: Sequence[str] = (),
+        numbered: Sequence[str] = (),
     ) -> None:
+        self.roles: dict[str, str] = {}
+        self._numbered = {str(number): name for number, name in enumerate(numbered)}
+        self._ignored = fields.ignored
         self._words = fields.words
         self.derives_types = fields.derives_types
         self._defaults = defaults
@@ -91,7 +108,7 @@ class FieldFinder:
         """The field for mapped times, from whose name and values the reader infers their unit."""
         self._given: list[_Source] = []
         for target, texts in {**fields.sources, "ignore": fields.removed}.items():
-            for text in texts:
+            for text in () if target in CONDITIONS else texts:
                 function, _, names = text.rpartition(":")
                 self._given.append(_Source(target, function, tuple(names.split("+"))))
         paths = {name for source in self._given for name in source.names}
@@ -99,34 +116,46 @@ class FieldFinder:
             path[: dot.start()] for path in paths for dot in re.finditer(r"\.", path)
         }
         self._nested = set(nested) - {path.lower() for path in (*paths, *fields.ignored)}
-        self._plans: dict[tuple[str, ...], tuple[list[_Source], list[str]]] = {}
+        self._plans: dict[tuple[tuple[str, ...], str], _Plan] = {}
+        self._has_specific = any(source.function for source in self._given)
 
     def split(self, record: Mapping[str, Any]) -> tuple[Found, dict[str, Any]]:
-        """Return the values with a standard meaning, and the other fields by their paths."""
+        """Return the values with a standard meaning, and the other fields by their paths.
+
+        Raises:
+            ValueError: two fields could fill one role.
+        """
         flat: dict[str, Any] = {}
         self._flatten(record, "", flat)
-        sources, others = self._plan(tuple(flat))
+        plan = self._plan(tuple(flat), "")
+        if self._has_specific:
+            plan = self._plan(tuple(flat), self._function_name(plan, flat))
+        for role, name, rival in plan.rivals:
+            if flat[rival] and flat[rival] != flat[name]:
+                _reject_rival(role, name, rival, flat, self._function_name(plan, flat))
         standard: Found = {}
-        specific: Found = {}
-        for source in sources:  # those of f come first
-            if source.function and source.function != self.function(standard, flat):
-                continue
-            if len(source.names) > 1:
-                specific.setdefault(source.target, []).append([flat[n] for n in source.names])
-            else:
-                values = specific if source.function else standard
-                values.setdefault(source.target, []).append(flat[source.names[0]])
-        return standard | specific, {name: flat[name] for name in others}
+        for source in plan.sources:
+            names = source.names
+            value = flat[names[0]] if len(names) == 1 else [flat[name] for name in names]
+            standard.setdefault(source.target, []).append(value)
+        return standard, {name: flat[name] for name in plan.others}
+
+    def function_of(self, record: Mapping[str, Any]) -> str:
+        """Return the function of a record, as an option names it."""
+        flat: dict[str, Any] = {}
+        self._flatten(record, "", flat)
+        return self._function_name(self._plan(tuple(flat), ""), flat)
+
+    def _function_name(self, plan: _Plan, flat: Mapping[str, Any]) -> str:
+        names = (source.names[0] for source in plan.sources if source.target == "f")
+        word = word_of(self.function({"f": [flat.get(next(names, "f"))]}, flat))
+        return self._numbered.get(word, word)
 
     def name_of(self, record: Mapping[str, Any], target: str, f: str = "") -> str | None:
         """Return the path of the field that holds a standard name, for ``f`` if it is given."""
         flat: dict[str, Any] = {}
         self._flatten(record, "", flat)
-        sources, _ = self._plan(tuple(flat))
-        if f:
-            specific = [source for source in sources if source.function == f]
-            general = [source for source in sources if not source.function]
-            sources = specific + general
+        sources = self._plan(tuple(flat), f).sources
         return next((source.names[0] for source in sources if source.target == target), None)
 
     def function(self, standard: Found, others: Mapping[str, Any]) -> Any:
@@ -188,15 +217,15 @@ class FieldFinder:
         type_ = "ok"
         for outcome in standard.get("outcome", ()):
             word = word_of(self.translated("type", outcome))
-            if word.lower() not in _OUTCOMES:
+            if word.lower() not in OUTCOMES:
                 raise ValueError(
                     f"the meaning of the outcome {word[:40]} is unknown. Specify it with --field "
                     f"type:ok={word[:40]}, or with type:absent, type:fail or type:info"
                 )
             if type_ == "ok":
-                type_ = _OUTCOMES[word.lower()]
-        flags = standard.get("failed", ())
-        if type_ == "ok" and any(meaning_of(word_of(flag)) != "ok" for flag in flags):
+                type_ = OUTCOMES[word.lower()]
+        failed = standard.get("failed", ())
+        if type_ == "ok" and any(meaning_of(word_of(flag)) != "ok" for flag in failed):
             return "fail"
         return type_
 
@@ -212,21 +241,67 @@ class FieldFinder:
             else:
                 flat[path] = value
 
-    def _plan(self, names: tuple[str, ...]) -> tuple[list[_Source], list[str]]:
-        """Return the sources and the other fields of the records that have these fields."""
-        if names not in self._plans:
-            sources = [source for source in self._given if set(source.names) <= set(names)]
-            used = {name for source in sources for name in source.names}
-            others = [name for name in names if name not in used]
-            mapped = {source.target for source in sources if not source.function}
-            for target, patterns in self._defaults.items():
-                name = None if target in mapped else matching_name(others, patterns)
-                if name is not None:
-                    sources.append(_Source(target, "", (name,)))
-                    others.remove(name)
-            sources.sort(key=lambda source: source.target != "f")
-            self._plans[names] = sources, others
-        return self._plans[names]
+    def _plan(self, names: tuple[str, ...], f: str) -> _Plan:
+        if (names, f) not in self._plans:
+            self._plans[names, f] = self._make_plan(names, f)
+        return self._plans[names, f]
+
+    def _make_plan(self, names: tuple[str, ...], f: str) -> _Plan:
+        """An option for the function or for several fields wins over a general one or a default."""
+        present = [source for source in self._given if set(source.names) <= set(names)]
+        given = [source for source in present if source.function in ("", f)]
+        sources = [source for source in given if source.function or len(source.names) > 1]
+        taken = {source.target for source in sources}
+        sources += [source for source in given if source.target not in taken]
+        used = {name for source in given for name in source.names}
+        used |= {n for source in present for n in source.names if n.startswith("value.")}
+        others = [name for name in names if name not in used]
+        mapped = {source.target for source in sources}
+        chosen = {}
+        for target, patterns in self._defaults.items():
+            name = None if target in mapped else matching_name(others, patterns)
+            if name is not None:
+                chosen[target] = name
+                others.remove(name)
+        self.roles = chosen | self.roles
+        rivals = [
+            (target, name, other)
+            for target, name in chosen.items()
+            for other in others
+            if other not in self._ignored and matching_name([other], self._defaults[target])
+        ]
+        if chosen.keys() >= {"output", "value"} and chosen["value"] not in self._ignored:
+            rivals.append(("output", chosen["output"], chosen["value"]))
+        sources += [_Source(target, "", (name,)) for target, name in chosen.items()]
+        return _Plan(sources, others, rivals)
+
+
+def _reject_rival(role: str, name: str, rival: str, flat: Mapping[str, Any], f: str) -> None:
+    """Raise a ValueError, unless the rival's value does not suit the role or cannot matter."""
+    word, rival_word = (word_of(flat[path]).lower() for path in (name, rival))
+    competes = {
+        "f": rival_word in (READS | WITH_ARGUMENT | WITHOUT_VALUE) - {word}
+        and not (f in READS and rival_word == "read")
+        and not (f not in READS and rival_word == "write"),
+        "output": f in READS,
+        "process": f == "txn",
+        # The verdict is compared with and without a second outcome, as for any unused field.
+        **dict.fromkeys(("node", "outcome", "error"), False),
+    }
+    if not competes.get(role, True):
+        return
+    prefix = f"{role}={f}:" if role == "output" else f"{role}="
+    choices = {path: [prefix + path] for path in (rival, name)}
+    if role == "output" and word in OUTCOMES.keys() - {"null"}:
+        choices[rival] = [f"outcome={name}"]
+    elif role == "output" and rival_word in OUTCOMES:
+        choices[name] = [f"outcome={rival}"]
+    elif role == "output" and word.isalnum() and word != "null" and name.lower() == "result":
+        choices[rival] = [f"outcome={name}", f"type:ok={word_of(flat[name])}"]
+    advice = [f'If it is "{path}", add {flags(*options)}' for path, options in choices.items()]
+    noun = {"f": "function", "call": "call time", "return": "return time"}.get(role, role)
+    problem = f'both "{rival}" and "{name}" could be the {noun} of this {f}'
+    raise ValueError(". ".join([problem, *advice]))
 
 
 def matching_name(names: Sequence[str], patterns: Sequence[str]) -> str | None:

@@ -71,6 +71,9 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
             budget.
         witness: for ``check --witness`` on a file, an order of each key's operations that explains
             all results.
+        unused_fields: for a history file, the number of events with each field that was not used.
+        understood: for a history file with unused fields, one operation of each kind as it was read.
+        never_succeeded: for a history file, the functions that were invoked but never succeeded.
         missing_writes: for ``check --txn``, the number of acknowledged writes missing from the
             final reads.
         observations: for ``check`` on a file, what the checker had to observe and what it did
@@ -97,6 +100,9 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     undecided: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     witness: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET
+    unused_fields: dict[str, int] | msgspec.UnsetType = msgspec.UNSET
+    understood: list[str] | msgspec.UnsetType = msgspec.UNSET
+    never_succeeded: list[str] | msgspec.UnsetType = msgspec.UNSET
     missing_writes: int | msgspec.UnsetType = msgspec.UNSET
     observations: tuple[Observation, ...] | msgspec.UnsetType = msgspec.UNSET
     problems: tuple[Mapping[str, Any], ...] | msgspec.UnsetType = msgspec.UNSET

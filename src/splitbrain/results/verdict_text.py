@@ -342,12 +342,19 @@ def _skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
 
 
 def _unused_lines(result: Result) -> list[Line]:
-    """Name the fields of a history file that the check did not use."""
+    """Name a history file's functions that never succeeded, and its unused fields."""
+    lines: list[Line] = []
+    if isinstance(functions := result.stats.get("never_succeeded"), list) and functions:
+        lines.append(("untested", f"no {' or '.join(map(str, functions))} succeeded"))
     unused = result.stats.get("unused_fields")
-    if not isinstance(unused, Mapping) or not unused:
-        return []
-    names = [f"{shorten(str(name), KEY_MAX)} ({times:,})" for name, times in unused.items()]
-    return [("unused", f"{'field' if len(names) == 1 else 'fields'} {_name_list(names)}")]
+    if isinstance(unused, Mapping) and unused:
+        names = [f"{shorten(str(name), KEY_MAX)} ({times:,})" for name, times in unused.items()]
+        lines.append(
+            ("unused", f"{'field' if len(names) == 1 else 'fields'} {_name_list(names)}")
+        )
+        examples = result.stats.get("understood", ())
+        lines += _labeled("read as", examples, len(examples))
+    return lines
 
 
 def _totals(

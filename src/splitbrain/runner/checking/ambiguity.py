@@ -8,8 +8,7 @@ an error or an unused field means (see ``readings``), the file is refused.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from itertools import chain
+from collections.abc import Mapping
 from typing import Any, Final, get_args
 
 import msgspec
@@ -18,9 +17,10 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import RequestError
-from splitbrain.history.contradictions import Contradiction
+from splitbrain.history.conditions import VERSIONED_KV
+from splitbrain.history.field_map import FieldMap
 from splitbrain.history.file_events import Order, OrderedEvents
-from splitbrain.history.formats import Recorded
+from splitbrain.history.formats import OPERATIONS, Recorded
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.runner.catalog import Catalog
@@ -33,10 +33,10 @@ from splitbrain.runner.checking.evaluation import (
 from splitbrain.runner.checking.field_audit import FieldAudit
 from splitbrain.runner.checking.options import CheckOptions, TxnModel
 from splitbrain.runner.checking.readings import (
-    AlternativeReading,
+    error_readings,
     initial_readings,
-    stricter_readings,
-    weaker_readings,
+    maybe_readings,
+    require_same_verdict,
 )
 
 _READS: Final = ("read", "get")
@@ -50,6 +50,7 @@ class CheckedHistory(msgspec.Struct, frozen=True):
     result: Result
     history: History
     notes: tuple[str, ...] = ()
+    clients: frozenset[str] | None = None
 
 
 class _ModelCheck(msgspec.Struct, frozen=True):
@@ -59,11 +60,8 @@ class _ModelCheck(msgspec.Struct, frozen=True):
     given: Mapping[str, Any]
     catalog: Catalog
     budget: Budget
-    reading: AlternativeReading | None = None
 
     def __call__(self, history: History) -> Result:
-        if self.reading is not None:
-            history = self.reading.apply(history)
         return evaluate_history(
             history, self.catalog, self.budget, model=self.model, **self.given
         )
@@ -73,8 +71,6 @@ class _ModelCheck(msgspec.Struct, frozen=True):
         checker = make_checker(self.catalog, self.model, self.given)
         if not isinstance(checker, LinearizableChecker):
             return UNKNOWN, None
-        if self.reading is not None:
-            history = self.reading.apply(history)
         with enforced(self.budget, 1.0):
             return checker.decide_instants(history, self.budget)
 
@@ -102,37 +98,36 @@ def check_recorded(
     """Check a file's events, and account for their fields.
 
     Raises:
-        Contradiction: a write has no value, or a field might stand for a missing one.
+        Contradiction: a write has no value, or a field could fill an empty role.
     """
     model_check = make_model_check(model, recorded.options, options, catalog, budget)
     remarks = recorded.settled.remarks
-    audit = FieldAudit(recorded.file, recorded.format, model, options, catalog, remarks.used)
-    history = recorded.history
+    audit = FieldAudit(recorded.file, recorded.format, model, options, catalog, remarks)
     with enforced(budget):
-        audit.add(history.with_extra_fields() if recorded.is_validated else history)
-        audit.reject_stand_ins()
+        (audit.add_table if recorded.is_validated else audit.add)(recorded.history)
+        audit.reject_empty_roles()
     outcome = _check_nil_reads(recorded, model_check, options)
-    result = audit.conclude(outcome.result, remarks)
-    readings: Iterable[AlternativeReading] = ()
-    if result.verdict == VALID:
-        readings = stricter_readings(recorded, options.fields)
-    elif result.verdict == INVALID:
-        readings = weaker_readings(
-            recorded, options.fields, audit.unused, has_keys=audit.has_keys
-        )
-    if result.verdict != UNKNOWN and "initial" not in model_check.given:
-        readings = chain(initial_readings(recorded), readings)
-    for reading in chain(audit.outcome_readings(), readings):
-        if applicable_options(catalog, model, reading.options) != reading.options:
-            continue
-        given = {**model_check.given, **reading.options}
-        other_check = msgspec.structs.replace(model_check, reading=reading, given=given)
-        if _check_all_orders(recorded.settled, other_check).result.verdict != result.verdict:
-            raise Contradiction(reading.op, reading.problem)
+
+    def recheck(fields: FieldMap, settings: Mapping[str, Any]) -> Result:
+        other = recorded
+        if fields != options.fields and recorded.read_again is not None:
+            with enforced(budget):
+                other = recorded.read_again(fields=fields)
+        implied = other.options if other.format == OPERATIONS else recorded.options
+        other_check = make_model_check(model, {**implied, **settings}, options, catalog, budget)
+        return _check_all_orders(other.settled, other_check).result
+
+    readings = [*audit.readings, *error_readings(recorded, options.fields)]
+    if "initial" not in options.model_options():
+        readings += initial_readings(recorded, options.fields, outcome.result.verdict)
+    if model == VERSIONED_KV != options.model:
+        readings += maybe_readings(recorded.history)
+    require_same_verdict(outcome.result, readings, options.fields, recheck)
+    result = audit.conclude(outcome.result)
     notes = outcome.notes
     if result.verdict != VALID:  # only a valid verdict lists its assumptions
         notes += tuple(f"assumed: {text}" for text in remarks.assumed)
-    return msgspec.structs.replace(outcome, result=result, notes=notes)
+    return msgspec.structs.replace(outcome, result=result, notes=notes, clients=remarks.clients)
 
 
 def _check_nil_reads(
@@ -229,10 +224,7 @@ def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
     if verdict == VALID:
         return outcome
     if verdict == INVALID:
-        history = order.history
-        if model_check.reading is None:  # a reading may have other keys
-            history = history.by_key()[key]
-        return CheckedHistory(model_check(history), order.history)
+        return CheckedHistory(model_check(order.history.by_key()[key]), order.history)
     return _undecided(
         outcome,
         "the verdict depends on the order of events with equal timestamps; in the order of the "

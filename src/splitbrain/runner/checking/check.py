@@ -41,6 +41,8 @@ from splitbrain.errors import (
     UnknownName,
 )
 from splitbrain.history import formats, streaming
+from splitbrain.history.client_files import Footprint, footprint_of
+from splitbrain.history.conditions import VERSIONED_KV
 from splitbrain.history.contradictions import Contradiction, find_contradictions
 from splitbrain.history.excerpt import operation_count
 from splitbrain.history.field_map import NO_FIELDS, FieldMap
@@ -115,6 +117,7 @@ class Checked(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float | None = None
     notes: tuple[str, ...] = ()
     details: tuple[str, ...] = ()
+    footprint: Footprint | None = None
 
 
 def check(
@@ -707,6 +710,8 @@ def _check_recorded_file(
 ) -> CheckedHistory:
     """Check the events that were read from a file."""
     model = options.model or recorded.model
+    if recorded.model == VERSIONED_KV and model in ("kv", "register", "cas-register"):
+        model = VERSIONED_KV
     if model is None:
         needed = "--txn list-append or --txn rw-register"
         if options.level is None:
@@ -757,6 +762,7 @@ def _conclude(
         details=text.details,
         operations=operation_count(history),
         notes=(*notes, *outcome.notes, *result_notes),
+        footprint=footprint_of(history, outcome.clients),
     )
 
 

@@ -1,7 +1,8 @@
 """Accounts for the fields of a history file that neither its reader nor its model uses.
 
-Each such field is counted in the result's ``unused_fields``. It is an error if it might stand for a
-standard field that is missing (see ``history.stand_ins``), and so is a write without a value.
+Each such field is counted in the result's ``unused_fields``, and ``understood`` shows how the
+operations were read. A field that could fill an empty role (see ``history.field_roles``) is an
+error, either at once or if the verdict depends on it (see ``readings``).
 
 Ignoring such a field would check a different history from the one that was recorded. For example,
 an overlooked key would merge all registers into one, and make a correct system appear invalid.
@@ -10,10 +11,11 @@ an overlooked key would merge all registers into one, and make a correct system 
 from __future__ import annotations
 
 import os
-import shlex
-from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import cached_property
+from itertools import islice
 from typing import Final
 
 import msgspec
@@ -22,33 +24,35 @@ from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.linearizable.objects import locks
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject, custom_classes
 from splitbrain.checkers.linearizable.version_order import ORDER
+from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.undecodable import UNDECODABLE
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.errors import MalformedFile, RequestError
+from splitbrain.history.conditions import REPLIES
 from splitbrain.history.contradictions import Contradiction
-from splitbrain.history.field_tally import FieldTally
+from splitbrain.history.field_roles import (
+    Reading,
+    Roles,
+    lacks_argument,
+    rejection,
+)
+from splitbrain.history.field_sample import Call, FieldSample
 from splitbrain.history.file_events import Remarks
 from splitbrain.history.formats import JEPSEN, OPERATIONS
+from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
+from splitbrain.history.history import History
 from splitbrain.history.missing_values import find_missing_values
 from splitbrain.history.op import Op
-from splitbrain.history.stand_ins import (
-    StandIn,
-    absences,
-    argument_field,
-    describes_earlier_attempts,
-    possible_keys,
-    stand_ins,
-)
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.checking.evaluation import applicable_options, make_checker
 from splitbrain.runner.checking.options import CheckOptions
-from splitbrain.runner.checking.readings import AlternativeReading, with_options
 
 UNUSED_FIELDS: Final = "unused_fields"
 _READER_FIELDS: Final = ("process", "independent", UNDECODABLE)
 """The entries of ``ext`` that readers create, or that are read for every model."""
+_OBSERVED: Final = ("fail", "observed")
 _NAMES_MAX: Final = 100
-_STAND_INS_MAX: Final = 4
+_KINDS_MAX: Final = 24
 
 
 class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,7 +64,7 @@ class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
         sees_events: whether custom code receives whole events, and may therefore read any field.
     """
 
-    used: tuple[str, ...] = ()
+    used: tuple[str | tuple[str, str], ...] = ()
     members: dict[str, tuple[str, ...]] = {}
     has_keys: bool = True
     is_custom: bool = False
@@ -82,13 +86,16 @@ def _fields_of(name: str, options: CheckOptions, catalog: Catalog) -> _ModelFiel
     if not hasattr(model, "step"):  # transactions name their keys in their values
         return _ModelFields(has_keys=False)
     model = getattr(model, "inner", model)
-    used = [ORDER, *filter(None, [options.order, getattr(model, "ordered_by", None)])]
+    used: list[str | tuple[str, str]] = [
+        ORDER,
+        *filter(None, [options.order, getattr(model, "ordered_by", None)]),
+    ]
     members: dict[str, tuple[str, ...]] = {}
     if isinstance(model, locks.Mutex):
         members = dict.fromkeys(model.functions, locks.FIELDS)
         used += [*locks.FIELDS, "debug"]
     elif not isinstance(model, SequentialObject):
-        used += ["observed", "mismatch"]
+        used += [_OBSERVED, ("fail", "mismatch")]
     custom = custom_classes(type(model))
     return _ModelFields(
         used=tuple(used),
@@ -103,7 +110,7 @@ class FieldAudit:
 
     Args:
         file: the file that the events come from, or None for events in memory.
-        used: the fields that the file's reader created.
+        remarks: those of the file's reader.
     """
 
     def __init__(
@@ -113,95 +120,108 @@ class FieldAudit:
         model: str,
         options: CheckOptions,
         catalog: Catalog,
-        used: Sequence[str] = (),
+        remarks: Remarks | None = None,
     ) -> None:
         self._file = file
         self._format = format_
         self._fields = options.fields
         self._model = _fields_of(model, options, catalog)
-        used = (*used, *_READER_FIELDS, *self._model.used, *self._fields.ignored)
-        self._tally = FieldTally(used, self._model.members)
-        self._assumed: tuple[str, ...] | None = None
-        self._outcomes: list[StandIn] = []
-
-    @property
-    def has_keys(self) -> bool:
-        return self._model.has_keys
-
-    @property
-    def unused(self) -> list[str]:
-        """The fields that the model certainly does not read."""
-        counts = self._tally.counts.most_common(_NAMES_MAX)
-        return [] if self._model.sees_events else [name for name, _ in counts]
+        self._remarks = remarks = remarks or Remarks()
+        used = [*remarks.used, *_READER_FIELDS, *self._model.used, *self._fields.ignored]
+        reads_errors = format_ == OPERATIONS or "error" in self._fields.sources
+        if reads_errors or format_ in JEPSEN or _OBSERVED not in used:
+            used.append(("fail", "error"))
+        self._sample = FieldSample(used, self._model.members)
+        self._assumed: tuple[str, ...] = ()
+        self._invoked: set[str] = set()
+        self._succeeded = {"crash"}  # Maelstrom's way to restart a client, which never succeeds
 
     def add(self, ops: Iterable[Op]) -> None:
-        """Count the fields of the next events. ``ops`` is iterated several times."""
-        self._tally.add(ops)
+        """Add the next events. ``ops`` is iterated several times."""
+        self._sample.add(ops, always=bool(self._remarks.wrapper))
+        self._invoked |= {op.f for op in ops if op.type == "invoke"}
+        missing = self._invoked - self._succeeded
+        for op in ops:
+            if not missing:
+                break
+            if op.type == "ok" and op.f in missing and not _is_declined(op):
+                missing.remove(op.f)
+                self._succeeded.add(op.f)
 
-    def reject_stand_ins(self) -> None:
+    def add_table(self, history: History) -> None:
+        """Add a whole history of transactions that is stored in columns."""
+        self._sample.add_table(history)
+
+    @cached_property
+    def _calls(self) -> list[Call]:
+        return self._sample.calls()
+
+    @cached_property
+    def _roles(self) -> Roles:
+        given = self._fields.sources
+        filled = {role: path for role in given for path in given[role] if ":" not in path}
+        return Roles(
+            () if self._model.sees_events else self._calls,
+            {**self._remarks.roles, **filled},
+            has_events=self._format != OPERATIONS,
+        )
+
+    @cached_property
+    def readings(self) -> list[Reading]:
+        """The other readings, most of which are errors only if they change the verdict."""
+        roles = self._roles
+        keys = roles.keys() if self._model.has_keys else ()
+        return [*roles.outcomes(), *roles.second_results(), *keys]
+
+    def reject_empty_roles(self) -> None:
         """Raise the errors that do not depend on the verdict, once all events have been added.
 
         Raises:
-            Contradiction, MalformedFile: a write has no value, or a field might be a stand-in.
+            Contradiction, MalformedFile: a write has no value, or a field could fill an empty role.
         """
-        if self._assumed is not None:
+        if self._model.sees_events:
             return
-        model = self._model
-        if model.sees_events:
-            self._assumed = ()
-            return
-        candidates = stand_ins(self._tally, has_keys=model.has_keys, is_custom=model.is_custom)
-        if not any(stand_in.option.startswith("value=") for stand_in in candidates):
+        roles = self._roles
+        readings = [*roles.arguments(self._without_arguments())]
+        if not readings:
             self._assumed = self._require_values()
-        if self._format == OPERATIONS:
-            _reject(candidates)
-            return
-        candidates = [
-            stand_in
-            for stand_in in candidates
-            if not (stand_in.is_outcome and describes_earlier_attempts(stand_in.path))
-        ]
-        if not all(stand_in.is_outcome for stand_in in candidates):
-            _reject(candidates)
-        if "observed" in model.used and self._format not in JEPSEN:
-            candidates += absences(self._tally, self._fields.words.get("error", {}))
-        self._outcomes = candidates
+        taken = {option for reading in readings for option in reading.options}
+        readings += [r for r in roles.results() if f"value={r.paths[0]}" not in taken]
+        readings += [*roles.times(), *roles.processes()]
+        readings += [reading for reading in self.readings if not reading.verdicts]
+        if readings:
+            raise Contradiction(readings[0].op, rejection(readings))
 
-    def outcome_readings(self) -> Iterator[AlternativeReading]:
-        """Yield the readings in which unused fields override the types of completions."""
-        if not self._outcomes:
-            return
-        op = self._outcomes[0].op
-        problem = _refusal(self._outcomes)
-        options = _options(self._outcomes)
-        yield with_options(op, problem, options)
-        as_errors = [option.replace("output=cas:", "outcome=cas:") for option in options]
-        if as_errors != options:
-            yield with_options(op, problem, as_errors)
+    def _without_arguments(self) -> list[str]:
+        """Return the functions that may need an argument, but never have one."""
+        functions = {call.f for call in self._calls} - READS - WITHOUT_VALUE
+        complete = {call.f for call in self._calls if not lacks_argument(call.invoke)}
+        has_other_requests = any(call.f not in functions - complete for call in self._calls)
+        if not (self._model.is_custom and has_other_requests):
+            functions &= WITH_ARGUMENT
+        return sorted(functions - complete)
 
-    def reject_outcomes(self) -> None:
-        """Raise the error of ``outcome_readings``, for a history that cannot be checked again."""
-        _reject(self._outcomes)
-
-    def conclude(self, result: Result, remarks: Remarks | None = None) -> Result:
+    def conclude(self, result: Result) -> Result:
         """Return the result with the unused fields, and with the remarks of the file's reader.
 
         Raises:
-            Contradiction, MalformedFile: a write has no value, or a field might be a stand-in.
+            Contradiction: the result is valid, but a field may be the condition of a write.
         """
-        self.reject_stand_ins()
-        if self._model.has_keys and not self._model.sees_events:
-            is_valid = result.verdict == VALID
-            has_events = self._format != OPERATIONS
-            _reject(list(possible_keys(self._tally, is_valid=is_valid, has_events=has_events)))
-        remarks = remarks or Remarks()
-        counts = self._tally.counts + Counter(remarks.unused)
+        if result.verdict == VALID and (reading := next(self._roles.conditions(), None)):
+            raise Contradiction(reading.op, rejection([reading]))
+        remarks = self._remarks
+        counts = self._sample.counts + Counter(remarks.unused) + Counter([*remarks.wrapper])
         unused = {
             name: count
             for name, count in counts.most_common(_NAMES_MAX)
-            if name not in self._fields.ignored and name not in remarks.used
+            if name not in self._fields.ignored
         }
-        assumed = (*result.assumed, *remarks.assumed, *(self._assumed or ()))
+        stats = {
+            UNUSED_FIELDS: unused,
+            "understood": self._examples(unused) if unused else [],
+            "never_succeeded": sorted(self._invoked - self._succeeded),
+        }
+        assumed = (*result.assumed, *remarks.assumed, *self._assumed)
         if unused and self._model.sees_events:
             assumed += ("the custom model reads any of the unused fields that matter",)
         skipped = [
@@ -212,17 +232,34 @@ class FieldAudit:
         ]
         return msgspec.structs.replace(
             result,
-            stats={**result.stats, UNUSED_FIELDS: unused} if unused else result.stats,
+            stats={**result.stats, **{name: value for name, value in stats.items() if value}},
             assumed=assumed,
             observations=(*result.observations, *skipped),
         )
 
+    def _examples(self, unused: Mapping[str, int]) -> list[str]:
+        """Describe one operation of each kind, and the wrapper, with their unused fields."""
+        kinds: dict[tuple[str, str], list[Call]] = defaultdict(list)
+        for call in self._calls:
+            kinds[call.f, call.end.type].append(call)
+        examples = {}
+        for calls in islice(kinds.values(), _KINDS_MAX):
+            call = max(calls, key=lambda c: (len(c.request | c.response), bool(c.end.value)))
+            examples[_description(call)] = call.request | call.response
+        if not unused.keys().isdisjoint(self._remarks.wrapper):
+            examples["the wrapper"] = {**self._remarks.wrapper}
+        lines = []
+        for text, fields in examples.items():
+            values = [f"{name}={excerpt(fields[name])}" for name in fields if name in unused]
+            lines.append(f"{text}, without {', '.join(values)}" if values else text)
+        return lines
+
     def _require_values(self) -> tuple[str, ...]:
         """Reject a write without a value field. Return an assumption if splitbrain omitted some."""
-        tally, is_custom = self._tally, self._model.is_custom
-        if tally.omitted is not None and not is_custom:
-            raise Contradiction(tally.omitted, _no_value(tally, tally.omitted.f))
-        if not tally.valueless or self._file is None or self._format != "jsonl":
+        sample, is_custom = self._sample, self._model.is_custom
+        if sample.omitted is not None and not is_custom:
+            raise Contradiction(sample.omitted, self._no_value(sample.omitted.f))
+        if not sample.valueless or self._file is None or self._format != "jsonl":
             return ()
         nils = 0
         for entry in find_missing_values(self._file, self._fields):
@@ -230,7 +267,7 @@ class FieldAudit:
                 continue
             if not (entry.is_own_format and entry.others_have_values):
                 place = f"operation {entry.position + 1}: " if entry.line is None else ""
-                raise MalformedFile(self._file, entry.line, place + _no_value(tally, entry.f))
+                raise MalformedFile(self._file, entry.line, place + self._no_value(entry.f))
             nils += entry.count
         if not nils:
             return ()
@@ -238,47 +275,27 @@ class FieldAudit:
             f"the writes without a value ({nils:,}) wrote nil, which splitbrain's files omit",
         )
 
-
-def _no_value(tally: FieldTally, f: str) -> str:
-    path = argument_field(tally, f)
-    if path is None:
+    def _no_value(self, f: str) -> str:
+        for reading in self._roles.arguments([f]):
+            return rejection([msgspec.structs.replace(reading, paths=())])
         return f"this {f} has no value. Add the field value, and set it to null if it is nil"
-    option = shlex.quote(f"value={path}")
-    return f'this {f} has no value. If it is in the field "{path}", add --field {option}'
 
 
-def _reject(candidates: Sequence[StandIn]) -> None:
-    if candidates:
-        raise Contradiction(candidates[0].op, _refusal(candidates))
+def _is_declined(op: Op) -> bool:
+    return (op.f == "cas" and op.value is False) or (op.f == "put" and op.value in REPLIES)
 
 
-def _options(candidates: Sequence[StandIn]) -> list[str]:
-    return [
-        *dict.fromkeys(
-            text
-            for stand_in in candidates
-            for text in (stand_in.option, *stand_in.other_options)
-        )
-    ]
-
-
-def _refusal(candidates: Sequence[StandIn]) -> str:
-    candidates = candidates[:_STAND_INS_MAX]
-    problems = candidates[0].problem
-    mapped = " ".join(f"--field {shlex.quote(option)}" for option in _options(candidates))
-    if candidates[0].option.startswith("output=cas:"):
-        failure = shlex.quote(f"outcome={candidates[0].path}")
-        mapped += (
-            f". If false means an error and not another value, add --field {failure} instead"
-        )
-    paths = ",".join(stand_in.path for stand_in in candidates)
-    if len(candidates) == 1:
-        subject, pronoun = "this field", "it is"
+def _description(call: Call) -> str:
+    invoke, end = call.invoke, call.end
+    words = [f"process {invoke.process}: {call.f}"]
+    if invoke.value is not None:
+        words.append(excerpt(invoke.value))
+    if invoke.key is not None:
+        words.append(f"on key {excerpt(invoke.key)}")
+    if end.type == "ok" and (call.f in READS or end.value not in (None, invoke.value)):
+        words.append(f"returned {excerpt(end.value)}")
     else:
-        subject, pronoun = "these fields", "they are"
-        others = ", ".join(f'"{stand_in.path}"' for stand_in in candidates[1:])
-        problems += f". A standard field may also be in {others}"
-    return (
-        f"{problems}. To use {subject}, add {mapped}. If {pronoun} harmless, add --field "
-        f"{shlex.quote(f'ignore={paths}')}"
-    )
+        words.append(
+            {"ok": "succeeded", "fail": "failed"}.get(end.type, "had an unknown outcome")
+        )
+    return " ".join(words)

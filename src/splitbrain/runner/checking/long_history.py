@@ -34,6 +34,7 @@ from splitbrain.errors import BadOperation, MalformedFile, RequestError
 from splitbrain.history import formats
 from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.excerpt import HistoryExcerpt, Unsplittable
+from splitbrain.history.field_map import FieldMap
 from splitbrain.history.op import Op
 from splitbrain.history.streaming import Blocks
 from splitbrain.runner.catalog import Catalog, Parts
@@ -41,6 +42,7 @@ from splitbrain.runner.checking.ambiguity import CheckedHistory, make_model_chec
 from splitbrain.runner.checking.evaluation import enforced, make_checker, unless_vacuous
 from splitbrain.runner.checking.field_audit import FieldAudit
 from splitbrain.runner.checking.options import CheckOptions
+from splitbrain.runner.checking.readings import require_same_verdict
 
 
 class CheckedParts(msgspec.Struct, frozen=True):
@@ -159,7 +161,9 @@ def check_file_in_parts(
     implied = {**formats.implied_options(format_), **stated}
     given = make_model_check(model, implied, options, catalog, budget).given
 
-    def check(**changes: Any) -> tuple[CheckedHistory, _AuditedBlocks]:
+    def check_fields(
+        fields: FieldMap, changes: Mapping[str, Any]
+    ) -> tuple[CheckedHistory, _AuditedBlocks]:
         checker = make_checker(catalog, model, {**given, **changes})
         settings = {
             "file": True,
@@ -168,7 +172,9 @@ def check_file_in_parts(
         }
         kind = kind_for({model: checker}, settings)
         blocks = _AuditedBlocks(
-            file, options, FieldAudit(file, format_, model, options, catalog)
+            file,
+            msgspec.structs.replace(options, fields=fields),
+            FieldAudit(file, format_, model, options, catalog),
         )
         checked = Splitting(kind, {model: checker}, settings, part_s).check(blocks, budget)
         result = unless_vacuous(checked.results[model], checked.excerpt)
@@ -176,12 +182,21 @@ def check_file_in_parts(
         garbage = UndecodableChecker().check(checked.excerpt, {}, budget)
         if garbage.anomalies:
             result = merge({model: result, UNDECODABLE: garbage})
+        return CheckedHistory(result, checked.excerpt, checked.notes), blocks
+
+    def check(**changes: Any) -> tuple[CheckedHistory, _AuditedBlocks]:
+        def recheck(fields: FieldMap, _settings: Mapping[str, Any]) -> Result:
+            return check_fields(fields, changes)[0].result
+
+        outcome, blocks = check_fields(options.fields, changes)
+        audit = blocks.audit
         try:
-            result = blocks.audit.conclude(result)
-            blocks.audit.reject_outcomes()
+            audit.reject_empty_roles()
+            require_same_verdict(outcome.result, audit.readings, options.fields, recheck)
+            result = audit.conclude(outcome.result)
         except Contradiction as error:
             raise MalformedFile(file, None, str(error)) from error
-        return CheckedHistory(result, checked.excerpt, checked.notes), blocks
+        return msgspec.structs.replace(outcome, result=result), blocks
 
     if options.nil_reads is not None or given.get("nil_reads") != "wildcard":
         outcome, _ = check()

@@ -1,0 +1,92 @@
+"""Converts conditional writes, for ``--field version=`` and ``--field expected=``."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from splitbrain.history.field_map import FieldMap
+from splitbrain.history.field_sample import flattened
+from splitbrain.history.file_events import FileEvents
+from splitbrain.history.op import NEMESIS
+
+VERSIONED_KV: Final = "versioned-kv"
+WRONG_VERSION: Final = "ErrVersion"
+NO_KEY: Final = "ErrNoKey"
+MAYBE: Final = "ErrMaybe"
+REPLIES: Final = (WRONG_VERSION, NO_KEY, MAYBE)
+_WRITES: Final = ("put", "write")
+
+
+def with_conditions(source: FileEvents, fields: FieldMap) -> FileEvents:
+    """Move the conditions that the options name into the values of the operations."""
+    if "expected" in fields.sources:
+        source = _with_expected_values(source, fields.sources["expected"])
+    if "version" in fields.sources:
+        source = _with_versions(source, fields)
+    return source
+
+
+def _operations(
+    source: FileEvents, paths: Sequence[str]
+) -> Iterator[tuple[list[int], list[Any]]]:
+    """Yield the positions of each operation's events, and the values of these fields in them."""
+    operations: list[list[int]] = []
+    latest: dict[int, list[int]] = {}
+    for position, op in enumerate(source.ops):
+        if op.type == "invoke":
+            latest[op.process] = [position]
+            operations.append(latest[op.process])
+        elif op.process in latest:
+            latest.pop(op.process).append(position)
+        elif op.process != NEMESIS:
+            raise source.malformed(position, "this completion must follow its invocation")
+    for positions in operations:
+        records = [flattened(source.ops[position].ext or {}) for position in positions]
+        yield (
+            positions,
+            [record[path] for record in records for path in paths if path in record],
+        )
+
+
+def _with_expected_values(source: FileEvents, paths: Sequence[str]) -> FileEvents:
+    ops = [*source.ops]
+    for positions, values in _operations(source, paths):
+        invoke = ops[positions[0]]
+        if invoke.f in _WRITES and values and values[0] != "":
+            for position in positions:
+                is_declined = position != positions[0] and ops[position].value is False
+                value = False if is_declined else [values[0], invoke.value]
+                ops[position] = replace(ops[position], f="cas", value=value)
+        elif invoke.f in ("delete", "append") and any(values):
+            problem = f"a conditional {invoke.f} is not supported. Record it as a cas"
+            raise source.malformed(positions[0], problem)
+    remarks = replace(source.remarks, used=(*source.remarks.used, *paths))
+    return replace(source, ops=ops, remarks=remarks)
+
+
+def _with_versions(source: FileEvents, fields: FieldMap) -> FileEvents:
+    paths, stated = fields.sources["version"], fields.words.get("error", {})
+    absent = source.remarks.options.get("initial")
+    ops = [*source.ops]
+    for (first, *rest), versions in _operations(source, paths):
+        invoke = ops[first]
+        if invoke.f in _WRITES:
+            version = versions[0] if versions else None
+            ops[first] = replace(invoke, value={"value": invoke.value, "version": version})
+        for position in rest:
+            end = ops[position]
+            if invoke.f in _WRITES and end.error in REPLIES and end.error not in stated:
+                ops[position] = replace(end, type="ok", value=end.error, error=None)
+            elif invoke.f in _WRITES and end.value in (None, invoke.value):
+                ops[position] = replace(end, value=ops[first].value)
+            elif invoke.f not in _WRITES and end.type == "ok":
+                version = versions[-1] if any(versions[-1:]) else None  # Go writes 0 for none
+                is_absent = version is None and end.value in (None, absent)
+                value = None if is_absent else {"value": end.value, "version": version}
+                ops[position] = replace(end, value=value)
+    used = (*source.remarks.used, *paths)
+    remarks = replace(source.remarks, model=VERSIONED_KV, options={}, used=used)
+    return replace(source, ops=ops, remarks=remarks)
