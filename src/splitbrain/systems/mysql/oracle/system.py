@@ -176,7 +176,7 @@ class OracleMySqlSystem(MySqlSystem):
         failover_s = FailoverOptions.of(spec).failover_after_s if replication_of(spec) else 0.0
         restart_s = 2.0
         election_s = _EXPEL_S if _is_group(spec) else restart_s + failover_s
-        return replace(super().timeouts(spec), election_s=election_s)
+        return replace(super().timeouts(spec), election_s=election_s, failover_s=None)
 
     def isolation(self, spec: TestSpec) -> str:
         """Default to the level that MySQL's manual recommends for a multi-primary group."""
