@@ -145,7 +145,7 @@ class Damage:
         yield from self._others(value, role)
         if isinstance(value, list):
             yield from self._of_sequence(value, role)
-        elif isinstance(value, str):
+        elif type(value) is str:
             yield value + "?"
             if role[-1] != "item":
                 yield from map("".join, self._of_sequence(list(value), role))

@@ -9,6 +9,10 @@ from functools import cache, partial
 from .histories import ECHO, Malformed, Subject, draw, draw_status, scheduled, succeeded
 
 
+class Word(str):
+    """A string that is only replaced as a whole."""
+
+
 def register(state, op):
     if op.f == "read":
         yield state, state
@@ -16,6 +20,18 @@ def register(state, op):
         yield (op.value[1], True) if state == op.value[0] else (state, False)
     else:
         yield (state or "") + op.value if op.f == "append" else op.value, ECHO
+
+
+def versioned_kv(state, op):
+    value, version = state
+    if op.f == "get":
+        yield state, {"value": value, "version": version} if version else None
+    elif op.value["version"] in (version, None):
+        for response in "OK", "ErrMaybe":
+            yield (op.value["value"], version + 1), Word(response)
+    else:
+        for response in ["ErrVersion", "ErrMaybe"] + ["ErrNoKey"] * (version == 0):
+            yield state, Word(response)
 
 
 def multi_register(state, op):
@@ -155,6 +171,10 @@ def letter(random, size):
     return ["", *"abcdefghijklmnopqrs"][number(random, size)]
 
 
+def versioned_value(random, size):
+    return {"value": number(random, size), "version": random.choice([None, 0, 1, 2])}
+
+
 def accesses(random, size):
     return [
         (f, random.randrange(2), random.choice([None, value]) if f == "r" else value)
@@ -180,6 +200,7 @@ SUBJECTS = {
         register, None, read=nothing, write=number, cas=numbers, delete=nothing
     ),
     "kv": subject(register, None, read=nothing, write=letter, append=letter, delete=nothing),
+    "versioned-kv": subject(versioned_kv, (None, 0), get=nothing, put=versioned_value),
     "multi-register": replace(subject(multi_register, (), txn=accesses), request=without_reads),
     "counter": subject(counter, 0, read=nothing, add=lambda *draws: number(*draws) - 1),
     "fifo-queue": queue(lambda items: [0]),

@@ -29,7 +29,7 @@ def compare(model, operations, random, path):
     text = "\n".join(map(json.dumps, events))
     path.write_text(text)
     # Only a file reaches the code that works on columns.
-    history = random.choice([path, [sb.Op(**event) for event in events]])
+    history = random.choice([path, [sb.Op(**json.loads(line)) for line in text.splitlines()]])
     options = {"model": model, **subject.fixed_options}
     try:
         expected = verdicts_of(subject, operations)

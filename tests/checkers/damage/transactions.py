@@ -6,7 +6,8 @@ whole values. It also executes the transactions serially, to confirm its own ver
 """
 
 from functools import partial
-from itertools import combinations, permutations, product
+from itertools import combinations, islice, permutations, product
+from math import prod
 from typing import NamedTuple
 
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
@@ -16,6 +17,8 @@ from .objects import without_reads
 
 READS = ("r", "select")
 PREFIXES = ("", "strong-session-", "strong-")
+EXPLANATIONS_MAX = 32
+"""Absent rows can have millions of explanations. The oracle then refutes only serializability."""
 
 
 class Impossible(Exception):
@@ -218,7 +221,7 @@ def require_distinct_writes(txns):
 
 def oracle(empty, txns):
     require_distinct_writes(txns)
-    holding, serial = set(), []
+    holding, serial, is_exhaustive = set(), [], True
     for order in commit_orders(txns):
         try:
             versions = versions_of(order, empty)
@@ -231,10 +234,15 @@ def oracle(empty, txns):
             for txn in readers
             for reads in choices(txn, versions, empty)
         ]
-        for reads in product(*possible):
+        is_exhaustive &= prod(map(len, possible)) <= EXPLANATIONS_MAX
+        for reads in islice(product(*map(reversed, possible)), EXPLANATIONS_MAX):
             holding.update(*map(weaker, levels_of(order, versions, reads)))
         if len(holding) == len(LEVELS):
             break
+    if not is_exhaustive:
+        return (
+            dict.fromkeys(LEVELS) | dict.fromkeys(holding, True) | {"serializable": any(serial)}
+        )
     assert any(serial) == ("serializable" in holding)
     # Without a version order, the levels that allow lost updates are not defined.
     defined = stronger(["read-committed" if serial else "cursor-stability"])
