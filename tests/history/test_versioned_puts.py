@@ -97,10 +97,13 @@ def test_damaged_histories_agree_with_trying_every_order(tmp_path: Path, seeds: 
     assert min(verdicts["valid"], verdicts["invalid"]) > 8 * seeds
 
 
-def test_a_verdict_that_depends_on_errmaybe_requires_a_choice(tmp_path: Path) -> None:
+@pytest.mark.parametrize("zero", [0, 0.0, "0"])
+def test_a_verdict_that_depends_on_errmaybe_requires_a_choice(
+    tmp_path: Path, zero: Any
+) -> None:
     records = [
         {
-            "Input": {"Op": op, "Key": "k", "Value": "a" * op, "Version": 0},
+            "Input": {"Op": op, "Key": "k", "Value": "a" * op, "Version": zero},
             "Output": {"Value": "", "Version": 0, "Err": error},
             "Call": call,
             "Return": call + 1,

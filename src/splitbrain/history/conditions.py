@@ -67,11 +67,18 @@ def _with_expected_values(source: FileEvents, paths: Sequence[str]) -> FileEvent
     return replace(source, ops=ops, remarks=remarks)
 
 
+def _version(value: Any) -> Any:
+    """Convert 3.0 or "3" to an integer. The model rejects any other form."""
+    digits = str(value).removesuffix(".0")
+    return int(digits) if digits.isdecimal() and len(digits) <= 20 else value
+
+
 def _with_versions(source: FileEvents, fields: FieldMap) -> FileEvents:
     paths, stated = fields.sources["version"], fields.words.get("error", {})
     absent = source.remarks.options.get("initial")
     ops = [*source.ops]
-    for (first, *rest), versions in _operations(source, paths):
+    for (first, *rest), values in _operations(source, paths):
+        versions = [*map(_version, values)]
         invoke = ops[first]
         if invoke.f in _WRITES:
             version = versions[0] if versions else None
