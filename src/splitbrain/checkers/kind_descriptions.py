@@ -670,6 +670,12 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "lower `--rate` or raise `--option op-timeout`; if these failures are expected, lower "
         "`--option min-response-fraction`",
     ),
+    "no-failover": UnknownReason(
+        "no node replaced the isolated leader, so no failover was tested",
+        "check whether the leader can still reach what decides the failover, such as a lock "
+        "service; if a failover takes longer, raise `--option failover-seconds` and "
+        "`--nemesis-interval`; if the leader is fixed, pass `--option failover-seconds=0`",
+    ),
     "no-progress": UnknownReason(
         "the system did not recover after the last fault was healed",
         "check the nodes' logs; if recovery is only slow, raise `--option recovery-seconds`",
