@@ -146,6 +146,10 @@ class Txn:
                     log: [list(pair) for pair in enumerate(self.value(log) or ())][offset:]
                     for log, offset in fields["offsets"].items()
                 }
+            case "commit_offsets":
+                self.store.committed_offsets.update(fields["offsets"])
+            case "list_committed_offsets":
+                return dict(self.store.committed_offsets)
         return fields.get("echo", {})
 
 
