@@ -112,7 +112,7 @@ def test_blocked_probes_print_a_policy_for_the_restricted_direction(beacons, tmp
     beacons.cluster.in_pod_network(beacons.namespace, "beacon-1", *rule)
     flags = beacons.flags(nemesis="partition", results_dir=tmp_path)
     error = command("run", "register", *flags, exit_code=4)
-    beacons.cluster.apply(error.partition("---")[2])
+    beacons.cluster.apply(error.split("---")[1])
     policy = beacons.cluster.get("networkpolicy/splitbrain-probes", "-n", beacons.namespace)
     pods = {"matchExpressions": [{"key": "app", "operator": "In", "values": ["beacon"]}]}
     ports = [{"protocol": "UDP", "port": AGENT_PORT}]

@@ -190,11 +190,13 @@ def test_the_printed_roles_allow_the_test_and_no_other(beacons, helpers, tmp_pat
 
 
 def test_a_pod_in_the_cluster_needs_no_relay(etcd, helpers, monkeypatch):
+    """The stale reads show that its clients still reach an isolated pod."""
     cluster = etcd.cluster
     monkeypatch.setenv("KUBECONFIG", str(cluster.kubeconfig))
     command = f"""
         run register --system etcd --on kubernetes --namespace {etcd.namespace} --selector app=etcd
-        --endpoints http://etcd-client --nemesis pause --nemesis-interval 2 --time-limit 8 --rate 20
+        --endpoints http://etcd-0,http://etcd-1,http://etcd-2 --option read-from=eventual
+        --sequence deposed-leader --option sequence-rounds=1 --time-limit 200 --rate 20
         --option kubernetes.helper-namespace={helpers} --results-dir /tmp/store
     """.split()
     cluster.apply(splitbrain(*command, "--dry-run"))
@@ -203,8 +205,10 @@ def test_a_pod_in_the_cluster_needs_no_relay(etcd, helpers, monkeypatch):
         f"--image={cluster.image('splitbrain')}",
         '--overrides={"spec": {"serviceAccountName": "splitbrain"}}',
         *("--command", "--", "splitbrain", *command, "--context=in-cluster"),
+        check=False,
     )
-    assert "\nVALID" in f"\n{output}"
+    assert "\nINVALID" in f"\n{output}"
+    assert "all other hosts" in output, output
     events = cluster.kubectl("get", "events", "-n", helpers)
     assert "pod/helper-" in events
     assert "pod/relay-" not in events

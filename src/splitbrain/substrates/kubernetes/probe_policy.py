@@ -36,7 +36,7 @@ def policy_advice(options: KubernetesOptions) -> str:
         "metadata": {"name": "splitbrain-probes", "namespace": options.namespace},
         "spec": {**pods, "policyTypes": directions, **rules},
     }
-    return "\n".join((advice, *yaml_lines(policy)))
+    return "\n".join((advice, *yaml_lines(policy), "---"))
 
 
 def _restricted_directions(options: KubernetesOptions, selector: str) -> list[str]:

@@ -30,7 +30,9 @@ class Storage(msgspec.Struct, frozen=True):
 
     def why_no_kills(self) -> str:
         loss = self._loss(self._containers(), is_replaced=False)
-        return self.pod.why_no_kills() or self._refusal(f"killing {self.pod.name} would", loss)
+        return self.pod.why_no_kills() or self._refusal(
+            f"killing or deleting {self.pod.name} would", loss
+        )
 
     def why_no_deletion(self) -> str:
         loss = self._loss(self._containers(), is_replaced=True)
