@@ -64,6 +64,7 @@ _NEVER_MIN: Final = (1 << 63) - 1024
 """The largest 64-bit integer, less the error of storing it as a float."""
 _UNIX_TIME_MIN_NS: Final = 10**18
 """Times from this one on (the year 2001) are dates, which are made relative to the first call."""
+_NUMBER: Final = re.compile(r"[0-9]{1,9}(\.0)?")
 _ZERO_TIME: Final = "0001-01-01T00:00:00"
 _ACKNOWLEDGED: Final = ("add", "enqueue", "push", "remove", "append", "broadcast")
 _TEXTS_MAX: Final = 5
@@ -311,7 +312,7 @@ def _operation(record: Any, line: int | None, finder: FieldFinder) -> Operation:
     if "call" not in standard:
         raise ValueError(_missing("call time", "call", others))
     f = finder.function(standard, {})
-    if isinstance(f, str | float) and re.fullmatch(r"[0-9]{1,9}(\.0)?", str(f)):
+    if isinstance(f, str | float) and _NUMBER.fullmatch(str(f)):
         f = int(float(f))
     arguments = standard.get("input") or standard.get("value") or [None]
     argument = without_colons(arguments[0])

@@ -37,6 +37,7 @@ PRESENCE_FLAGS: Final = ("found", "exists")
 _FALSE_OUTCOME: Final = "outcome is false"
 """The error of a read with a false flag, which in Go often means that it found nothing."""
 _HAS_VALUE: Final = re.compile(r":value(?![\w?!*+<>=./-])")
+_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _SAME_FOR_BOTH_EVENTS: Final = ("process", "f", "key", "index", "node")
 
 
@@ -230,6 +231,9 @@ class FieldFinder:
         return type_
 
     def _flatten(self, record: Mapping[str, Any], prefix: str, flat: dict[str, Any]) -> None:
+        if not prefix and _SCALARS.issuperset(map(type, record.values())):
+            flat.update(record)
+            return
         for name, value in record.items():
             path = prefix + name
             if isinstance(value, dict) and (
