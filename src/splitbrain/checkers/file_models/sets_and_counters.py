@@ -61,7 +61,6 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
     last_ends = {invoke.process: end for invoke, end in operations}
     active = {process for process, end in last_ends.items() if end and end.type == "ok"}
     last = _last_of_each(read for read in reads if read.process in active)
-    unconfirmed = _reads_before_failures(operations, last_add) - last
     marked = [(invoke, end) for invoke, end in operations if _is_marked(invoke, end)]
     if marked and wait_s is None:
         final = frozenset(op.index for op, end in marked if end and end.type == "ok")
@@ -70,7 +69,7 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             "succeeded"
         )
         early = frozenset(index for index in last if index < marked[0][0].index)
-        early |= unconfirmed - final
+        early |= _reads_before_failures(operations, marked[0][0].index) - final
         return FinalReads(final | last | early, settled=True, early=early)
     has_times = all(op.time_ns >= 0 for op in history)
     if wait_s and not has_times:
@@ -97,6 +96,7 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             "the history has no times and no :final? marks, so each client's last read "
             f"after the last add is treated as final ({len(last)} reads)"
         )
+        unconfirmed = _reads_before_failures(operations, last_add) - last
         return FinalReads(last | unconfirmed, settled=True, early=unconfirmed)
     quiet_ns = max([context.last_fault_ns, *(end.time_ns for end in add_ends)])
     wait_ns = round(wait * 1e9)
@@ -107,7 +107,8 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
             f"the last reads of {len(final)} of {len(_last_of_each(reads))} clients are "
             f"treated as final, because they began {condition}; {remedy}"
         )
-        early = (last | unconfirmed) - final
+        since = next(op.index for op, _ in operations if op.time_ns >= quiet_ns + wait_ns)
+        early = (last | _reads_before_failures(operations, since)) - final
         return FinalReads(final | early, settled=True, early=early, wait_ns=wait_ns)
     context.notes.append(
         f"no read began {condition}, so an incomplete last read is not an anomaly; {remedy} "
@@ -117,18 +118,18 @@ def final_reads(history: History, wait_s: float | None, context: Context) -> Fin
 
 
 def _reads_before_failures(
-    operations: Sequence[tuple[Op, Op | None]], last_add: int
+    operations: Sequence[tuple[Op, Op | None]], since: int
 ) -> frozenset[int]:
     """Return the last successful read of each client whose final read did not succeed.
 
     Nothing shows that such a client caught up, so an incomplete read leaves the verdict unknown.
-    A client that stopped before the last add is ignored, because another one has replaced it.
+    The final reads begin at the index ``since``. A client that stopped earlier has been replaced.
     """
     last_calls = {op.node or op.process: (op, end) for op, end in operations}
     failed = {
         reader
         for reader, (op, end) in last_calls.items()
-        if op.f == "read" and op.index > last_add and (end is None or end.type != "ok")
+        if op.f == "read" and op.index >= since and (end is None or end.type != "ok")
     }
     reads = (op for op, end in operations if op.f == "read" and end and end.type == "ok")
     return _last_of_each(op for op in reads if (op.node or op.process) in failed)
