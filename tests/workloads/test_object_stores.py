@@ -248,7 +248,8 @@ def test_a_store_may_promise_no_order(monkeypatch):
 def test_a_listing_must_not_end_after_a_thousand_keys(monkeypatch):
     limited = altering("list_objects", lambda page: replace(page, objects=page.objects[:1000]))
     monkeypatch.setattr(Session, *limited)
-    assert set(run("listing", **{"skip-requests": "delete"}).kinds) == {"unlisted-object"}
+    result, _ = run_on_store("listing", "strict", options=LATEST, rate_hz=200, time_limit_s=6)
+    assert set(result.kinds) == {"unlisted-object"}
 
 
 async def has_one_page(self, prefix, **named):

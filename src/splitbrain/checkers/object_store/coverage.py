@@ -42,7 +42,7 @@ _CONTENTION_NS: Final = {CONFLICT: 0, THROTTLED: 2 * 10**9}
 """The refusals, and how long after its end a write to the same key still explains each."""
 _UNEXPLAINED_SHARE: Final = 0.1
 _CONFLICTS_MIN: Final = 20
-"""A kind of request with this many conflicts and no success is broken, even under contention."""
+"""With this many conflicts, contention no longer explains why a kind never has some result."""
 _OUTCOMES: Final = ("succeeded", "rejected", "errors", THROTTLED)
 
 
@@ -176,19 +176,17 @@ def _gap(kind: str, counts: Counter[str]) -> tuple[str, str | None] | None:
         return "received a truncated body without any fault", "vacuous"
     total = sum(counts[outcome] for outcome in _OUTCOMES)
     if counts["unexplained_refusals"] >= max(_ERRORS_MIN, _UNEXPLAINED_SHARE * total):
-        return (
-            "often ended in a conflict or were throttled without a competing write",
-            "vacuous",
-        )
+        return "had unexplained conflicts or throttling", "vacuous"
+    is_never_rejected = "-if-" in kind and not counts["rejected"]
+    if counts["conflicts"] >= _CONFLICTS_MIN and (is_never_rejected or not counts["succeeded"]):
+        return "had conflicts in place of their results", "vacuous"
     if not counts["succeeded"]:
-        if counts["conflicts"] >= _CONFLICTS_MIN:
-            return "ended in conflicts, and never succeeded", "vacuous"
         if counts[UNSUPPORTED]:
             return "are unsupported by the server", None
         if counts["errors"] >= _ERRORS_MIN and not counts["rejected"]:
             # Servers reject a special case that they do not implement with all sorts of errors.
             return "always ended in an error", None if kind in VARIANTS else "vacuous"
         return "never succeeded in this run", None
-    if "-if-" in kind and not counts["rejected"]:
+    if is_never_rejected:
         return "were never rejected in this run", None
     return None

@@ -15,6 +15,8 @@ from splitbrain.workloads.object_store.generator import StoreRequests
 
 _KEY: Final = 0
 _SHARE: Final = 0.15
+_WORKER_SHARE: Final = 0.3
+"""On a slow store, the batches would otherwise occupy all workers."""
 _BATCH: Final = 16
 """The number of objects that one operation writes, so that a short run can fill the directory."""
 _BATCHES: Final = PAGE_MAX // _BATCH + 2
@@ -33,19 +35,21 @@ class WithLargeDirectory(msgspec.Struct, frozen=True):
 
     Attributes:
         listings: those that have not been sent yet.
-        attempted, written: the number of batches that were begun, and that were acknowledged.
+        attempted, ended, written: the numbers of batches that began, ended and succeeded.
     """
 
     requests: StoreRequests
     listings: tuple[ListingRequest, ...]
     attempted: int = 0
+    ended: int = 0
     written: int = 0
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         offer = self.requests.op(test, ctx)
         if not isinstance(offer, Emit) or not self.listings:
             return offer
-        if ctx.random.random() >= _SHARE:
+        is_busy = self.attempted - self.ended >= _WORKER_SHARE * len(ctx.threads)
+        if is_busy or ctx.random.random() >= _SHARE:
             return Emit(offer.op, replace(self, requests=offer.next))
         if self.written < _BATCHES and self.attempted < _ATTEMPTS_MAX:
             first = self.attempted * _BATCH
@@ -58,8 +62,9 @@ class WithLargeDirectory(msgspec.Struct, frozen=True):
         return Emit(replace(offer.op, f=f, key=_KEY, value=msgspec.to_builtins(request)), after)
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:
-        if (event.key, event.f, event.type) == (_KEY, "put", "ok"):
-            return replace(self, written=self.written + 1)
+        if (event.key, event.f) == (_KEY, "put") and event.type != "invoke":
+            written = self.written + (event.type == "ok")
+            return replace(self, ended=self.ended + 1, written=written)
         return replace(self, requests=self.requests.update(test, ctx, event))
 
 
