@@ -88,8 +88,8 @@ def _violations(key: Any, increments: list[Increment]) -> Iterator[Anomaly]:
         if other is not end:
             yield violation("duplicate-value", (other, ""), (end, ""))
     commits = [((end.ext or {}).get("commit_ts"), end) for _, end in increments]
-    timed = sorted((ts, end.index, end) for ts, end in commits if ts)
-    for (earlier_ts, _, earlier), (later_ts, _, later) in pairwise(timed):
+    timed = sorted((ts, end.value, end.index, end) for ts, end in commits if ts)
+    for (earlier_ts, _, _, earlier), (later_ts, _, _, later) in pairwise(timed):
         if later.value < earlier.value:
             yield violation(
                 "value-order",

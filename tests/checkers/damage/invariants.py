@@ -209,7 +209,14 @@ def is_total_queue(operations):
     verdicts = {"at-least-once": at_least_once, "exactly-once": exactly_once}
     elements = [op.value for op in operations if op.f == "enqueue"]
     if len(set(elements)) == len(elements):
-        verdicts["fifo"] = exactly_once and OBJECTS["fifo-queue"].oracle(operations)
+        is_fifo = OBJECTS["fifo-queue"].oracle(operations)
+        # Unlike in a linearizable queue, a drain may leave elements for a later operation.
+        may_leave = any(
+            drain.begin < op.begin
+            for drain in succeeded(operations, "drain")
+            for op, _ in takes
+        )
+        verdicts["fifo"] = exactly_once and (is_fifo or (None if may_leave else False))
     return verdicts
 
 

@@ -17,6 +17,7 @@ from .objects import without_reads
 
 READS = ("r", "select")
 PREFIXES = ("", "strong-session-", "strong-")
+ROW_READS_MAX = 6
 EXPLANATIONS_MAX = 32
 """Absent rows can have millions of explanations. The oracle then refutes only serializability."""
 
@@ -85,6 +86,7 @@ class Read(NamedTuple):
 
     txn: object
     step: int
+    key: object
     writer: object = None
     missed: tuple = ()
     sees_own_writes: bool = True
@@ -101,7 +103,7 @@ def explanations(txn, step, key, line, fits):
         for micro in own:
             f, _, argument = micro
             if fits(None if f == "delete" else argument[1] if f == "update" else argument):
-                yield Read(txn, step, sees_own_writes=micro is own[-1])
+                yield Read(txn, step, key, sees_own_writes=micro is own[-1])
     for at, (writer, value) in enumerate(line):
         following = [other for other, _ in line[at + 1 :]]
         for count in range(len(own) + 1 if is_list else 1):
@@ -110,10 +112,11 @@ def explanations(txn, step, key, line, fits):
                 yield Read(
                     txn,
                     step,
+                    key,
                     writer,
                     tuple(other for other in following if other is not txn),
                     sees_own_writes=count == len(own),
-                    loses_update=later[:1] in (["w"], ["append"]) and following[:1] != [txn],
+                    loses_update=later[:1] not in ([], ["r"]) and following[:1] != [txn],
                 )
 
 
@@ -139,7 +142,9 @@ def choices(txn, versions, empty):
             for row, line in versions.items():
                 if row[0] == key[0] and row[1] not in dict(result):
                     reads = explanations(txn, step, row, line, partial(is_absent, key, row))
-                    yield [read._replace(is_returned=False) for read in reads]
+                    yield [
+                        read._replace(is_returned=False, loses_update=False) for read in reads
+                    ]
 
 
 def is_absent(condition, key, value):
@@ -163,7 +168,9 @@ def levels_of(order, versions, reads):
         (a, b) for line in versions.values() for (a, _), (b, _) in combinations(line[1:], 2)
     }
     is_monotonic = not any(
-        first.txn is second.txn and first.step < second.step and first.writer in second.missed
+        first.txn is second.txn
+        and (first.step < second.step or (first.step, first.key) == (second.step, second.key))
+        and first.writer in second.missed
         for first, second in permutations(reads, 2)
     )
     sees_own_writes = all(read.sees_own_writes for read in reads)
@@ -311,7 +318,10 @@ def generate(draw_micro, empty, random):
         ]
         txns.append(draw(random, "txn", micros, status=status))
         state = own if takes_effect else state
-    return txns
+    functions = [f for txn in txns for f, _, _ in txn.value]
+    is_expensive = functions.count("select") * functions.count("insert") > ROW_READS_MAX
+    has_reads = any(f in READS for txn in txns if txn.status == "ok" for f, _, _ in txn.value)
+    return txns if has_reads and not is_expensive else generate(draw_micro, empty, random)
 
 
 def subject(draw_micro, empty):

@@ -244,6 +244,17 @@ def test_a_commit_is_inferred_although_an_overlapping_select_missed_it():
     assert PredicateChecker().check(History(events), {}, Budget()).verdict == "valid"
 
 
+@pytest.mark.parametrize("level", ["repeatable-read", "monotonic-atomic-view"])
+def test_an_own_update_does_not_excuse_a_vanished_row(level):
+    steps = [
+        ["select", [0, "all"], [[0, 1]]],
+        ["update", [0, 0], [1, 2]],
+        ["select", [0, "all"], []],
+    ]
+    history = events([("ok", [["insert", [0, 0], 1]]), ("ok", steps)])
+    assert splitbrain.check(history, txn="predicate", level=level).verdict == "invalid"
+
+
 def version_orders(txns):
     """Return the (writer, value) pairs of each row if the writes can commit in some order."""
     for order in permutations(range(len(txns))):

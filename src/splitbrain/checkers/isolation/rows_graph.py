@@ -157,6 +157,17 @@ def _versions_by_group(data: Rows, chains: Chains) -> dict[int, dict[int, list[W
     return groups
 
 
+def _explained_rows(data: Rows, select: Select) -> set[int]:
+    """Return the rows that a select returned, and those whose absence its own writes explain."""
+    rows = {number for number, _ in select.result}
+    for number in select.own:
+        for write in data.rows[number].writes:
+            is_own = write.txn == select.txn and write.micro < select.micro
+            if is_own and not select.condition.matches(write.new):
+                rows.add(number)
+    return rows
+
+
 def _absences(
     data: Rows, chains: Chains, uncertain: Collection[int], real_time: bool
 ) -> tuple[list[Absence], bool]:
@@ -168,7 +179,7 @@ def _absences(
     for select in _sweep(data, chains, groups) if real_time else data.selects:
         condition, reader = select.condition, select.txn
         matches, end = condition.matches, txns[reader].end
-        known = {*select.own, *(number for number, _ in select.result)}
+        known = _explained_rows(data, select)
         for number, versions in groups[condition.group].items():
             if number in known:
                 continue

@@ -221,15 +221,18 @@ class _Chains:
         shared = ancestors.intersection(self.lineage.shared)
         if shared and isinstance(self.lineage, PartialLineage):
             # Any earlier update may have contributed to these values.
-            last = min(
+            failed = min(
                 (call for call in self.calls if last_end <= call.end < OPEN),
                 key=lambda call: call.end,
                 default=None,
             )
-            if last is None:
+            if failed is None:
                 raise Ambiguous
             return Outcome(
-                verdict=INVALID, engine="zones", failed_at=last.number, explored=len(self.calls)
+                verdict=INVALID,
+                engine="zones",
+                failed_at=failed.number,
+                explored=len(self.calls),
             )
         for version in shared:
             writes = self.lineage.writers_of(self.lineage.shared[version])
