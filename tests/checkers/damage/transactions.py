@@ -99,6 +99,8 @@ def explanations(txn, step, key, line, fits):
     own = [micro for micro in txn.value[:step] if micro[1] == key and micro[0] not in READS]
     later = [f for f, other, _ in txn.value[step + 1 :] if other == key]
     is_list = line[0][1] == []
+    # A write of a row names the old value, so it also conflicts with a later stale read (G-cursor).
+    is_updated = later[:1] not in ([], ["r"]) or (isinstance(key, tuple) and bool(own))
     if not is_list:
         for micro in own:
             f, _, argument = micro
@@ -116,7 +118,7 @@ def explanations(txn, step, key, line, fits):
                     writer,
                     tuple(other for other in following if other is not txn),
                     sees_own_writes=count == len(own),
-                    loses_update=later[:1] not in ([], ["r"]) and following[:1] != [txn],
+                    loses_update=is_updated and following[:1] != [txn],
                 )
 
 
@@ -171,7 +173,7 @@ def levels_of(order, versions, reads):
         first.txn is second.txn
         and (first.step < second.step or (first.step, first.key) == (second.step, second.key))
         and first.writer in second.missed
-        for first, second in permutations(reads, 2)
+        for first, second in combinations(reads, 2)
     )
     sees_own_writes = all(read.sees_own_writes for read in reads)
     has_registers = any(micro[0] == "w" for txn in order for micro in txn.value)
