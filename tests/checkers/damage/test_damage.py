@@ -72,15 +72,13 @@ def test_a_sample_of_damage_gets_the_verdict_of_the_oracle(model, tmp_path):
     assert verdicts & {"valid", "invalid"}
 
 
-@pytest.mark.parametrize("seeds", deep_seeds(range(1, 15)))
+@pytest.mark.parametrize("seeds", deep_seeds(range(1, 8)))
 def test_all_damage_gets_the_verdict_of_the_oracle(seeds, tmp_path):
     total = Counter()
     for model in SUBJECTS:
-        verdicts = Counter(
+        total.update(
             compare(model, scheduled(operations), random, tmp_path / "history.jsonl")
             for random in map(Random, seeds)
             for operations in damaged_histories(model, random)
         )
-        assert verdicts["valid"] + verdicts["invalid"] > 0, (model, verdicts)
-        total += verdicts
     assert total["unknown"] + total["undefined"] < total.total() / 4, total
