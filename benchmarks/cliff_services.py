@@ -120,6 +120,27 @@ class Strings(Register):
         return Request(f, f"<{next(self.numbers)}>", key)
 
 
+class VersionedPuts(Register):
+    def update(self, key):
+        version = len(self.versions[key]) - 1
+        return Request("put", self.entry(next(self.numbers), version), key)
+
+    def entry(self, value, version):
+        return {Keyword("value"): value, Keyword("version"): version}
+
+    def apply(self, request, process):
+        versions = self.versions[request.key]
+        if request.f == "read":
+            return ok(versions[-1])
+        if request.value["version"] != len(versions) - 1:
+            return ok("ErrVersion")
+        versions.append(self.entry(request.value["value"], len(versions)))
+        return ok("OK")
+
+    def damage(self, request, value):
+        return ok(self.versions[request.key][1]) if request.f == "read" else None
+
+
 class Total(Service):
     amounts = (1, 2, 3, 4, 5)
 
@@ -627,6 +648,7 @@ CHECKS: dict[str, type[Service]] = {
     "register": Register,
     "cas-register": CasRegister,
     "kv": Strings,
+    "versioned-kv": VersionedPuts,
     "multi-register": LongLivedRegisters,
     "counter": StaleTotal,
     "fifo-queue": DrainedQueue,
