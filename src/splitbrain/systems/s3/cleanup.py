@@ -88,7 +88,7 @@ async def _remove_listed(connection: Connection, listing: str, prefix: str) -> N
                 if repeats == _PASSES:
                     raise Definite("still-listed", entries[0]["Key"])
                 attempts[str(entries[0])] += 1
-                await _remove(connection, entries)
+                await _remove(connection, entries, may_batch=not repeats)
         if repeats is None:
             return
         await asyncio.sleep(repeats * _PAUSE_S)
@@ -117,9 +117,11 @@ async def _pages(
         markers = following
 
 
-async def _remove(connection: Connection, entries: list[dict[str, str]]) -> None:
+async def _remove(
+    connection: Connection, entries: list[dict[str, str]], *, may_batch: bool
+) -> None:
     is_upload = "UploadId" in entries[0]
-    if not is_upload:
+    if may_batch and not is_upload:
         with contextlib.suppress(Definite, Undetermined):  # some servers have no batches
             batch = {"Objects": entries, "Quiet": True}
             response = await connection.request("delete_objects", Delete=batch)

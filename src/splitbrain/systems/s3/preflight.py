@@ -87,7 +87,16 @@ class RemovalProof:
                 Key=self._probe,
                 UploadId=upload_id,
             )
+            await self._await_abort()
             self._leftovers.end_upload(self._probe)
+
+    async def _await_abort(self) -> None:
+        for pause_s in _PAUSES_S:
+            await asyncio.sleep(pause_s)
+            listing = await self._attempt("list_multipart_uploads", Prefix=self._probe)
+            if not listing.get("Uploads"):
+                return
+        raise self._refusal("an aborted upload is still listed", "Use another bucket")
 
     async def _delete(self, key: str) -> None:
         marker = await self._require("delete_object", "DeleteObject", Key=key)
