@@ -27,7 +27,7 @@ has_content() {
     done
     return 1
 }
-used= otherwise=unused append=1024
+used= otherwise=unused append_or_write_only=1025
 for process in /proc/[0-9]*; do
     [ "$process" = /proc/$$ ] && continue
     if read_mount 3<"$process/cwd"; then
@@ -37,7 +37,7 @@ for process in /proc/[0-9]*; do
     fi
     for file in "$process"/fd/*; do
         [ -f "$file" ] && read_info "$process/fdinfo/${file##*/}" &&
-            [ $((flags & append)) = 0 ] && used="$used $mount"
+            [ $((flags & append_or_write_only)) = 0 ] && used="$used $mount"
     done
 done
 for path; do
@@ -51,7 +51,7 @@ done
 """Prints ``used``, ``unused`` or ``unknown`` for each mount path, with only the shell's builtins.
 
 A directory is used if it is not empty, and a process works in it or has a file open in it. Files in
-append mode do not count, because they are usually logs.
+append or write-only mode do not count, because they are usually logs.
 """
 _RESULTS: Final = {b"used": True, b"unused": False}
 
