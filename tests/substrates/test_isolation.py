@@ -103,3 +103,27 @@ def test_an_isolated_leader_must_be_replaced(on, options, reason, tmp_path):
     plugin.write_text(STUBBORN.format(example=EXAMPLE["__file__"]))
     result = isolate("stubborn", tmp_path, load=plugin, on=on, options=options)
     assert (result.verdict, result.reason) == ("unknown" if reason else "valid", reason)
+
+
+@pytest.mark.parametrize(("rejections", "reason"), [(5, None), (10**6, "no-progress")])
+def test_writes_must_work_again_after_an_isolation(rejections, reason, tmp_path):
+    phase, rejected = [""], []
+
+    class Client(EXAMPLE["Client"]):
+        def put(self, key, value):
+            if phase[0] == "final":
+                rejected.append(key)
+            if phase[0] and len(rejected) < rejections:
+                raise sb.Definite("read-only")
+            super().put(key, value)
+
+    class Service(EXAMPLE["OwnService"]):
+        client = Client
+
+    def progress(state):
+        if state.faults or phase[0]:
+            phase[0] = state.phase
+
+    options = {"recovery-seconds": 3, "min-response-fraction": 0}
+    result = isolate(Service, tmp_path, on="local", options=options, progress=progress)
+    assert (result.verdict, result.reason) == ("unknown" if reason else "valid", reason)

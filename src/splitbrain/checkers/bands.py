@@ -308,6 +308,11 @@ def inside(spans: Sequence[tuple[int, int]], begin_ns: int, end_ns: int) -> bool
     return i > 0 and spans[i - 1][1] >= begin_ns
 
 
+def end_marker(history: History) -> Mapping[str, Any]:
+    """Return the value of the last ``phase`` event, in which a run records its final observations."""
+    return next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+
+
 def phase_marks(history: History) -> Mapping[str, int]:
     """Return the time in nanoseconds at which each phase first began.
 

@@ -15,7 +15,8 @@ Its verdict is then unknown, with one of these reasons:
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
   A run with fault sequences must complete each of them instead, or one with ``--sequence all``.
 - ``no-failover``: no node ever replaced an isolated leader.  See ``failovers``.
-- ``no-progress``: another worker had no success after the last heal, or a restarted node is stuck.
+- ``no-progress``: another worker had no success after the last heal, a restarted node is stuck, or
+  the system no longer accepted writes.
 - ``no-answer``: an operation neither completed nor timed out within the harness's limit, which is
   several times the client's timeout.  This is checked only if the run must show that the system
   recovers.
@@ -41,6 +42,7 @@ from splitbrain.checkers.bands import (
     Band,
     attempted_bands,
     effect_of,
+    end_marker,
     faults_by_service,
     inside,
     merge,
@@ -75,6 +77,9 @@ OVERDUE: Final = "timeout: no answer within the harness's own limit"
 
 BUFFERED: Final = "buffered"
 """Marks, in ``ext``, an operation whose result the server may have sent before it was invoked."""
+
+FAILING_WRITES: Final = "failing_writes"
+"""The key, in the end marker, of the last error of a system that no longer accepted writes."""
 
 UNIX_LINKS: Final = "unix_links"
 """The key, in the end marker, of ``[caller, callee, path]`` for the sockets that bypassed a cut."""
@@ -202,6 +207,7 @@ class Earned:
             "left_out": expect.left_out,
             "written_outside": outside_files(history, "written"),
             "recovered_outside": recovered,
+            UNIX_LINKS: end_marker(history).get(UNIX_LINKS),
         }
         stats.update({name: value for name, value in lists.items() if value})
         stats.update(_leader_stats(bands, expect.nodes))
@@ -222,6 +228,7 @@ class Earned:
             *self._schedule_problems(bands, rejected),
             *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
             *_restart_problems(history, bands),
+            *_write_problems(history),
             *(_overdue_problems(history, bands) if expect.ends else ()),
             *([("vacuous", never_served)] if never_served else ()),
             *self._early_crash_problems(history, bands),
@@ -567,7 +574,7 @@ def _power_problems(
 
     This is not an anomaly, because the node may still be recovering.
     """
-    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    end = end_marker(history)
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"}
     for node, log in (end.get("silent") or {}).items():
         for band in losses:
@@ -584,7 +591,7 @@ def _power_problems(
 
 def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
     """Report a restarted node that never accepted clients again, unless its data is damaged."""
-    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    end = end_marker(history)
     for node, log in (end.get("stuck") or {}).items():
         if not any(keeps_damaged_data(band, node) for band in bands):
             why = fatal_line(log) or (log[-1] if log else "nothing")
@@ -597,8 +604,13 @@ def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
             yield "no-progress", f"{node} {state}, and its log shows: {why}"
 
 
+def _write_problems(history: History) -> Problems:
+    if error := end_marker(history).get(FAILING_WRITES):
+        yield "no-progress", f"writes kept failing at the end of the run: {error}"
+
+
 def _bypass_problems(history: History) -> Problems:
-    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    end = end_marker(history)
     for caller, callee, path in end.get(UNIX_LINKS, ())[:1]:
         text = (
             f"the partition fault did not separate {caller} from {callee}, which it can reach "

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from itertools import pairwise
 from typing import Final
 
-from splitbrain.checkers.bands import Band, effect_of, merge, phase_marks, value_of
+from splitbrain.checkers.bands import Band, effect_of, end_marker, merge, phase_marks
 from splitbrain.checkers.first_write import crash_name
 from splitbrain.history.history import History
 
@@ -38,7 +38,7 @@ def missing_failover(
         is_expected: whether the system is known to fail over.  Otherwise its leader may be fixed,
             unless the history shows that it changed.
     """
-    end = next((value_of(op) for op in reversed(history) if op.f == "phase"), {})
+    end = end_marker(history)
     changes: Sequence[LeaderChange] = end.get(LEADERS, ())
     failovers_ns = [
         at_ns for (_, old), (at_ns, new) in pairwise(changes) if set(new) - set(old)

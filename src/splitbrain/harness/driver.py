@@ -29,7 +29,7 @@ import msgspec
 
 from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
-from splitbrain.checkers.earned import OVERDUE, UNIX_LINKS
+from splitbrain.checkers.earned import FAILING_WRITES, OVERDUE, UNIX_LINKS
 from splitbrain.checkers.failovers import LEADERS
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.first_write import CRASHES, may_write
@@ -81,6 +81,7 @@ from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
 from splitbrain.harness.witness_keys import WitnessKeys
 from splitbrain.harness.workers import ClientWorker, NemesisWorker, Worker, one_line
+from splitbrain.harness.write_recovery import WriteRecovery
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import NEMESIS, Op
@@ -250,6 +251,8 @@ class _Driver:
         )
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
+        self._writes = WriteRecovery(workload.answers)
+        self._write_error = ""
         # A ledger on disk repeats reads in another order, and a simulation must replay.
         ledger = Ledger if setup.test.spec.is_simulated else DiskLedger
         self._ledger = None if workload.durability is None else ledger(workload.durability)
@@ -481,6 +484,7 @@ class _Driver:
                 await self._execute(self._interpreter.generator, interruptible=False)
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
+            ended_recovery = await self._await_write(ended_recovery)
             final_generator = ended_recovery.final_generator
             unserved_mask = ended_recovery.unserved_mask
             if unserved_mask and self.setup.run.power and not self._is_stopped:
@@ -494,6 +498,27 @@ class _Driver:
                 self._final_shortfall = progress.shortfall()
             await self._catch_up(rate, unserved_mask)
         await self._witness_keys.read(unserved_mask)
+
+    async def _await_write(self, recovery: Campaign) -> Campaign:
+        """Continue a successful recovery while the system rejects writes."""
+        writes = self._writes
+        if recovery.unserved_mask or self._skips_recovery or not writes.error:
+            return recovery
+        writes.begin_wait()
+        await self._execute(
+            Campaign(
+                work=recovery.work,
+                final_generator=recovery.final_generator,
+                end_ns=self._now() + round(self.setup.recovery_s * 1e9),
+                is_over=lambda: self._skips_recovery or not writes.error,
+            ),
+            interruptible=False,
+        )
+        if not self._skips_recovery:
+            self._write_error = writes.error
+        ended = self._interpreter.generator
+        assert isinstance(ended, Campaign)
+        return ended
 
     async def _final_operations(
         self, generator: Generator, wait_s: float = 0.0
@@ -586,6 +611,8 @@ class _Driver:
             value[LEADERS] = setup.leader_changes
         if provides(setup.testbed, FindsUnixLinks) and setup.testbed.unix_links():
             value[UNIX_LINKS] = setup.testbed.unix_links()
+        if self._write_error:
+            value[FAILING_WRITES] = self._write_error
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
         if saturation := self._meter.result():
@@ -965,6 +992,8 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
+            if self._is_real_time:  # stored simulations must keep their histories
+                self._writes.observe(op)
             if self._director is not None:
                 self._gate.observe(op)
         elif self.setup.test.ends_at_crash:

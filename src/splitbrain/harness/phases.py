@@ -57,6 +57,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             periods let many clients time out and reconnect at once.
         write_awaited_until_ns: no fault starts before this time. The first acknowledged write
             resets it to 0.
+        is_over: ends the campaign when it returns true.
     """
 
     work: Generator
@@ -69,10 +70,13 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     served_rest: bool = False
     relief_from_ns: int = 0
     write_awaited_until_ns: int = 0
+    is_over: Callable[[], bool] | None = None
 
     def op(self, test: Mapping[str, Any], ctx: Context) -> Offer:
         """Return the next client or nemesis operation, whichever is earlier."""
         if ctx.time_ns >= self.end_ns or (self.ends_when_served and not self.unserved_mask):
+            return None
+        if self.is_over is not None and self.is_over():
             return None
         work: Offer = PENDING
         clients = ctx.restrict(self.unserved_mask if self.served_rest else CLIENTS)
@@ -124,6 +128,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
             served_rest=self.served_rest,
             relief_from_ns=self.relief_from_ns,
             write_awaited_until_ns=self.write_awaited_until_ns,
+            is_over=self.is_over,
         )
 
     def update(self, test: Mapping[str, Any], ctx: Context, event: Op) -> Generator:

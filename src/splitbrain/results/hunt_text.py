@@ -24,6 +24,7 @@ TOO_SLOW = "the program used too much CPU time"
 WORKER_LOST = "its worker was lost"
 CLIENT_CRASHED = "a native library in the client crashed"
 MISPLACED_DATA = "the data was not in the data directory"
+BYPASSED = "the nodes bypassed a partition through a Unix socket"
 _REASONS = {
     **UNKNOWN_REASONS,
     "no-effect": UnknownReason(
@@ -43,6 +44,7 @@ _REASONS = {
     ),
     CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),
     MISPLACED_DATA: UnknownReason("", outside_files.ADVICE),
+    BYPASSED: UnknownReason("", "make the nodes use their addresses in `links`"),
     TOO_SLOW: UnknownReason("", "lower `--rate`, or raise `--option sim-watchdog-s`"),
     WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
 }

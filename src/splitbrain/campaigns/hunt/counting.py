@@ -9,10 +9,11 @@ from splitbrain.campaigns.hunt.findings import Failure, HuntTotals, Tally, playe
 from splitbrain.campaigns.hunt.observations import Observation
 from splitbrain.campaigns.hunt.tasks import Reply
 from splitbrain.checkers import outside_files
+from splitbrain.checkers.earned import UNIX_LINKS
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.pod_events import EVENT_COUNTS, PODS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.hunt_text import MISPLACED_DATA, WORKER_LOST
+from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, WORKER_LOST
 from splitbrain.runner.result import RunResult
 
 
@@ -98,6 +99,9 @@ def unknown_reason(run: RunResult, observation: Observation | None) -> str:
     """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
     if outside_files.is_cause(run.result.summary):
         return MISPLACED_DATA
+    earned = run.result.checkers.get("earned")
+    if earned is not None and UNIX_LINKS in earned.stats:
+        return BYPASSED
     is_stopped = run.reason == "unfinished" and _never_served(run)
     if is_stopped or (observation and observation.obstacle):
         return "vacuous"

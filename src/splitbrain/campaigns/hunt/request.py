@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
-from splitbrain.results.hunt_text import PREFIXED
+from splitbrain.results.hunt_text import BYPASSED, PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.checking.evaluation import worst_exit
 
@@ -123,7 +123,9 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         if not self.saved or self.unsupported:
             codes.append(error)
         may_hide_bug = self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided
-        if undecided == self.own.runs or may_hide_bug:
+        never_failed_over = "no-failover" in self.own.undecided and not self.own.failovers
+        has_void_partitions = never_failed_over or BYPASSED in self.own.undecided
+        if undecided == self.own.runs or may_hide_bug or has_void_partitions:
             codes.append(unknown)
         for finding in self.findings:
             if finding.cause.checker == HARNESS:

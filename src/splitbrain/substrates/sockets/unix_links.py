@@ -28,6 +28,9 @@ _LISTENING: Final = 0x10000
 _IDLE_POLL_S: Final = 0.1
 _LEAST_PAUSE_S: Final = 0.01
 _CPU_SHARE: Final = 0.03
+_SUSPECT_CPU_SHARE: Final = 0.5
+"""The share for nodes that have Unix listeners, but have never opened a TCP connection."""
+_SUSPECT_S: Final = 0.1
 _PIDS_S: Final = 0.5
 """How long a list of processes is reused."""
 
@@ -62,20 +65,25 @@ class UnixLinks:
         while not self.bypasses:
             pause_s = _IDLE_POLL_S
             if cut := cut_links():
-                links, cpu_s = await asyncio.to_thread(self._timed_sample)
+                links, pause_s = await asyncio.to_thread(self._sample_within_budget)
                 self.bypasses = [
                     (i, j, path) for i, j, path in links if (i, j) in cut or (j, i) in cut
                 ]
-                pause_s = max(_LEAST_PAUSE_S, cpu_s / _CPU_SHARE)
             await asyncio.sleep(pause_s)
 
-    def _timed_sample(self) -> tuple[list[UnixLink], float]:
+    def _sample_within_budget(self) -> tuple[list[UnixLink], float]:
+        """Return the current links, and the pause before the next call."""
         began_s = time.thread_time()
         if time.monotonic() >= self._pids_expire_s:
             self._pids = self._find_pids()
             self._pids_expire_s = time.monotonic() + _PIDS_S
-        links = sorted(set(self._sample(self._pids)))
-        return links, time.thread_time() - began_s
+        links = self._sample(self._pids)
+        share = _CPU_SHARE
+        if any(self._listeners.values()) and not any(map(_may_use_tcp, self._pids.values())):
+            share = _SUSPECT_CPU_SHARE
+            while not links and time.thread_time() - began_s < _SUSPECT_S:
+                links = self._sample(self._pids)
+        return sorted(set(links)), max(_LEAST_PAUSE_S, (time.thread_time() - began_s) / share)
 
     def _sample(self, pids: Mapping[str, Sequence[int]]) -> list[UnixLink]:
         namespaces = {}
@@ -133,6 +141,16 @@ def _named_sockets(pid: int) -> Iterator[_NamedSocket]:
                     is_listening=bool(int(flags, 16) & _LISTENING),
                     is_datagram=int(kind, 16) == socket.SOCK_DGRAM,
                 )
+
+
+def _may_use_tcp(pids: Sequence[int]) -> bool:
+    """Whether a TCP connection may have been opened from the network namespace of these processes."""
+    try:
+        lines = Path(f"/proc/{pids[0]}/net/snmp").read_text(encoding="ascii").splitlines()
+    except (OSError, IndexError):
+        return True
+    names, values = (line.split() for line in lines if line.startswith("Tcp:"))
+    return values[names.index("ActiveOpens")] != "0"
 
 
 def _is_shared(path: str, caller: int, callee: int) -> bool:
