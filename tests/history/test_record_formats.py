@@ -180,6 +180,7 @@ def test_a_harmless_field_is_shown_with_one_operation_of_each_kind(
     text = str(verdict_text(splitbrain.check(save(tmp_path / "h.json", records))))
     assert text.startswith("INVALID")
     assert f'put "a" on key "x" succeeded, without {name}=' in text
+    assert f'put "b" on key "x" succeeded, without {name}=' in text
     assert f'get on key "x" returned "a", without {name}=' in text
 
 
@@ -196,7 +197,7 @@ def test_a_condition_is_not_dropped(tmp_path: Path, name: str, conditions: list[
 @pytest.mark.parametrize(
     ("wrapper", "read", "verdict"),
     [({"config": {"initialValue": 5}}, 5, "valid"), ({"preload": {"x": 5}}, 5, "valid"),
-     ({"init": 5}, None, "invalid")],
+     ({"init": 5}, None, "invalid"), ({"rows": [{"k": "x", "v": 5}]}, None, "invalid")],
 )  # fmt: skip
 def test_the_wrapper_may_state_the_initial_value(
     tmp_path: Path, wrapper: Record, read: Any, verdict: str
@@ -208,6 +209,46 @@ def test_the_wrapper_may_state_the_initial_value(
     assert splitbrain.check(path, initial=5).verdict == verdict
     assert splitbrain.check(path, fields={"ignore": [*wrapper]}).verdict != verdict
     assert splitbrain.check(save(path, records[1:], **wrapper)).verdict == "valid"
+
+
+@pytest.mark.parametrize(("good", "bad"), [(1, 0), (201, 412), ("SAVED", "NOT_SAVED")])
+@pytest.mark.parametrize(("read", "verdict"), [("a", "valid"), ("b", "invalid")])
+def test_an_outcome_is_recognized_by_its_values(
+    tmp_path: Path, good: Any, bad: Any, read: str, verdict: str
+) -> None:
+    records = [record("put", "a", z=good), record("put", "b", z=bad), record("get", read)]
+    assert settled(save(tmp_path / "h.json", records)) == verdict
+
+
+def test_any_repeated_value_may_mean_a_failure(tmp_path: Path) -> None:
+    puts = [record("put", v, z=z) for v, z in zip("abc", ["kept", "busy", "busy"], strict=True)]
+    assert settled(save(tmp_path / "h.json", [*puts, record("get", "a")])) == "valid"
+
+
+@pytest.mark.parametrize(
+    ("name", "values", "verdict"),
+    [("db", "abab", "valid"), ("db", "abbb", "invalid"), ("node", "abab", "invalid")],
+)
+def test_a_field_may_extend_the_key(
+    tmp_path: Path, name: str, values: str, verdict: str
+) -> None:
+    records = [
+        record("put" if n < 2 else "get", v, **{name: n % 2}) for n, v in enumerate(values)
+    ]
+    assert settled(save(tmp_path / "h.json", records)) == verdict
+
+
+def test_reads_may_return_the_version_in_the_field_of_the_condition(tmp_path: Path) -> None:
+    records = [record("put", "a", z=0), record("get", "a", z=1)]
+    records += [record("put", value, z=1) for value in "bc"]
+    assert settled(save(tmp_path / "h.json", records)) == "invalid"
+
+
+@pytest.mark.parametrize("tag", ["e1", 70])
+def test_no_mapping_is_suggested_for_an_opaque_condition(tmp_path: Path, tag: Any) -> None:
+    records = [record("put", "a"), record("put", "b", if_match=tag), record("get", "b")]
+    with pytest.raises(RequestError, match=r"may be a condition\. No option supports"):
+        splitbrain.check(save(tmp_path / "h.json", records))
 
 
 @pytest.mark.parametrize("read", ["a", "b"])

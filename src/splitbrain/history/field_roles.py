@@ -43,6 +43,7 @@ _WORDS: Final = {
 """The words by which the name of a field suggests a meaning."""
 ANY_VERDICT: Final = ("valid", "invalid", "unknown")
 _INVALID: Final = ("invalid",)
+FEW_VALUES: Final = 4
 _FEW_CALLS: Final = 20
 """So few operations on several keys may well be valid as operations on one object."""
 
@@ -332,7 +333,7 @@ class Roles:
             if has_keys:
                 if is_named(path, "container"):
                     option = f"key={self._filled.get('key', 'key')}+{path}"
-                    yield Reading(calls[0].invoke, problem, [path], [option], _INVALID)
+                    yield Reading(calls[0].invoke, problem, [path], [option], ANY_VERDICT)
                 continue
             reading = Reading(calls[0].invoke, problem, [path], [f"key={path}"])
             follows_process = _determines([call.invoke.process for call in calls], values)
@@ -350,7 +351,7 @@ class Roles:
                 yield msgspec.structs.replace(reading, verdicts=_INVALID)
 
     def conditions(self) -> Iterator[Reading]:
-        """Only the requests of writes have a field, which is named like a condition or repeats."""
+        """The requests of writes have a field that is named like a condition, or repeats."""
         writes = [call for call in self._ok if call.f in ("put", "write", "delete", "append")]
         reads = [call for call in self._calls if call.f in READS]
         for path in _paths(map(self._sent, writes)):
@@ -360,7 +361,12 @@ class Roles:
             in_reads = [self._sent(call).get(path) for call in reads]
             uses = {word_of([c.invoke.key, v]) for c, v in zip(own, values, strict=True)}
             repeats = len(uses) < len(own)
-            if is_named(path, "version") and not is_named(path, "condition") and not is_request:
+            is_version = is_named(path, "version")
+            if is_named(path, "condition"):
+                is_version &= any(in_reads)
+            elif is_request:
+                is_version = False
+            if is_version or self._is_raised(path, own, values):
                 varies = len(set(map(word_of, values + in_reads))) > 1
                 fits = repeats and varies and (any(values) or not any(in_reads))
             elif any(in_reads) or is_named(path, "server", "status"):
@@ -371,16 +377,47 @@ class Roles:
                 varies = len(set(map(word_of, values)) - {"true", "false"}) > 1
                 fits = is_request and repeats and varies and not is_named(path, "label")
             if fits:
-                advice = f"If it is the expected value, add {flags(f'expected={path}')}"
-                if all(type(value) is bool for value in values):
-                    advice = "Record a write that requires an absent key as a cas from null"
-                elif all(type(value) is int for value in values):
-                    advice = (
-                        "If it is the expected number of earlier writes to the key, add "
-                        f"{flags(f'version={path}')}. {advice}"
-                    )
+                advice = self._condition_advice(path, own, values)
                 problem = f'the field "{path}" of this {own[0].f} may be a condition'
                 yield Reading(own[0].invoke, problem, [path], advice=advice)
+
+    def _is_raised(self, path: str, writes: Sequence[Call], values: Sequence[Any]) -> bool:
+        """Return whether a field starts at 0, and is greater in each read than in its write."""
+        sent = {_entry(c.invoke): v for c, v in zip(writes[::-1], values[::-1], strict=True)}
+        pairs = [
+            (sent[_entry(call.end)], call.response.get(path))
+            for call in self._ok
+            if call.f in READS and _entry(call.end) in sent
+        ]
+        return (
+            values[0] == 0
+            and (0, 1) in pairs
+            and all(type(a) is type(b) is int and a < b <= len(writes) for a, b in pairs)
+        )
+
+    def _condition_advice(
+        self, path: str, writes: Sequence[Call], values: Sequence[Any]
+    ) -> str:
+        """Suggest only the options that suit the values of the field."""
+        if all(type(value) is bool for value in values):
+            return "Record a write that requires an absent key as a cas from null"
+        advice = []
+        counts = Counter(
+            word_of(call.invoke.key) for call in self._calls if call.f not in READS
+        )
+        pairs = zip(writes, values, strict=True)
+        if all(type(v) is int and v <= counts[word_of(c.invoke.key)] for c, v in pairs):
+            option = flags(f"version={path}")
+            advice.append(
+                f"If it is the expected number of earlier writes to the key, add {option}"
+            )
+        if not any(values) or self._written & _scalars(values):
+            advice.append(f"If it is the expected value, add {flags(f'expected={path}')}")
+        advice.append(
+            "No option supports a tag or a global revision, so record a write that requires one "
+            "as a cas from the value that had it"
+        )
+        return ". ".join(advice)
 
     def outcomes(self) -> Iterator[Reading]:
         """A response has a flag, a field that is named like a status, or the text of an error."""
@@ -397,6 +434,7 @@ class Roles:
             ]
             if any(type(call.response[path]) is not bool for call in calls):
                 yield from self._status(path, calls)
+                yield from self._failures(path, calls)
             elif calls:
                 if not is_named(path, "success"):
                     yield from self._true_flag(path)
@@ -481,6 +519,31 @@ class Roles:
         yield self._outcome(path, call, options, verdicts, advice)
         yield lenient
 
+    def _failures(self, path: str, calls: Sequence[Call]) -> Iterator[Reading]:
+        """A field of updates has few values, and those that no read has may mean a failure."""
+        groups = defaultdict[str, list[Call]](list)
+        for call in calls:
+            if call.end.type == "ok" and call.f in WITH_ARGUMENT:
+                groups[word_of(call.response[path])].append(call)
+        if not 1 < len(groups) <= FEW_VALUES or is_named(path, "label", "version", "server"):
+            return
+        in_reads = {word_of(call.response[path]) for call in calls if call.f in READS}
+        seen = {_entry(call.end) for call in self._ok if call.f in READS}
+        negative = {word for word in groups for other in groups if _negates(word, other)}
+        is_flag = groups.keys() == {"0", "1"} and not (in_reads or is_named(path, "status"))
+        if is_flag and sum(_entry(call.invoke) in seen for call in groups["0"]) <= 1:
+            negative = {"0"}
+        repeated = [{word} for word in groups if len(groups[word]) > 1 and not in_reads]
+        for failed in (
+            [negative] if negative and not negative & self._successes(path) else repeated
+        ):
+            others = sorted((groups.keys() | self._successes(path)) - failed)
+            options = [f"error={path}", *(f"error:fail={word}" for word in sorted(failed))]
+            options += [f"error:ok={word}" for word in others if meaning_of(word) is None]
+            if all(re.fullmatch(r"[\w -]+", word) for word in failed):
+                verdicts = ANY_VERDICT if negative else _INVALID
+                yield self._outcome(path, groups[min(failed)][0], options, verdicts)
+
     def _status(self, path: str, calls: Sequence[Call]) -> Iterator[Reading]:
         words = {call.end.index: word_of(call.response[path]) for call in calls}
         texts = {word for word in words.values() if word[:1].isalpha()}
@@ -521,6 +584,17 @@ class Roles:
 
 def lacks_argument(op: Op) -> bool:
     return op.value is None or (op.f == "cas" and not isinstance(op.value, list | dict))
+
+
+def _entry(op: Op) -> str:
+    return word_of([op.key, op.value])
+
+
+def _negates(word: str, other: str) -> bool:
+    """Return whether two values are a failure and a success, as in HTTP or in NOT_X and X."""
+    return bool(
+        re.fullmatch(r"4[012]\d 20[0-4]|(not?|un)[-_ ]?(.+) \2", f"{word} {other}".lower())
+    )
 
 
 def _determines(causes: Sequence[Any], values: Sequence[Any]) -> bool:

@@ -31,6 +31,7 @@ from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.conditions import REPLIES
 from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.field_roles import (
+    FEW_VALUES,
     Reading,
     Roles,
     lacks_argument,
@@ -238,18 +239,24 @@ class FieldAudit:
         )
 
     def _examples(self, unused: Mapping[str, int]) -> list[str]:
-        """Describe one operation of each kind, and the wrapper, with their unused fields."""
+        """Describe the wrapper, and an operation for each kind and each of a field's few values."""
         kinds: dict[tuple[str, str], list[Call]] = defaultdict(list)
         for call in self._calls:
             kinds[call.f, call.end.type].append(call)
-        examples = {}
+        examples = []
         for calls in islice(kinds.values(), _KINDS_MAX):
             call = max(calls, key=lambda c: (len(c.request | c.response), bool(c.end.value)))
-            examples[_description(call)] = call.request | call.response
+            shown = [call]
+            for name in unused:
+                by_value = {_text(c, name): c for c in reversed(calls)}
+                if len(by_value) <= FEW_VALUES:
+                    known = {None, *(_text(c, name) for c in shown)}
+                    shown += [c for text, c in by_value.items() if text not in known]
+            examples += [(_description(c), c.request | c.response) for c in shown[:FEW_VALUES]]
         if not unused.keys().isdisjoint(self._remarks.wrapper):
-            examples["the wrapper"] = {**self._remarks.wrapper}
+            examples.append(("the wrapper", {**self._remarks.wrapper}))
         lines = []
-        for text, fields in examples.items():
+        for text, fields in examples:
             values = [f"{name}={excerpt(fields[name])}" for name in fields if name in unused]
             lines.append(f"{text}, without {', '.join(values)}" if values else text)
         return lines
@@ -283,6 +290,11 @@ class FieldAudit:
 
 def _is_declined(op: Op) -> bool:
     return (op.f == "cas" and op.value is False) or (op.f == "put" and op.value in REPLIES)
+
+
+def _text(call: Call, name: str) -> str | None:
+    value = call.response.get(name, call.request.get(name))
+    return None if value is None else repr(value)
 
 
 def _description(call: Call) -> str:

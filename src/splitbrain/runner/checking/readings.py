@@ -144,17 +144,21 @@ def _wrapper_readings(
     recorded: Recorded, fields: FieldMap, verdict: str, results: Sequence[Any]
 ) -> Iterator[Reading]:
     history, wrapper = recorded.history, recorded.settled.remarks.wrapper
-    unexplained = set()
-    if verdict == INVALID:
-        written = {w for op in history if op.type == "invoke" for w in _words(op.value)}
-        unexplained = set(map(word_of, results)) - written - {"null"}
+    arguments = [op.value for op in history if op.type == "invoke" and op.value is not None]
+    written, types = _words(arguments), set(map(type, arguments))
+    keys = {word_of(op.key) for op in history if op.key is not None}
+    unexplained = (
+        set(map(word_of, results)) - written - {"null"} if verdict == INVALID else set()
+    )
     for path, value in flattened(wrapper).items():
         is_ignored = any(f"{path}.".startswith(f"{name}.") for name in fields.ignored)
         is_read = not unexplained.isdisjoint(_words(value))
-        if is_ignored or not (is_read or is_named(path, "initial")):
+        by_key = _by_key(value, keys)
+        is_data = bool(by_key) and all(
+            type(v) in types and word_of(v) not in written for v in by_key.values()
+        )
+        if is_ignored or not (is_read or is_data or is_named(path, "initial")):
             continue
-        keys = {word_of(op.key) for op in history if op.key is not None}
-        by_key = value if isinstance(value, dict) else {}
         if not isinstance(value, dict | list) or keys.isdisjoint([*by_key, *_words(value)]):
             if value not in ({}, []):
                 yield _initial(history[0], value, f'the wrapper\'s "{path}"', path)
@@ -165,6 +169,17 @@ def _wrapper_readings(
             advice = "Record these values as writes that precede the other operations"
             reading = Reading(history[0], problem, [path], advice=advice)
             raise Contradiction(reading.op, rejection([reading]))
+
+
+def _by_key(value: Any, keys: set[str]) -> dict[str, Any]:
+    """Return the values that a map, or a list of pairs, assigns to these keys."""
+    rows = [*map(list, value.items())] if isinstance(value, dict) else value
+    found = {}
+    for row in rows if isinstance(rows, list) else ():
+        match [*row.values()] if isinstance(row, dict) else row:
+            case [key, item] if word_of(key) in keys:
+                found[word_of(key)] = item
+    return found
 
 
 def _words(value: Any) -> set[str]:
