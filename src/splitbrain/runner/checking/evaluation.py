@@ -156,7 +156,6 @@ def _failover_expectation(parts: Parts) -> tuple[float, bool]:
     from splitbrain.contracts.deployment import LeaderCheck
     from splitbrain.contracts.services import services_of
     from splitbrain.contracts.system import election_s_of
-    from splitbrain.env.plugin_attributes import is_bundled
 
     spec, system = parts.spec, parts.system
     declared_s = RunOptions.of(spec).failover_seconds
@@ -169,9 +168,7 @@ def _failover_expectation(parts: Parts) -> tuple[float, bool]:
     # A plugin's ``leaders`` may return a constant, but ``is_leader`` queries each node's role.
     deployment = system.Deployment
     queries_roles = issubclass(deployment, LeaderCheck)
-    is_bundled_system = spec.system not in parts.catalog.plugin_systems and is_bundled(
-        getattr(deployment, "leaders", None)
-    )
+    is_bundled_system = deployment.__module__.startswith("splitbrain.systems.")
     fails_over = queries_roles or is_bundled_system or spec.traits.has_pods
     return _FAILOVER_T * election_s_of(system, spec), fails_over
 

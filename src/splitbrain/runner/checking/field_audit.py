@@ -151,6 +151,10 @@ class FieldAudit:
 
     def add_table(self, history: History) -> None:
         """Add a whole history of transactions that is stored in columns."""
+        if any(op.type == "ok" for op in reversed(history)):
+            self._succeeded.add("txn")
+        else:
+            self._invoked |= {op.f for op in history if op.type == "invoke"}
         self._sample.add_table(history)
 
     @cached_property
