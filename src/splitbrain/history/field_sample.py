@@ -175,7 +175,9 @@ class FieldSample:
         if dict in types and column[-1].count(".") < 2:
             maps = [value if type(value) is dict else {} for value in values]
             names = {name for value in maps for name in value}
-            for name in sorted(names) if len(names) <= _MEMBERS_MAX else ():
+            if len(names) > _MEMBERS_MAX:
+                return
+            for name in sorted(names):
                 member = (*column[:-1], f"{column[-1]}.{name}")
                 self._choose(member, ops, [value.get(name) for value in maps])
 

@@ -174,9 +174,12 @@ def _wrapper_readings(
 def _by_key(value: Any, keys: set[str]) -> dict[str, Any]:
     """Return the values that a map, or a list of pairs, assigns to these keys."""
     rows = [*map(list, value.items())] if isinstance(value, dict) else value
+    if not isinstance(rows, list):
+        return {}
     found = {}
-    for row in rows if isinstance(rows, list) else ():
-        match [*row.values()] if isinstance(row, dict) else row:
+    for row in rows:
+        cells = [*row.values()] if isinstance(row, dict) else row
+        match cells:
             case [key, item] if word_of(key) in keys:
                 found[word_of(key)] = item
     return found
