@@ -34,7 +34,7 @@ def run_json(tool: Any, workload: str, *args: object) -> dict[str, Any]:
 
 @pytest.mark.processes
 def test_promoted_standby_has_every_acknowledged_write(tool: Any) -> None:
-    result = run_json(tool, "register", "--faults", CUT_OFF, "--time-limit", 7)
+    result = run_json(tool, "set", "--faults", CUT_OFF, "--time-limit", 7)
     assert result["verdict"] == "valid", result["summary"]
     assert tool.labelled() == []
 
@@ -59,12 +59,11 @@ def test_asynchronous_switchover_and_maintenance_are_proven_and_lose_nothing(too
 @pytest.mark.deep
 def test_asynchronous_standby_loses_writes(tool: Any) -> None:
     result = run_json(
-        tool, "register", "--faults", CUT_OFF, "--time-limit", 7,
+        tool, "set", "--faults", CUT_OFF, "--time-limit", 7,
         "--option", "replication=asynchronous",
     )  # fmt: skip
     assert result["verdict"] == "invalid", result["summary"]
-    # Either anomaly shows that acknowledged writes were lost. Timing decides which comes first.
-    assert result["summary"].startswith(("INVALID: lost write", "INVALID: stale read"))
+    assert result["summary"].startswith("INVALID: lost element")
     report = (tool.run_directory() / "report.html").read_text()
     assert "standby, so it may be missing from a standby that is promoted" in report
 
