@@ -186,7 +186,12 @@ def test_a_harmless_field_is_shown_with_one_operation_of_each_kind(
 
 @pytest.mark.parametrize(
     ("name", "conditions"),
-    [("if_version", [0, 1, 1]), ("rev", [0, 1, 1]), ("prevValue", ["", "a", "a"])],
+    [
+        ("if_version", [0, 1, 1]),
+        ("rev", [0, 1, 1]),
+        ("prevValue", ["", "a", "a"]),
+        ("z", ["", "a", "a"]),
+    ],
 )
 def test_a_condition_is_not_dropped(tmp_path: Path, name: str, conditions: list[Any]) -> None:
     puts = [record("put", v, **{name: c}) for v, c in zip("abc", conditions, strict=True)]
@@ -227,7 +232,13 @@ def test_any_repeated_value_may_mean_a_failure(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("name", "values", "verdict"),
-    [("db", "abab", "valid"), ("db", "abbb", "invalid"), ("node", "abab", "invalid")],
+    [
+        ("db", "abab", "valid"),
+        ("db", "abbb", "invalid"),
+        ("node", "abab", "invalid"),
+        ("z", "abab", "valid"),
+        ("z", "abba", "invalid"),
+    ],
 )
 def test_a_field_may_extend_the_key(
     tmp_path: Path, name: str, values: str, verdict: str
@@ -236,6 +247,14 @@ def test_a_field_may_extend_the_key(
         record("put" if n < 2 else "get", v, **{name: n % 2}) for n, v in enumerate(values)
     ]
     assert settled(save(tmp_path / "h.json", records)) == verdict
+
+
+def test_a_missing_value_may_have_expired(tmp_path: Path) -> None:
+    puts = [record("put", value, ttl_ms=5) for value in "ab"]
+    with pytest.raises(RequestError, match="may make its value expire"):
+        splitbrain.check(save(tmp_path / "h.json", [*puts, record("get", None)]))
+    stale = save(tmp_path / "h.json", [*puts, record("get", "a")])
+    assert splitbrain.check(stale).verdict == "invalid"
 
 
 def test_reads_may_return_the_version_in_the_field_of_the_condition(tmp_path: Path) -> None:

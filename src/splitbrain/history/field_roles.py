@@ -7,6 +7,7 @@ proposal can cause a rejection, but never a wrong verdict.
 
 from __future__ import annotations
 
+import math
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -17,7 +18,7 @@ import msgspec
 
 from splitbrain.history.edn_ops import is_transaction
 from splitbrain.history.error_texts import meaning_of
-from splitbrain.history.field_sample import Call
+from splitbrain.history.field_sample import FIRST_EVENTS, Call
 from splitbrain.history.foreign_json import date_ns
 from splitbrain.history.functions import NEEDS_KEY, READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.op import Op
@@ -29,6 +30,7 @@ _WORDS: Final = {
     "key": "key|reg|register|object|obj",
     "container": "table|bucket|collection|namespace|keyspace|database|db|schema|tenant|column",
     "server": "server|node|replica|host|endpoint",
+    "location": r"peer|addr\w*|zone|site|dc",
     "status": r"err\w*|status|code|exception|outcome|reason|result|rc|ret",
     "success": r"ok|succe\w+|swapped|applied|committed|ack|acked|acknowledged",
     "failure": r"fail\w*|abort\w*|reject\w*|refused|denied|declined|conflict|mismatch|rolled",
@@ -38,6 +40,7 @@ _WORDS: Final = {
     "condition": r"if|expect\w*|(pre)?cond\w*|compare|prev\w*|old|from|guard|nx|xx|only",
     "version": "ver|version|rev|revision|etag|cas|generation",
     "label": r"id|seq\w*|size|bytes|len|length|consistency|timeout|client|attempts?|retr[yi]\w*",
+    "lifetime": r"ttl|expir\w*|exptime|ex|px|lease|lifetime",
     "initial": r"init\w*|default",
 }
 """The words by which the name of a field suggests a meaning."""
@@ -320,7 +323,7 @@ class Roles:
                     yield Reading(self._calls[0].invoke, problem, [path], [f"process={path}"])
 
     def keys(self) -> Iterator[Reading]:
-        """A field divides operations without keys into groups, or is named like a table.
+        """A field divides the operations, or those on one key, into groups.
 
         A server is never a key, because a split brain looks like separate objects.
         """
@@ -331,9 +334,11 @@ class Roles:
                 continue
             problem = f'the field "{path}" may name separate objects'
             if has_keys:
+                option = f"key={self._filled.get('key', 'key')}+{path}"
                 if is_named(path, "container"):
-                    option = f"key={self._filled.get('key', 'key')}+{path}"
                     yield Reading(calls[0].invoke, problem, [path], [option], ANY_VERDICT)
+                elif _are_used_side_by_side(calls, values) and not is_named(path, "location"):
+                    yield Reading(calls[0].invoke, problem, [path], [option], _INVALID)
                 continue
             reading = Reading(calls[0].invoke, problem, [path], [f"key={path}"])
             follows_process = _determines([call.invoke.process for call in calls], values)
@@ -373,13 +378,38 @@ class Roles:
                 fits = False
             elif is_named(path, "condition", "version"):
                 fits = any(values) or (repeats and is_named(path, "version"))
+            elif is_named(path, "label", "lifetime"):
+                fits = False
             else:
                 varies = len(set(map(word_of, values)) - {"true", "false"}) > 1
-                fits = is_request and repeats and varies and not is_named(path, "label")
+                fits = repeats and varies and is_request
+                fits |= self._holds_other_writes(own, values)
             if fits:
                 advice = self._condition_advice(path, own, values)
                 problem = f'the field "{path}" of this {own[0].f} may be a condition'
                 yield Reading(own[0].invoke, problem, [path], advice=advice)
+
+    def _holds_other_writes(self, writes: Sequence[Call], values: Sequence[Any]) -> bool:
+        """Return whether a field always holds the value of an earlier write to the same key."""
+        first_index: dict[str, int] = {}
+        for call in self._calls:
+            first_index.setdefault(_entry(call.invoke), call.invoke.index)
+        matches = [
+            value != call.invoke.value
+            and first_index.get(word_of([call.invoke.key, value]), math.inf) < call.end.index
+            for call, value in zip(writes, values, strict=True)
+            if value and call.end.index < FIRST_EVENTS
+        ]
+        return len(matches) > 1 and all(matches)
+
+    def lifetimes(self) -> Iterator[Reading]:
+        """A write has a field that is named like a lifetime."""
+        for call in self._calls:
+            for path, value in self._sent(call).items():
+                if value and call.f in WITH_ARGUMENT and is_named(path, "lifetime"):
+                    problem = f'the field "{path}" of this {call.f} may make its value expire'
+                    advice = "Record each expiry as a delete with an unknown outcome"
+                    yield Reading(call.invoke, problem, [path], advice=advice)
 
     def _is_raised(self, path: str, writes: Sequence[Call], values: Sequence[Any]) -> bool:
         """Return whether a field starts at 0, and is greater in each read than in its write."""
@@ -584,6 +614,14 @@ class Roles:
 
 def lacks_argument(op: Op) -> bool:
     return op.value is None or (op.f == "cas" and not isinstance(op.value, list | dict))
+
+
+def _are_used_side_by_side(calls: Sequence[Call], groups: Sequence[Any]) -> bool:
+    """Return whether several groups are both updated and read, and are not consecutive phases."""
+    read = {group for call, group in zip(calls, groups, strict=True) if call.f in READS}
+    updated = {group for call, group in zip(calls, groups, strict=True) if call.f not in READS}
+    changes = sum(one != other for one, other in pairwise(groups))
+    return len(read & updated) > 1 and changes >= len(set(groups))
 
 
 def _entry(op: Op) -> str:

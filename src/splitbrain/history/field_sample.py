@@ -19,7 +19,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.renaming import omits_value
 
-_FIRST_EVENTS: Final = 2_000
+FIRST_EVENTS: Final = 2_000
 _VALUES_MAX: Final = 32
 _COLUMNS_MAX: Final = 1_000
 _MEMBERS_MAX: Final = 16
@@ -96,7 +96,7 @@ class FieldSample:
         """Add a history that creates its events on demand, without creating them all."""
         self._count(history.with_extra_fields())
         if self.counts:
-            indexes = {*self._chosen, *range(min(len(history), _FIRST_EVENTS))}
+            indexes = {*self._chosen, *range(min(len(history), FIRST_EVENTS))}
             partners = {*map(history.completion, indexes), *map(history.invocation, indexes)}
             indexes.update(index for index in partners if index is not None)
             self._keep(map(history.at, sorted(indexes)))
@@ -188,6 +188,6 @@ class FieldSample:
                 self._open[op.process] = op
             elif op.process != NEMESIS and (invoke := self._open.pop(op.process, None)):
                 is_chosen = op.index in chosen or invoke.index in chosen
-                if is_chosen or 2 * len(pairs) < _FIRST_EVENTS or (op.f, op.type) not in kinds:
+                if is_chosen or 2 * len(pairs) < FIRST_EVENTS or (op.f, op.type) not in kinds:
                     kinds.add((op.f, op.type))
                     pairs.append((invoke, op))

@@ -123,7 +123,7 @@ def check_recorded(
     if model == VERSIONED_KV != options.model:
         readings += maybe_readings(recorded.history)
     require_same_verdict(outcome.result, readings, options.fields, recheck)
-    result = audit.conclude(outcome.result)
+    result = audit.conclude(outcome.result, outcome.history)
     notes = outcome.notes
     if result.verdict != VALID:  # only a valid verdict lists its assumptions
         notes += tuple(f"assumed: {text}" for text in remarks.assumed)

@@ -206,12 +206,15 @@ class FieldAudit:
             functions &= WITH_ARGUMENT
         return sorted(functions - complete)
 
-    def conclude(self, result: Result) -> Result:
+    def conclude(self, result: Result, history: History) -> Result:
         """Return the result with the unused fields, and with the remarks of the file's reader.
 
         Raises:
-            Contradiction: the result is valid, but a field may be the condition of a write.
+            Contradiction: the result is valid, but a field may be the condition of a write. Or
+                the only anomalies are missing values, which may have expired.
         """
+        if _finds_nothing(result, history) and (reading := next(self._roles.lifetimes(), None)):
+            raise Contradiction(reading.op, rejection([reading]))
         if result.verdict == VALID and (reading := next(self._roles.conditions(), None)):
             raise Contradiction(reading.op, rejection([reading]))
         remarks = self._remarks
@@ -290,6 +293,16 @@ class FieldAudit:
         for reading in self._roles.arguments([f]):
             return rejection([msgspec.structs.replace(reading, paths=())])
         return f"this {f} has no value. Add the field value, and set it to null if it is nil"
+
+
+def _finds_nothing(result: Result, history: History) -> bool:
+    """Return whether there are anomalies, and none is a read that returned a value."""
+    for anomaly in result.evidence:
+        if anomaly.blamed is not None:
+            op = history.at(history.completion(anomaly.blamed) or anomaly.blamed)
+            if op.f in READS and op.value:
+                return False
+    return bool(result.evidence)
 
 
 def _is_declined(op: Op) -> bool:

@@ -193,7 +193,7 @@ def check_file_in_parts(
         try:
             audit.reject_empty_roles()
             require_same_verdict(outcome.result, audit.readings, options.fields, recheck)
-            result = audit.conclude(outcome.result)
+            result = audit.conclude(outcome.result, outcome.history)
         except Contradiction as error:
             raise MalformedFile(file, None, str(error)) from error
         return msgspec.structs.replace(outcome, result=result), blocks
