@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 import splitbrain as sb
+from splitbrain.substrates.sockets import unix_links
 
 from .conftest import make_case
 
@@ -127,3 +128,13 @@ def test_writes_must_work_again_after_an_isolation(rejections, reason, tmp_path)
     options = {"recovery-seconds": 3, "min-response-fraction": 0}
     result = isolate(Service, tmp_path, on="local", options=options, progress=progress)
     assert (result.verdict, result.reason) == ("unknown" if reason else "valid", reason)
+
+
+def test_a_kernel_without_unix_diagnostics_is_named(tmp_path, monkeypatch):
+    def unix_peers():
+        raise FileNotFoundError
+
+    monkeypatch.setattr(unix_links, "unix_peers", unix_peers)
+    result = isolate(EXAMPLE["OwnService"], tmp_path, on="local")
+    assert result.verdict == "valid"
+    assert any("unix_diag" in text for text in result.result.assumed)

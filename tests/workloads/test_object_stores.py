@@ -217,7 +217,7 @@ def test_other_results_do_not_excuse_conflicts_or_truncated_bodies(monkeypatch, 
 
     monkeypatch.setattr(Session, *altering("get_object", fail_if_large))
     result = run("objects").result.checkers["objects"]
-    assert result.verdict == "unknown"
+    assert (result.verdict, result.reason) == ("unknown", "unexplained-errors")
     assert text in result.summary
 
 

@@ -84,6 +84,11 @@ FAILING_WRITES: Final = "failing_writes"
 UNIX_LINKS: Final = "unix_links"
 """The key, in the end marker, of ``[caller, callee, path]`` for the sockets that bypassed a cut."""
 
+UNIX_UNOBSERVED: Final = "unix_unobserved"
+"""Set in the end marker if the Unix sockets between partitioned nodes could not be observed."""
+
+_NO_UNIX_LINKS: Final = "no Unix socket bypassed a partition (this kernel has no unix_diag)"
+
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
 _IN_USE: Final = "the partitioned services call each other (this is verified only on local)"
@@ -253,6 +258,8 @@ class Earned:
                 assumed += (_ESTIMATED,)
             if expect.may_cut_idle_links and "partition" in stats["faults"]:
                 assumed += (_IN_USE,)
+            if end_marker(history).get(UNIX_UNOBSERVED):
+                assumed += (_NO_UNIX_LINKS,)
             return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
         reason, summary = problems[0]
         if any(word == "no-progress" for word, _ in problems):

@@ -670,6 +670,11 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "lower `--rate` or raise `--option op-timeout`; if these failures are expected, lower "
         "`--option min-response-fraction`",
     ),
+    "unexplained-errors": UnknownReason(
+        "an object store sent conflicts or truncated bodies that no fault or other write explains",
+        "look up these requests in the logs of the server and of any proxy in front of it; to "
+        "test the other requests, leave these out with `--option skip-requests`",
+    ),
     "no-failover": UnknownReason(
         "no node replaced the isolated leader, so no failover was tested",
         "check whether the leader can still reach what decides the failover, such as a lock "

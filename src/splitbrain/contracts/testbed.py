@@ -617,5 +617,8 @@ def jitter_ms(spec: TestSpec, node: str, other: str) -> float:
 class FindsUnixLinks(Protocol):
     """A testbed whose nodes can share a file system, and so can bypass its network."""
 
-    def unix_links(self) -> Sequence[tuple[str, str, str]]:
-        """Return the caller, the callee and the path of the Unix sockets that bypassed a cut."""
+    def unix_links(self) -> Sequence[tuple[str, str, str]] | None:
+        """Return the caller, the callee and the path of the Unix sockets that bypassed a cut.
+
+        None means that the sockets could not be observed.
+        """

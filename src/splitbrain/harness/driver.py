@@ -29,7 +29,7 @@ import msgspec
 
 from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
-from splitbrain.checkers.earned import FAILING_WRITES, OVERDUE, UNIX_LINKS
+from splitbrain.checkers.earned import FAILING_WRITES, OVERDUE, UNIX_LINKS, UNIX_UNOBSERVED
 from splitbrain.checkers.failovers import LEADERS
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.first_write import CRASHES, may_write
@@ -515,7 +515,7 @@ class _Driver:
             interruptible=False,
         )
         if not self._skips_recovery:
-            self._write_error = writes.error
+            self._write_error = writes.lasting_error
         ended = self._interpreter.generator
         assert isinstance(ended, Campaign)
         return ended
@@ -609,8 +609,12 @@ class _Driver:
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
         if setup.leader_changes and self._has_had_faults:
             value[LEADERS] = setup.leader_changes
-        if provides(setup.testbed, FindsUnixLinks) and setup.testbed.unix_links():
-            value[UNIX_LINKS] = setup.testbed.unix_links()
+        if provides(setup.testbed, FindsUnixLinks):
+            unix_links = setup.testbed.unix_links()
+            if unix_links is None:
+                value[UNIX_UNOBSERVED] = True
+            elif unix_links:
+                value[UNIX_LINKS] = unix_links
         if self._write_error:
             value[FAILING_WRITES] = self._write_error
         if self._final_shortfall:

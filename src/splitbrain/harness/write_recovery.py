@@ -3,13 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from splitbrain.checkers.first_write import is_known_write
 from splitbrain.history.op import Op
-
-_READS_MAX: Final = 200
-"""After this many other operations in a row, the workload is taken to have no writes left."""
 
 
 class WriteRecovery:
@@ -24,22 +20,22 @@ class WriteRecovery:
         self._answers = answers
         self._has_written = False
         self._is_waiting = False
-        self._reads = 0
+        self._has_failed_again = False
+
+    @property
+    def lasting_error(self) -> str:
+        """The error, unless the workload had no write left to confirm it during the wait."""
+        return self.error if self._has_failed_again else ""
 
     def begin_wait(self) -> None:
         """From now on, one successful write is enough."""
         self._is_waiting = True
-        self._reads = 0
 
     def observe(self, op: Op) -> None:
         if op.type == "invoke" or (self._is_waiting and not self.error):
             return
         if op.f == "delete" or not is_known_write(op):  # a full system may accept deletions
-            self._reads += 1
-            if self._is_waiting and self._reads > _READS_MAX:
-                self.error = ""
             return
-        self._reads = 0
         if op.type == "ok":
             self._has_written = True
             self.error = ""
@@ -48,3 +44,4 @@ class WriteRecovery:
                 self.error = ""
         elif self._has_written:
             self.error = op.error or "an unknown error"
+            self._has_failed_again = self._is_waiting

@@ -112,6 +112,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     _check_pods(spec)
     system = make_system(spec, catalog)
     reject_foreign_options(option_names, system, catalog)
+    _check_failover_time(spec, system)
     faults = requirements.faults_of(spec, system, catalog.families)
     requirements.check_target_options(spec, faults)
     # A workload with its own vocabulary, such as a queue. A recorded run whose locks were made of
@@ -317,6 +318,17 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
             f"supported on {spec.substrate}; remove the option or use --on sim"
+        )
+
+
+def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
+    """Reject a failover time that the verdict would not use."""
+    if not RunOptions.of(spec).failover_seconds:
+        return
+    if len(spec.nodes) < 3 or system.server.sharded or services_of(system, spec):
+        raise RequestError(
+            "option failover-seconds requires one leader among at least three nodes, and does "
+            "not apply to stacks or sharded systems; remove the option"
         )
 
 

@@ -173,13 +173,13 @@ def _unobserved(subject: str, count: int, problem: str) -> Observation:
 def _gap(kind: str, counts: Counter[str]) -> tuple[str, str | None] | None:
     """Return what a kind of request has left untested, and the reason if that prevents a verdict."""
     if counts["truncated"]:
-        return "received a truncated body without any fault", "vacuous"
+        return "received a truncated body without any fault", "unexplained-errors"
     total = sum(counts[outcome] for outcome in _OUTCOMES)
     if counts["unexplained_refusals"] >= max(_ERRORS_MIN, _UNEXPLAINED_SHARE * total):
-        return "had unexplained conflicts or throttling", "vacuous"
+        return "had unexplained conflicts or throttling", "unexplained-errors"
     is_never_rejected = "-if-" in kind and not counts["rejected"]
     if counts["conflicts"] >= _CONFLICTS_MIN and (is_never_rejected or not counts["succeeded"]):
-        return "had conflicts in place of their results", "vacuous"
+        return "had conflicts in place of their results", "unexplained-errors"
     if not counts["succeeded"]:
         if counts[UNSUPPORTED]:
             return "are unsupported by the server", None

@@ -322,7 +322,9 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Gen
     def _pids(self) -> Mapping[str, Sequence[int]]:
         return {name: node.host.pids() for name, node in self.nodes.items()}
 
-    def unix_links(self) -> Sequence[UnixLink]:
+    def unix_links(self) -> Sequence[UnixLink] | None:
+        if self._unix_links.is_blind and not self._unix_links.bypasses:
+            return None
         return self._unix_links.bypasses
 
     @abc.abstractmethod

@@ -50,10 +50,12 @@ class UnixLinks:
 
     Attributes:
         bypasses: the links that were found while the network between their nodes was cut.
+        is_blind: whether a sample failed because the kernel has no diagnostics for Unix sockets.
     """
 
     def __init__(self, find_pids: Callable[[], Mapping[str, Sequence[int]]]) -> None:
         self.bypasses: list[UnixLink] = []
+        self.is_blind = False
         self._find_pids = find_pids
         self._pids: Mapping[str, Sequence[int]] = {}
         self._pids_expire_s = 0.0
@@ -92,9 +94,16 @@ class UnixLinks:
                 namespaces[node] = os.stat(f"/proc/{own_pids[0]}/net/unix").st_ino
         try:
             if len(set(namespaces.values())) == 1:
-                return list(_within_namespace(pids))
+                return list(_within_namespace(pids, self._peers()))
             return list(self._between_namespaces({node: pids[node][0] for node in namespaces}))
-        except OSError:  # a node has just exited, or the kernel has no diagnostics
+        except OSError:  # a node has just exited
+            return []
+
+    def _peers(self) -> list[tuple[int, int]]:
+        try:
+            return list(unix_peers())
+        except OSError:
+            self.is_blind = True
             return []
 
     def _between_namespaces(self, pids: Mapping[str, int]) -> Iterator[UnixLink]:
@@ -113,9 +122,11 @@ class UnixLinks:
                     yield caller, callee, each.path
 
 
-def _within_namespace(pids: Mapping[str, Sequence[int]]) -> Iterator[UnixLink]:
+def _within_namespace(
+    pids: Mapping[str, Sequence[int]], peers: Sequence[tuple[int, int]]
+) -> Iterator[UnixLink]:
     paths = {each.inode: each.path for each in _named_sockets(os.getpid())}
-    connections = {inode: peer for inode, peer in unix_peers() if peer in paths}
+    connections = {inode: peer for inode, peer in peers if peer in paths}
     if not connections:
         return
     owners = {
