@@ -249,6 +249,45 @@ def test_a_field_may_extend_the_key(
     assert settled(save(tmp_path / "h.json", records)) == verdict
 
 
+@pytest.mark.parametrize(
+    ("middle", "last_read", "verdict"),
+    [
+        (record("delete", None, existed=0), None, "invalid"),
+        (record("delete", None, existed=1), None, "valid"),
+        (record("delete", None, if_value="a"), None, "valid"),
+        (record("delete", None, if_value="old"), None, "invalid"),
+        (record("delete", None), 0, "valid"),
+        (record("get", 0), "a", "invalid"),
+        (record("get", None, z="BrokenPipeError"), "a", "valid"),
+    ],
+)
+def test_what_a_record_reports_about_an_absent_key(tmp_path, middle, last_read, verdict):
+    records = [record("put", "old"), record("put", "a"), middle, record("get", last_read)]
+    assert settled(save(tmp_path / "h.json", records)) == verdict
+
+
+@pytest.mark.parametrize(
+    ("extras", "read", "verdict"),
+    [
+        (["", ":expect 1", ""], 2, "valid"),
+        (["", ":expect 2", ""], 2, "invalid"),
+        ([":table 1", ":table 2", ":table 1"], 1, "valid"),
+        ([":table 1", ":table 2", ":table 1"], 2, "invalid"),
+    ],
+)
+def test_options_apply_to_pairs_of_a_key_and_a_value(tmp_path, extras, read, verdict):
+    calls = [("write", 1, 1), ("write", 2, 2), ("read", "nil", read)]
+    lines = [
+        f"{{:process 0 :type :{type_} :f :{f} :value [7 {value}] {extra}}}\n"
+        for (f, *values), extra in zip(calls, extras, strict=True)
+        for type_, value in zip(["invoke", "ok"], values, strict=True)
+    ]
+    path = tmp_path / "h.edn"
+    path.write_text("".join(lines))
+    fields = "key=key+table" if extras[0] else "expected=expect"
+    assert splitbrain.check(path, model="kv", fields=fields).verdict == verdict
+
+
 def test_a_missing_value_may_have_expired(tmp_path: Path) -> None:
     puts = [record("put", value, ttl_ms=5) for value in "ab"]
     with pytest.raises(RequestError, match="may make its value expire"):

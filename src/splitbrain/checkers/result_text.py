@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -175,7 +176,8 @@ def unknown_function(invoke: Op, what: str, functions: Iterable[str]) -> BadOper
     return BadOperation(
         invoke,
         f"{what} does not support the function {invoke.f!r}, only "
-        f"{', '.join(sorted(functions))}. Choose another --model",
+        f"{', '.join(sorted(functions))}. Choose another --model, or rename the function "
+        f"with --field {shlex.quote(f'f:NAME={invoke.f}')}",
     )
 
 

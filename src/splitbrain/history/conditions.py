@@ -1,7 +1,8 @@
-"""Converts conditional writes, for ``--field version=`` and ``--field expected=``."""
+"""Applies the ``--field`` options that need whole operations, with keys split from their values."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
@@ -18,6 +19,10 @@ NO_KEY: Final = "ErrNoKey"
 MAYBE: Final = "ErrMaybe"
 REPLIES: Final = (WRONG_VERSION, NO_KEY, MAYBE)
 _WRITES: Final = ("put", "write")
+_FAILED: Final = (
+    "of the conditional writes failed, so their conditions were not checked. If a false flag "
+    "means a mismatch, name it with --field output=put:FLAG instead of outcome="
+)
 
 
 def with_conditions(source: FileEvents, fields: FieldMap) -> FileEvents:
@@ -27,6 +32,20 @@ def with_conditions(source: FileEvents, fields: FieldMap) -> FileEvents:
     if "version" in fields.sources:
         source = _with_versions(source, fields)
     return source
+
+
+def with_extended_keys(source: FileEvents, fields: FieldMap) -> FileEvents:
+    """Apply ``key=key+FIELD`` to the keys that came from ``[key value]`` pairs."""
+    paths = fields.key_extensions
+    if not paths:
+        return source
+    ops = [*source.ops]
+    for positions, values in _operations(source, paths):
+        key = [ops[positions[0]].key, *values[: len(paths)]]
+        for position in positions:
+            ops[position] = replace(ops[position], key=key)
+    remarks = replace(source.remarks, used=(*source.remarks.used, *paths))
+    return replace(source, ops=ops, remarks=remarks)
 
 
 def _operations(
@@ -53,17 +72,20 @@ def _operations(
 
 def _with_expected_values(source: FileEvents, paths: Sequence[str]) -> FileEvents:
     ops = [*source.ops]
+    skipped = Counter(source.remarks.skipped)
     for positions, values in _operations(source, paths):
         invoke = ops[positions[0]]
-        if invoke.f in _WRITES and values and values[0] != "":
+        if invoke.f in (*_WRITES, "delete") and values and values[0] != "":
+            if ops[positions[-1]].type == "fail":
+                skipped[_FAILED] += 1
             for position in positions:
                 is_declined = position != positions[0] and ops[position].value is False
                 value = False if is_declined else [values[0], invoke.value]
                 ops[position] = replace(ops[position], f="cas", value=value)
-        elif invoke.f in ("delete", "append") and any(values):
-            problem = f"a conditional {invoke.f} is not supported. Record it as a cas"
+        elif invoke.f == "append" and any(values):
+            problem = "a conditional append is not supported. Record it as a cas"
             raise source.malformed(positions[0], problem)
-    remarks = replace(source.remarks, used=(*source.remarks.used, *paths))
+    remarks = replace(source.remarks, used=(*source.remarks.used, *paths), skipped=skipped)
     return replace(source, ops=ops, remarks=remarks)
 
 

@@ -19,7 +19,7 @@ _ABSENT: Final = re.compile(
     re.IGNORECASE,
 )
 _INTERRUPTED: Final = re.compile(
-    r"timed?.?out|deadline.?exceeded|context.cancell?ed|unavailable|broken.pipe|\beof\b|dial.tcp"
+    r"timed?.?out|deadline.?exceeded|context.cancell?ed|unavailable|broken.?pipe|\beof\b|dial.tcp"
     r"|connection.?(reset|refused|closed|lost|loss)|(not?|wrong).?leader|^(unknown|50[0234])$",
     re.IGNORECASE,
 )

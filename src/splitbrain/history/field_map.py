@@ -64,6 +64,12 @@ class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
         """The harmless members of values, which the reader removes before a model sees them."""
         return tuple(path for path in self.ignored if path.startswith("value."))
 
+    @property
+    def key_extensions(self) -> list[str]:
+        """The fields that an option such as ``key=key+table`` adds to the standard key."""
+        parts = (text.split("+") for text in self.sources.get("key", ()))
+        return [path for first, *rest in parts if first == "key" for path in rest]
+
     def joined(self, other: FieldMap) -> FieldMap:
         """Return the map of both lists of options."""
         sources = {

@@ -22,7 +22,7 @@ from splitbrain.history.field_sample import FIRST_EVENTS, Call
 from splitbrain.history.foreign_json import date_ns
 from splitbrain.history.functions import NEEDS_KEY, READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.op import Op
-from splitbrain.history.renaming import OUTCOMES, flags, word_of
+from splitbrain.history.renaming import OUTCOMES, PRESENCE_FLAGS, flags, word_of
 
 _WORDS: Final = {
     "value": "v|val|value|data|args?|new|to",
@@ -384,6 +384,7 @@ class Roles:
                 varies = len(set(map(word_of, values)) - {"true", "false"}) > 1
                 fits = repeats and varies and is_request
                 fits |= self._holds_other_writes(own, values)
+                fits |= any(_is_mode(value) for value in values)
             if fits:
                 advice = self._condition_advice(path, own, values)
                 problem = f'the field "{path}" of this {own[0].f} may be a condition'
@@ -429,7 +430,7 @@ class Roles:
         self, path: str, writes: Sequence[Call], values: Sequence[Any]
     ) -> str:
         """Suggest only the options that suit the values of the field."""
-        if all(type(value) is bool for value in values):
+        if all(type(value) is bool for value in values) or any(map(_is_mode, values)):
             return "Record a write that requires an absent key as a cas from null"
         advice = []
         counts = Counter(
@@ -470,6 +471,20 @@ class Roles:
                     yield from self._true_flag(path)
                 if not is_named(path, "failure", "unknown"):
                     yield from self._false_flag(path)
+
+    def missed_deletes(self) -> Iterator[Reading]:
+        """A delete has a false flag such as ``found``, which is not just Go's zero value."""
+        deletes = self._functions.get("delete", [])
+        for path in _paths(call.response for call in deletes):
+            missed = [call for call in deletes if call.response.get(path) == 0]
+            if not missed or path.lower().rpartition(".")[2] not in PRESENCE_FLAGS:
+                continue
+            is_shared = any(path in call.response for call in self._ok if call.f != "delete")
+            if len(missed) < len(deletes) or not is_shared:
+                options = [f"outcome=delete:{path}"]
+                if missed[0].response[path] is not False:
+                    options += ["type:absent=0", "type:ok=1"]
+                yield self._outcome(path, missed[0], options, ANY_VERDICT)
 
     def _outcome(
         self,
@@ -581,6 +596,7 @@ class Roles:
             meaning_of(text) in ("fail", "info", "absent")
             or text.lower() in OUTCOMES.keys() - {"info", "true", "false"}
             or re.fullmatch(f"{_WORDS['failure']}|{_WORDS['unknown']}", text.lower())
+            or re.match(r"[\w.]+(Error|Exception)\b", text)
             for text in texts
         )
         if not (is_known or is_named(path, "status") or (texts and is_named(path, "failure"))):
@@ -622,6 +638,11 @@ def _are_used_side_by_side(calls: Sequence[Call], groups: Sequence[Any]) -> bool
     updated = {group for call, group in zip(calls, groups, strict=True) if call.f not in READS}
     changes = sum(one != other for one, other in pairwise(groups))
     return len(read & updated) > 1 and changes >= len(set(groups))
+
+
+def _is_mode(value: Any) -> bool:
+    """Return whether a value is itself the name of a condition, such as NX or if_absent."""
+    return bool(re.fullmatch(r"(?i:nx|xx)|(?i:if)[-_A-Z][-_a-zA-Z]+", word_of(value)))
 
 
 def _entry(op: Op) -> str:

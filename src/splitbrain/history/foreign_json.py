@@ -157,7 +157,7 @@ def _operations_in(
                 raise MalformedFile(path, None, problem)
         wrapper |= {other: document[other] for other in document if other != name}
         return cast(list[Any], document[name])
-    if "type" in document:
+    if document.keys() & {"type", "op"}:
         return [document]
     problem = (
         "the file is a single object without a list of operations (fields: "

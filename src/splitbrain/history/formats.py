@@ -18,6 +18,7 @@ import msgspec
 from splitbrain.env.nesting import reject_deep_nesting
 from splitbrain.errors import MalformedFile, RequestError, UnknownName
 from splitbrain.history import mapped_files
+from splitbrain.history.conditions import with_conditions, with_extended_keys
 from splitbrain.history.edn import gather_edn, gather_edn_blocks
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import order_events
@@ -268,6 +269,8 @@ def from_events(
     source = _with_plain_functions(source)
     if independent or (independent is None and detect_tuples(source)):
         source = split_tuples(source, recognised=independent is None)
+        source = with_extended_keys(source, fields)
+    source = with_conditions(source, fields)
     settled = order_events(source)
     return Recorded(
         history=settled.history,
@@ -322,14 +325,15 @@ def _gather(
         )
     source = _gather_mapped(path, format_, fields, keep_text=keep_text)
     source = _with_plain_functions(_with_times(source))
-    if model is not None or independent is False:
+    is_detected = model is None and independent is None and detect_tuples(source)
+    if is_detected:
+        source = msgspec.structs.replace(source, notes=(*source.notes, f"{path}: {DETECTED}"))
+    if is_detected or independent:
+        source = split_tuples(source, recognised=is_detected)
+        source = with_extended_keys(source, fields)
+    if format_ == OPERATIONS or "call" in fields.sources:  # their reader applies the conditions
         return source
-    if independent is None:
-        if not detect_tuples(source):
-            return source
-        note = f"{path}: {DETECTED}"
-        source = msgspec.structs.replace(source, notes=(*source.notes, note))
-    return split_tuples(source, recognised=independent is None)
+    return with_conditions(source, fields)
 
 
 def _gather_mapped(

@@ -11,7 +11,6 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.errors import MalformedFile
-from splitbrain.history.conditions import with_conditions
 from splitbrain.history.edn_data import EdnError, Reader, plain
 from splitbrain.history.error_texts import meaning_of
 from splitbrain.history.excerpt import Unsplittable
@@ -86,7 +85,7 @@ def _gather(
 ) -> FileEvents:
     if has_operations or "call" in fields.sources:
         return gather_operations(records, path, fields)
-    return with_conditions(gather_entries(records, path, fields), fields)
+    return gather_entries(records, path, fields)
 
 
 def renamed(source: FileEvents, fields: FieldMap) -> FileEvents:
@@ -108,9 +107,7 @@ def renamed(source: FileEvents, fields: FieldMap) -> FileEvents:
         records.append((source.line_at(position), record))
     mapped = gather_entries(records, source.path, fields)
     notes = (*source.notes, *mapped.notes)
-    return with_conditions(
-        msgspec.structs.replace(mapped, notes=notes, remarks=source.remarks), fields
-    )
+    return msgspec.structs.replace(mapped, notes=notes, remarks=source.remarks)
 
 
 def renamed_blocks(blocks: Iterable[FileEvents], fields: FieldMap) -> Iterator[FileEvents]:
@@ -141,7 +138,11 @@ def _with_certain_errors(
 
 def _renamed_blocks(blocks: Iterable[FileEvents], fields: FieldMap) -> Iterator[FileEvents]:
     finder = FieldFinder(fields)
-    return (_renamed_block(block, finder) for block in blocks)
+    for block in blocks:
+        has_keys = any(op.key is not None for op in block.ops)
+        if fields.key_extensions and not has_keys:
+            raise Unsplittable("--field extends the keys of [key value] pairs")
+        yield _renamed_block(block, finder)
 
 
 def _renamed_block(block: FileEvents, finder: FieldFinder) -> FileEvents:

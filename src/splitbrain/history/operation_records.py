@@ -129,6 +129,7 @@ def gather_operations(
     _require_arguments(operations, finder, fields, path)
     is_kv = {operation.f for operation in operations} <= _KV_FUNCTIONS
     is_go = "." in (finder.name_of(first, "f") or "")  # a member such as Input.Op
+    skipped = _unchecked_deletes(operations)
     assumed += _convert_absent_updates(operations, is_kv=is_kv)
     zero = _zero_value(operations, is_go=is_go) if is_kv else None
     if is_go:
@@ -150,6 +151,7 @@ def gather_operations(
         model="kv" if is_kv else None,
         options={} if zero is None else {"initial": zero},
         roles=finder.roles,
+        skipped=skipped,
         clients=frozenset(op.client for op in operations if op.client is not None),
     )
     source = msgspec.structs.replace(events_of(operations, path), notes=notes, remarks=remarks)
@@ -256,6 +258,14 @@ def _require_arguments(
     if readings:  # ignoring the fields would not supply the value
         problem = rejection([msgspec.structs.replace(r, paths=()) for r in readings])
     raise _malformed(path, lacking[0].line, operations.index(lacking[0]), problem)
+
+
+def _unchecked_deletes(operations: Sequence[Operation]) -> dict[str, int]:
+    """Count the deletes that found their key, if the file distinguishes them from the others."""
+    types = Counter(op.type for op in operations if op.f == "delete")
+    if not (types["absent"] and types["ok"]):
+        return {}
+    return {"of the deletes reported that their key existed, which is not checked": types["ok"]}
 
 
 def _convert_absent_updates(operations: Sequence[Operation], *, is_kv: bool) -> tuple[str, ...]:
@@ -476,11 +486,16 @@ def _zero_value(operations: Sequence[Operation], *, is_go: bool) -> Any:
     results += [op.result for op in operations if op.type == "absent"]
     if "" in results:
         return ""
-    if not is_go:
-        return None
-    if any(type(result) is int and result == 0 for result in results):
+    reads_zero = any(type(result) is int and result == 0 for result in results)
+    if reads_zero and (is_go or not any(map(_writes_zero, operations))):
         return 0
-    return _zero_found_by_cas(operations)
+    return _zero_found_by_cas(operations) if is_go else None
+
+
+def _writes_zero(op: Operation) -> bool:
+    if op.f == "cas" and isinstance(op.argument, list):
+        return op.argument[1:] == [0]
+    return bool(op.argument == 0)
 
 
 def expects_zero(argument: Any) -> bool:

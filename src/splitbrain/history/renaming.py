@@ -33,7 +33,7 @@ OUTCOMES: Final = {
         ("absent", "404", "not_found", "not-found", "not found", "notfound"), "absent"
     ),
 }
-PRESENCE_FLAGS: Final = ("found", "exists")
+PRESENCE_FLAGS: Final = ("found", "exists", "existed")
 _FALSE_OUTCOME: Final = "outcome is false"
 """The error of a read with a false flag, which in Go often means that it found nothing."""
 _HAS_VALUE: Final = re.compile(r":value(?![\w?!*+<>=./-])")

@@ -295,13 +295,19 @@ def succeeded(history: History) -> Iterator[tuple[Op, Op]]:
 def require_acknowledgement(invoke: Op, completion: Op, model: str) -> None:
     """Raise BadOperation if the response to an update has an unexpected value."""
     if not is_acknowledgement(invoke, completion):
+        advice = (
+            "To record a revision, put it in a separate field and name that field with --order"
+        )
+        if isinstance(completion.value, Mapping):
+            advice = f"If one member is the result, add --field output=FIELD.MEMBER. {advice}"
+        elif invoke.f == "delete":
+            advice = f"Record a delete that returns the old value as a cas to null. {advice}"
         raise unusable(
             completion,
             model,
             "expected nil, true, false (if the operation was rejected) or a copy of the "
             "request's value, "
-            f"{excerpt(invoke.value)}. To record a revision, put it in a separate field and "
-            "name that field with --order",
+            f"{excerpt(invoke.value)}. {advice}",
         )
 
 

@@ -176,7 +176,7 @@ class FieldAudit:
         """The other readings, most of which are errors only if they change the verdict."""
         roles = self._roles
         keys = roles.keys() if self._model.has_keys else ()
-        return [*roles.outcomes(), *roles.second_results(), *keys]
+        return [*roles.missed_deletes(), *roles.outcomes(), *roles.second_results(), *keys]
 
     def reject_empty_roles(self) -> None:
         """Raise the errors that do not depend on the verdict, once all events have been added.

@@ -58,9 +58,15 @@ def require_same_verdict(
             other = recheck(other_fields, settings)
         except RequestError:  # the file cannot be read in this way
             continue
-        has_key = any(option.startswith("key=") for option in options)
+        has_key = any(map(_is_likely_key, trial))
         if other.verdict != result.verdict or (has_key and _onset(other) > _onset(result)):
             raise Contradiction(trial[0].op, rejection(trial))
+
+
+def _is_likely_key(reading: Reading) -> bool:
+    """Return whether a reading supplies a missing key, or extends one with a name such as table."""
+    keys = [option for option in reading.options if option.startswith("key=")]
+    return any("+" not in key or reading.verdicts == ANY_VERDICT for key in keys)
 
 
 def _onset(result: Result) -> int:
