@@ -20,6 +20,7 @@ def test_seeds():
 """
 
 
+@pytest.mark.deep
 def test_two_sessions_draw_the_same_random_values(
     pytester: pytest.Pytester, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 ) -> None:

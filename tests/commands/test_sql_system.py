@@ -55,6 +55,7 @@ SYSTEMS = {"shop": Shop}
 """
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_run_waits_for_the_reported_leader_and_targets_it(tool: Any) -> None:
     (tool.directory / "shop.py").write_text(PLUGIN)

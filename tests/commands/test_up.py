@@ -117,6 +117,7 @@ def test_killed_cluster_is_healed(up: Any, tool: Any) -> None:
     assert cluster.is_gone()
 
 
+@pytest.mark.deep
 def test_data_directory_is_locked_kept_and_resumed(
     up: Any, tool: Any, one_line: Callable[[Any], str]
 ) -> None:

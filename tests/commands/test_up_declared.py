@@ -25,6 +25,7 @@ def processes(cluster: Cluster, store: str) -> list[int]:
     return [pid for pid, node in nodes.items() if node == store]
 
 
+@pytest.mark.deep
 def test_cluster_follows_its_spec_file_and_restarts_dead_nodes(
     tool: Any, tmp_path: Path
 ) -> None:

@@ -17,6 +17,7 @@ needs_nats = pytest.mark.skipif(
 )
 
 
+@pytest.mark.deep_except("memory-1-*")
 @needs_nats
 @pytest.mark.processes
 @pytest.mark.parametrize(
@@ -24,7 +25,7 @@ needs_nats = pytest.mark.skipif(
     [
         ("file", 3, "valid"),
         ("memory", 1, "invalid"),  # the smallest cluster that can lose a message
-        pytest.param("memory", 3, "invalid", marks=pytest.mark.deep),
+        ("memory", 3, "invalid"),
     ],
 )
 def test_only_in_memory_storage_loses_messages(tool, storage, nodes, verdict):

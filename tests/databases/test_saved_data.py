@@ -45,6 +45,7 @@ POSTGRES_STATE = """TABLE orders; SELECT nextval('orders_id_seq'); SELECT extnam
     SELECT refobjid, deptype, datname FROM pg_shdepend JOIN pg_database d ON d.oid = objid"""
 
 
+@pytest.mark.deep
 def test_postgres_returns_to_its_saved_state(with_service):
     psycopg = pytest.importorskip("psycopg")
 
@@ -166,9 +167,8 @@ MYSQL_CHANGES = (
 )
 
 
-@pytest.mark.parametrize(
-    "system", ["mariadb", pytest.param("oracle-mysql", marks=pytest.mark.deep)]
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("system", ["mariadb", "oracle-mysql"])
 def test_mysql_returns_to_its_saved_state(with_service, system):
     pymysql = pytest.importorskip("pymysql")
 

@@ -38,6 +38,7 @@ def run(tmp_path):
     return call
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("system", "kinds"), [("shop", set()), ("buggy-shop", {"lost-element"})]
 )
@@ -54,6 +55,7 @@ def test_the_shop_loses_orders_only_if_it_acknowledges_early(run, system, kinds)
     assert (result.kinds, result.valid) == (kinds, not kinds), result
 
 
+@pytest.mark.deep
 @pytest.mark.skipif(not find_program("pgbouncer"), reason="pgbouncer is not installed")
 def test_transactions_pass_through_pgbouncer(run):
     settings = {"nemesis": "kill", "nemesis_interval": 1.5, "time_limit": 7}

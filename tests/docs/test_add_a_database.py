@@ -58,6 +58,7 @@ def test_the_etcd_example_is_valid(tmp_path):
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.skipif(shutil.which("redis-server") is None, reason="apt install redis-server")
 def test_the_queue_example_is_valid(tmp_path):

@@ -247,6 +247,7 @@ def documented_steps() -> list[dict[str, str]]:
     return [step["with"] for step in steps if step.get("uses") == "your-org/splitbrain@main"]
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_action_runs_the_documented_sweep_and_uploads_its_failure(runner: Path) -> None:
     (runner / "test_shop.py").write_text(SHOP)

@@ -65,6 +65,7 @@ def up(tmp_path: Path) -> Iterator[Callable[[str], str]]:
     heal(str(state / "splitbrain" / "runs"))
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize(("mode", "index"), [("txn", 0), ("raw", 1)])
 def test_programs_print_the_documented_output(

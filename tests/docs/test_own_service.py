@@ -95,6 +95,7 @@ def assert_valid(directory: Path, command: str) -> str:
     return stdout
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_stale_reads_are_found_and_explained(tmp_path: Path) -> None:
     command, output = INVALID

@@ -95,6 +95,7 @@ def test_bugs_are_detected_before_clients_observe_them(bug, workload, kind):
     )
 
 
+@pytest.mark.deep
 def test_a_split_that_loses_a_key_is_reported(monkeypatch):
     split_off = Columns.split_off
 
@@ -271,6 +272,7 @@ def test_recreating_a_removed_member_is_reported(monkeypatch):
     assert "forgotten-promise" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
+@pytest.mark.deep
 def test_a_safe_timestamp_beyond_the_applied_entries_is_reported(monkeypatch):
     original = SafeTimestamps.safe_ts
     spec = TestSpec(
@@ -287,6 +289,7 @@ def test_a_safe_timestamp_beyond_the_applied_entries_is_reported(monkeypatch):
     assert "unsafe-timestamp" in run_in_memory(spec, catalogs.builtin()).kinds
 
 
+@pytest.mark.deep
 def test_allocating_an_id_twice_is_reported(monkeypatch):
     spec = TestSpec(
         workload="bank", substrate="sim", nodes=("n1", "n2", "n3"), time_limit_s=6.0, seed=1,

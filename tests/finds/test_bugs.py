@@ -69,17 +69,9 @@ def test_the_bug_is_found_and_its_control_is_valid(bug: Bug, hunt: Hunt) -> None
     assert control.probe == 0
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
-    "name",
-    [
-        # Unsynced data survives a kill, but not a power loss.
-        "append-no-fsync",
-        *(
-            pytest.param(name, marks=pytest.mark.deep)
-            for name in BUGS
-            if name not in {"append-no-fsync", *ALWAYS, *WITHOUT_FAULTS}
-        ),
-    ],
+    "name", [name for name in BUGS if name not in {*ALWAYS, *WITHOUT_FAULTS}]
 )
 @pytest.mark.usefixtures("without_node_invariants")
 def test_the_run_is_valid_without_the_trigger_of_the_bug(name: str, hunt: Hunt) -> None:

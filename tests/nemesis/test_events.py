@@ -115,6 +115,7 @@ def test_log_line_triggers_a_plugin_fault_and_a_missed_event_is_unknown(tmp_path
     assert "(keys|<b>)" not in report
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_other_faults_cause_the_awaited_events(tmp_path):
     run = splitbrain.run(

@@ -45,6 +45,7 @@ def script(tmp_path):
     return run
 
 
+@pytest.mark.deep
 def test_every_sequence_completes_on_correct_minitikv():
     result = play([name for name, each in builtin().sequences.items() if not each.leaderless])
     assert result.valid, result.result.summary

@@ -61,8 +61,6 @@ ONLY_ON_LINUX = {
 }
 ARGUMENTS = EVERYWHERE | ALSO_ON_MACOS | ONLY_ON_LINUX
 SUPPORTED = {MACOS: EVERYWHERE | ALSO_ON_MACOS, WINDOWS: EVERYWHERE}
-SLOW = ("demo", "selftest")
-"""Commands that combine `run` and `hunt`, and take much longer."""
 SERVERS = ("serve", "edge")
 URL = re.compile(r"http://127\.0\.0\.1:\d+")
 
@@ -171,6 +169,7 @@ def test_unsupported_command_stops_with_one_sentence(platform, name, tmp_path):
     assert_rejected(platform, tmp_path, f"{name} {arguments}")
 
 
+@pytest.mark.deep_except("local")
 @pytest.mark.parametrize(
     "line",
     [
@@ -186,14 +185,14 @@ def test_macos_rejects_tests_that_need_linux(line, tmp_path):
     assert_rejected(MACOS, tmp_path, line)
 
 
+@pytest.mark.deep_except(
+    "win32-check", "win32-report", "win32-doctor", "darwin-check", "darwin-run", "darwin-hunt"
+)
 @pytest.mark.parametrize(
     ("platform", "name"),
     [
         *((WINDOWS, name) for name in SUPPORTED[WINDOWS]),
-        *(
-            pytest.param(MACOS, name, marks=pytest.mark.deep if name in SLOW else ())
-            for name in SUPPORTED[MACOS]
-        ),
+        *((MACOS, name) for name in SUPPORTED[MACOS]),
     ],
 )
 def test_supported_command_works(platform, name, files, tmp_path):
@@ -298,6 +297,7 @@ def test_existing_server_is_hunted_from_macos(tmp_path):
     assert code in (0, 3), output  # on a slow machine, no run may finish in time
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_existing_server_is_tested_from_macos_with_client_faults(tmp_path):
     assert splitbrain(LINUX, tmp_path, "new system mydb --sql --endpoints")[0] == 0

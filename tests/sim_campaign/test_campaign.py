@@ -54,6 +54,7 @@ def check_quiet(tmp_path: Path, seeds: tuple[int, ...], time_limit_s: float) -> 
         assert run.disturbed == (), run.seed
 
 
+@pytest.mark.deep
 def test_there_is_only_one_election_without_faults(tmp_path: Path) -> None:
     check_quiet(tmp_path, (1,), 10)
 

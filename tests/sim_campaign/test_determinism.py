@@ -60,13 +60,8 @@ def run_plugin_twice(
     )
 
 
-@pytest.mark.parametrize(
-    "workload",
-    [
-        "by-id",
-        *(pytest.param(one, marks=pytest.mark.deep) for one in ("by-set-order", "by-clock")),
-    ],
-)
+@pytest.mark.deep
+@pytest.mark.parametrize("workload", ["by-id", "by-set-order", "by-clock"])
 def test_the_comparison_detects_a_nondeterministic_plugin(
     tmp_path: Path, workload: str
 ) -> None:

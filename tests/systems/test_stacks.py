@@ -229,13 +229,14 @@ def test_a_failed_setup_leaves_nothing_running(run, tmp_path, ending, message):
             assert not Path(f"/proc/{pid}/cmdline").read_bytes()
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 @pytest.mark.parametrize(
     "on",
     [
         "local",
-        pytest.param("netns", marks=pytest.mark.deep),
-        pytest.param("docker", marks=[pytest.mark.deep, pytest.mark.docker]),
+        "netns",
+        pytest.param("docker", marks=pytest.mark.docker),
     ],
 )
 def test_random_faults_reach_each_service_within_its_fault_model(run, on, request):
@@ -289,6 +290,7 @@ def test_a_fault_between_services_reveals_a_blind_retry(run, tmp_path, fault, re
     }
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_a_sequence_names_services_and_a_supervised_command_may_exit(run):
     @sb.sequence(needs=("kill", "partition", "delay"))

@@ -3,6 +3,8 @@
 import shutil
 from pathlib import Path
 
+import pytest
+
 from tests.preloaded import run_module
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples" / "own_service"
@@ -30,6 +32,7 @@ expect = "invalid"
 """
 
 
+@pytest.mark.deep
 def test_a_drill_simulates_two_versions_whose_plugins_have_the_same_file_name(tmp_path):
     plugin = (EXAMPLE / "own_service.py").read_text()
     stale = plugin.replace('spec.options.get("own-service.stale")', "True")

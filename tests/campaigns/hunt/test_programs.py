@@ -98,6 +98,7 @@ def test_a_hunt_continues_after_a_run_that_uses_too_much_cpu_time(tmp_path):
     assert "not deterministic" not in output
 
 
+@pytest.mark.deep
 def test_the_history_of_a_run_that_uses_too_much_cpu_time_is_checked(tmp_path):
     busy = BUSY_AT_FIRST.format(path=str(tmp_path / "starts"))
     busy = busy.replace("def spin():", "def spin():\n    time.sleep(1.5)")

@@ -299,6 +299,7 @@ def test_a_hunt_finds_the_stale_reads_of_a_plugin(tool):
     assert row["processor_seconds"] > 0
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_a_hunt_on_endpoints_skips_a_workload_that_the_client_program_rejects(tool):
     (tool.directory / "client.py").write_text(

@@ -3,6 +3,8 @@
 import json
 from pathlib import Path
 
+import pytest
+
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import run_hunt
@@ -27,6 +29,7 @@ FAULT_SEQUENCES = {"hopeless": hopeless}
 """
 
 
+@pytest.mark.deep
 def test_plays_crash_points_and_omissions_are_listed(tmp_path, capsys, monkeypatch):
     (tmp_path / "plugin.py").write_text(PLUGIN)
     catalogs, load = Catalogs(), (str(EXAMPLE), str(tmp_path / "plugin.py"))

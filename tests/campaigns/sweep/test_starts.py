@@ -40,6 +40,7 @@ def says(output, pattern):
     return re.search(f"^{pattern}", output, re.DOTALL | re.MULTILINE)
 
 
+@pytest.mark.deep
 @requires_redis
 def test_a_costly_first_start_is_made_once(tmp_path):
     output, starts = sweep(tmp_path, "plain", costly_s=0)

@@ -216,6 +216,7 @@ SERVERS: dict[str, tuple[Callable[[], Any], str]] = {
 }
 
 
+@pytest.mark.deep_except("refuses")
 @pytest.mark.parametrize("name", SERVERS)
 def test_failed_grpc_calls_leak_nothing(name: str) -> None:
     server, code = SERVERS[name]

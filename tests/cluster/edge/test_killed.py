@@ -107,6 +107,7 @@ class Proxy:
         return self.ask("POST", f"/keys/log?number={number}", f"{number} ") is not None
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_killing_the_proxy_at_any_step_loses_and_duplicates_no_writes(
     pd: str, tmp_path: Path

@@ -32,6 +32,7 @@ def run_json(tool: Any, workload: str, *args: object) -> dict[str, Any]:
     return result
 
 
+@pytest.mark.deep
 @pytest.mark.processes
 def test_promoted_standby_has_every_acknowledged_write(tool: Any) -> None:
     result = run_json(tool, "set", "--faults", CUT_OFF, "--time-limit", 7)

@@ -114,6 +114,7 @@ def torment(program: Path, *, owns_processes: bool) -> None:
         busy.kill()
 
 
+@pytest.mark.deep_except("filtered")
 @pytest.mark.processes
 @pytest.mark.parametrize("owns_processes", [True, False], ids=["filtered", "existing"])
 def test_a_busy_static_program_survives_many_changes(owns_processes, tmp_path: Path) -> None:

@@ -228,6 +228,7 @@ async def transfer_s(stand: Stand, size: int) -> float:
     return float(seconds)
 
 
+@pytest.mark.deep
 def test_link_faults_take_effect(docker: Callable[..., None]) -> None:
     """Cut, delay and degrade the links in turn, on the same containers."""
     require("partition", "one-way", "client-links", "delay", "rate", "corruption", *CHANCE)

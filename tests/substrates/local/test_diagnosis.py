@@ -49,6 +49,7 @@ def run(directory: Path, mode: str, options: dict[str, Any], **attributes: Any) 
     )
 
 
+@pytest.mark.deep_except("udp-*")
 @pytest.mark.parametrize(
     ("mode", "hint"),
     [
@@ -79,6 +80,7 @@ def test_a_system_that_is_never_ready_gets_the_hint_in_its_error(tmp_path: Path)
         run(tmp_path, "deaf", {"ready-seconds": 1}, Deployment=NeedsQuorum)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("mode", ["udp", "strict"])
 def test_the_same_programs_work_with_direct_addresses(tmp_path: Path, mode: str) -> None:
     result = run(tmp_path, mode, {}, Deployment=NeedsQuorum, server=Server(same_addresses=True))

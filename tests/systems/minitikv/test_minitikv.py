@@ -29,6 +29,7 @@ def test_lost_update_is_explained_only_by_pessimistic_reads_without_locks() -> N
     assert not explanation("lost-write", txn_mode="pessimistic", locking_reads=False)
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize(
     ("workload", "client", "requests"),
     [

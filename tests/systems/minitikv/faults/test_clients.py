@@ -70,6 +70,7 @@ def at_every_step(fault: str, path: str, seed: int) -> History:
     return history
 
 
+@pytest.mark.deep
 def test_pauses_longer_than_the_lock_ttl_are_safe() -> None:
     at_every_step("client-pause", "async", 1)
 

@@ -102,6 +102,7 @@ def test_node_without_the_step_proves_nothing_and_heals_cleanly() -> None:
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
 
 
+@pytest.mark.deep
 def test_stores_and_pd_members_can_exit_at_every_step_of_a_transaction() -> None:
     at_every_step("append", TXN, 1)
 

@@ -1,10 +1,13 @@
 """A cluster grows from three stores to five and shrinks again, while clients run and nodes die."""
 
+import pytest
+
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.runner import catalog
 from tests.runs import run_in_memory
 
 
+@pytest.mark.deep
 def test_bank_keeps_its_total_while_the_cluster_grows_and_shrinks():
     spec = TestSpec(
         workload="bank",

@@ -24,6 +24,7 @@ from tests.runs import run_in_memory
 CHECK = {"check": "replicas"}
 
 
+@pytest.mark.deep
 @pytest.mark.parametrize("workload", ["set", "bank"])
 def test_replicas_are_equal_after_faults(tmp_path, workload: str) -> None:
     trial = run_trial(
