@@ -130,6 +130,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         outside: the requested kinds that are outside the system's fault model.
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
         checks_restarts: whether restarted nodes must accept clients again before the test ends.
+        checks_failovers: whether the history lists the leaders, and writes must succeed again.
         recovers_when_stopped: called when the run is stopped. It returns whether the system
             still gets all of its time to recover.
         ends_at_crash: whether the run ends as soon as a crash has made it invalid.
@@ -155,6 +156,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     served_rest: bool = False
     burst_size: int = 1
     checks_restarts: bool = False
+    checks_failovers: bool = False
     recovers_when_stopped: Callable[[], bool] = lambda: False
     ends_at_crash: bool = False
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)

@@ -607,7 +607,7 @@ class _Driver:
         logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
         outside: dict[str, Any] = {"outside": self._outside_files()}
         value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
-        if setup.leader_changes and self._has_had_faults:
+        if setup.test.checks_failovers and setup.leader_changes and self._has_had_faults:
             value[LEADERS] = setup.leader_changes
         if provides(setup.testbed, FindsUnixLinks):
             unix_links = setup.testbed.unix_links()
@@ -996,7 +996,7 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
-            if self._is_real_time:  # stored simulations must keep their histories
+            if self.setup.test.checks_failovers:
                 self._writes.observe(op)
             if self._director is not None:
                 self._gate.observe(op)

@@ -463,8 +463,7 @@ async def watch_leaders(
     reports being the leader keeps its term. Each new set of leaders is also appended to ``changes``.
 
     This is for systems whose nodes do not report leader changes themselves, and only the report
-    uses the events. Simulated systems are polled only if the option ``failover-seconds`` is set,
-    because each request takes virtual time.
+    uses the events. Other systems are polled only if the option ``failover-seconds`` is set.
     """
     terms: dict[str, int] = {}
     previous_terms: dict[str, int] = {}

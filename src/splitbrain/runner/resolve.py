@@ -74,6 +74,7 @@ from splitbrain.substrates.clocks.client import ClockOptions
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import (
+    FAILOVERS_VERSION,
     REPEATED_WITNESS_READS_VERSION,
     STRICT_LIMITS_VERSION,
     WITNESS_KEYS_VERSION,
@@ -233,6 +234,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         served_rest=run_options.served_clients == "rest",
         burst_size=run_options.burst_size,
         checks_restarts=run_options.strict_nodes and not spec.is_simulated,
+        checks_failovers=_checks_failovers(spec),
         ends_at_crash=is_simulated_program and PythonOptions.of(spec).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,
@@ -319,6 +321,13 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
             f"supported on {spec.substrate}; remove the option or use --on sim"
         )
+
+
+def _checks_failovers(spec: TestSpec) -> bool:
+    """Return false for an older simulation, which must keep its history."""
+    if not spec.is_simulated or RunOptions.of(spec).failover_seconds:
+        return True
+    return PythonOptions.of(spec).sim_version >= FAILOVERS_VERSION
 
 
 def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:

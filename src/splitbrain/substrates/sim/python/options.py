@@ -13,6 +13,8 @@ WITNESS_KEYS_VERSION = 3
 """The first version in which a simulation of any system writes witness keys."""
 REPEATED_WITNESS_READS_VERSION = 4
 """The first version in which a simulation reads a missing witness key again."""
+FAILOVERS_VERSION = 5
+"""The first version in which a simulation records its leaders, and waits for writes to recover."""
 STRICT_LIMITS_VERSION = 4
 """The first version in which a limit to a minority covers all faults, and nodes that are starting."""
 
@@ -23,7 +25,7 @@ class PythonOptions(StallOptions, owner="sim"):
         "Version of the rules by which a system is simulated. Version 3 adds witness keys. "
         "Version 4 reads a missing witness key again, shortens the fault sequences of a "
         "system that reports no leader, and confines random faults to a minority more strictly. "
-        "Version 5 sends more kinds of requests to object stores. A "
+        "Version 5 sends more kinds of requests to object stores, and checks failovers. A "
         "stored run or a script of operations without this option uses version 1, so that it "
         "repeats exactly, and so does minitikv. Every other run records the latest version.",
         between=(1, LATEST_VERSION),
