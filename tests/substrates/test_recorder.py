@@ -1,6 +1,7 @@
 """The recorder of connections does not change what a program's calls return."""
 
 import json
+import platform
 import subprocess
 import sys
 
@@ -24,13 +25,38 @@ raise SystemExit(7)
 """
 
 
-def test_signals_do_not_make_connect_fail(tmp_path):
+# Only a traced process is woken by the SIGCHLD that it ignores.
+BLOCKED_PROGRAM = """
+import ctypes, errno, socket, struct, subprocess
+listener, first, second = (socket.socket(socket.AF_UNIX) for _ in range(3))
+listener.bind("")
+listener.listen(0)
+first.connect(listener.getsockname())
+second.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("ll", 0, 200_000))
+address = struct.pack("H", socket.AF_UNIX) + listener.getsockname()
+child = subprocess.Popen(["sleep", "0.05"])
+ctypes.CDLL(None, use_errno=True).connect(second.fileno(), address, len(address))
+raise SystemExit(7 if ctypes.get_errno() == errno.EAGAIN else ctypes.get_errno())
+"""
+
+
+def recorded_calls(program, tmp_path):
+    """Run a program that must exit with 7."""
     path = tmp_path / "records"
     prefix = command_prefix(str(path), (), is_server=False)
-    keeper = command([sys.executable, "-S", "-c", PROGRAM])
+    keeper = command([sys.executable, "-S", "-c", program])
     done = subprocess.run([*prefix, *keeper], capture_output=True, check=True, timeout=60)
     assert json.loads(done.stdout.splitlines()[-1]) == {"code": 7}, done.stderr
     records = [json.loads(line) for line in path.read_text().splitlines()]
     if records[0]["kind"] == "off":
         pytest.skip(records[0]["reason"])
-    assert [record["kind"] for record in records] == ["bind", "listen", *["connect"] * 300]
+    return [record["kind"] for record in records]
+
+
+def test_signals_do_not_make_connect_fail(tmp_path):
+    assert recorded_calls(PROGRAM, tmp_path) == ["bind", "listen", *["connect"] * 300]
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 restarts the call")
+def test_the_exit_of_a_child_does_not_interrupt_connect(tmp_path):
+    assert "connect" in recorded_calls(BLOCKED_PROGRAM, tmp_path)

@@ -502,7 +502,7 @@ class _Driver:
     async def _await_write(self, recovery: Campaign) -> Campaign:
         """Continue a successful recovery while the system rejects writes."""
         writes = self._writes
-        if recovery.unserved_mask or self._skips_recovery or not writes.error:
+        if recovery.unserved_mask or self._skips_recovery or writes.is_complete:
             return recovery
         writes.begin_wait()
         await self._execute(
@@ -510,7 +510,7 @@ class _Driver:
                 work=recovery.work,
                 final_generator=recovery.final_generator,
                 end_ns=self._now() + round(self.setup.recovery_s * 1e9),
-                is_over=lambda: self._skips_recovery or not writes.error,
+                is_over=lambda: self._skips_recovery or writes.is_complete,
             ),
             interruptible=False,
         )

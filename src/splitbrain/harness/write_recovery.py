@@ -11,37 +11,44 @@ from splitbrain.history.op import Op
 class WriteRecovery:
     """Follows the completions of a run. ``answers`` are the codes of regular responses.
 
-    Attributes:
-        error: the error of the latest write, if it failed although an earlier one succeeded.
+    Each function that has written before must succeed again if its latest call failed. A cas may
+    never match, so any successful write stands in for it.
     """
 
     def __init__(self, answers: Collection[str]) -> None:
-        self.error = ""
         self._answers = answers
-        self._has_written = False
+        self._has_succeeded: set[str] = set()
+        self._errors: dict[str, str] = {}
         self._is_waiting = False
-        self._has_failed_again = False
+        self._failed_again: set[str] = set()
+
+    @property
+    def is_complete(self) -> bool:
+        return not self._errors
 
     @property
     def lasting_error(self) -> str:
-        """The error, unless the workload had no write left to confirm it during the wait."""
-        return self.error if self._has_failed_again else ""
+        """The error of a function that also failed during the wait, or else ""."""
+        return next((error for f, error in self._errors.items() if f in self._failed_again), "")
 
     def begin_wait(self) -> None:
-        """From now on, one successful write is enough."""
+        """From now on, one success of each failing function is enough."""
         self._is_waiting = True
 
     def observe(self, op: Op) -> None:
-        if op.type == "invoke" or (self._is_waiting and not self.error):
-            return
-        if op.f == "delete" or not is_known_write(op):  # a full system may accept deletions
-            return
+        if op.type == "invoke" or op.f == "delete" or not is_known_write(op):
+            return  # a full system may accept deletions
+        error = op.error or "an unknown error"
         if op.type == "ok":
-            self._has_written = True
-            self.error = ""
-        elif (op.error or "").partition(":")[0] in self._answers:
+            self._has_succeeded.add(op.f)
+            self._errors.pop(op.f, None)
+            self._errors.pop("cas", None)
+        elif error.partition(":")[0] in self._answers:
             if op.f != "cas":  # a failed comparison has only read
-                self.error = ""
-        elif self._has_written:
-            self.error = op.error or "an unknown error"
-            self._has_failed_again = self._is_waiting
+                self._errors.pop(op.f, None)
+        elif not self._is_waiting:
+            if op.f in self._has_succeeded:
+                self._errors[op.f] = error
+        elif op.f in self._errors:
+            self._errors[op.f] = error
+            self._failed_again.add(op.f)

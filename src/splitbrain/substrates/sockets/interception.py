@@ -45,6 +45,10 @@ _OPTIONS = 0x8E
 """Follow fork, vfork and clone, and report the calls that the filter selects."""
 _EVENT_SECCOMP, _EVENT_STOP = 7, 128
 _WAIT_ALL = 0x40000000
+_PEEK_USER, _POKE_USER = 3, 6
+_RAX, _ORIGINAL_RAX = 80, 120
+"""Offsets in x86-64's ``struct user``."""
+_RESTART_UNLESS_HANDLED = -514
 _SYSCALL_INFO = struct.Struct("=24x7Q")
 """The number and the arguments in ``struct ptrace_syscall_info``."""
 
@@ -129,10 +133,23 @@ class Interceptor:
                 number, *arguments = _SYSCALL_INFO.unpack(info.raw)
                 if number in self._names:  # the program may have its own filter
                     self._examine(thread, self._names[number], arguments)
+        elif not event and os.uname().machine == "x86_64":
+            self._restart_connect(thread)
         if event == _EVENT_STOP and signum != signal.SIGTRAP:
             ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
         else:
             ptrace(_CONTINUE, thread, 0, 0 if event else signum)
+
+    def _restart_connect(self, thread: int) -> None:
+        """Undo the EINTR of a connect with a timeout, unless the program handles the signal.
+
+        Tracing makes even an ignored signal interrupt such a call. A restart begins the timeout
+        again, so restarting calls such as ``epoll_wait`` could starve a program's timers.
+        """
+        ptrace = self._libc.ptrace
+        is_connect = ptrace(_PEEK_USER, thread, _ORIGINAL_RAX, 0) == self._numbers["connect"]
+        if is_connect and ptrace(_PEEK_USER, thread, _RAX, 0) == -errno.EINTR:
+            ptrace(_POKE_USER, thread, _RAX, _RESTART_UNLESS_HANDLED)
 
 
 def _version(release: str) -> tuple[int, ...]:
