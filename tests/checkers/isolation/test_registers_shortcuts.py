@@ -147,8 +147,11 @@ def test_shortcuts_match_on_many_histories(
     methods: Counter[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(decision, "_CLOCK_SESSIONS_MAX", 0)
-    compare_with_all_pairs(range(100, 1500))
+    compare_with_all_pairs(range(100, 1200))
     compare(range(200, 3000))
+    # With all of its attempts, relaxed real time decides every one of these histories.
+    monkeypatch.setattr(registers_shortcuts, "_RELAXATIONS_MAX", 1)
+    compare_with_all_pairs(range(1200, 1500))
     assert len(methods) == 9, methods
 
 
