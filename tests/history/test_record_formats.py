@@ -288,10 +288,47 @@ def test_options_apply_to_pairs_of_a_key_and_a_value(tmp_path, extras, read, ver
     assert splitbrain.check(path, model="kv", fields=fields).verdict == verdict
 
 
+@pytest.mark.parametrize("none", [0, -1])
+@pytest.mark.parametrize(("expected", "verdict"), [("b", "valid"), ("a", "invalid")])
+def test_a_placeholder_is_no_condition(tmp_path, none, expected, verdict):
+    records = [record("put", value, expected=none) for value in "ab"]
+    records += [record("put", "c", expected=expected), record("get", "c", expected=none)]
+    assert settled(save(tmp_path / "h.json", records)) == verdict
+
+
+@pytest.mark.parametrize(
+    ("name", "values"), [("z", [[], ["NX"]]), ("overwrite", [True, False])]
+)
+def test_a_mode_of_writing_is_not_dropped(tmp_path, name, values):
+    records = [record("put", "a", **{name: value}) for value in values]
+    with pytest.raises(RequestError, match="requires an absent key"):
+        splitbrain.check(save(tmp_path / "h.json", [*records, record("get", "a")]))
+
+
+def test_a_tag_is_a_condition_unless_reads_return_it(tmp_path):
+    put = record("put", "a", etag="e1")
+    assert settled(save(tmp_path / "h.json", [put, record("get", "a", etag="e1")])) == "valid"
+    with pytest.raises(RequestError, match="may be a condition"):
+        splitbrain.check(save(tmp_path / "h.json", [put, record("get", "a", etag="e2")]))
+
+
+def test_other_initial_settings_are_not_the_initial_value(tmp_path):
+    records = [record("get", None), record("put", 1), record("get", 1)]
+    assert (
+        splitbrain.check(save(tmp_path / "h.json", records, initial_nodes=3)).verdict == "valid"
+    )
+
+
 def test_a_missing_value_may_have_expired(tmp_path: Path) -> None:
     puts = [record("put", value, ttl_ms=5) for value in "ab"]
-    with pytest.raises(RequestError, match="may make its value expire"):
+    with pytest.raises(RequestError, match="expire"):
         splitbrain.check(save(tmp_path / "h.json", [*puts, record("get", None)]))
+    path = save(
+        tmp_path / "h.json", [record("put", "a"), record("get", None)], config={"ttl": 5}
+    )
+    with pytest.raises(RequestError, match="expire"):
+        splitbrain.check(path)
+    assert splitbrain.check(path, fields="ignore=config").verdict == "invalid"
     stale = save(tmp_path / "h.json", [*puts, record("get", "a")])
     assert splitbrain.check(stale).verdict == "invalid"
 

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from splitbrain.history.field_map import FieldMap
 from splitbrain.history.field_sample import flattened
 from splitbrain.history.file_events import FileEvents
+from splitbrain.history.functions import READS
 from splitbrain.history.op import NEMESIS
 
 VERSIONED_KV: Final = "versioned-kv"
@@ -19,6 +20,7 @@ NO_KEY: Final = "ErrNoKey"
 MAYBE: Final = "ErrMaybe"
 REPLIES: Final = (WRONG_VERSION, NO_KEY, MAYBE)
 _WRITES: Final = ("put", "write")
+_PLACEHOLDER: Final = "of the writes expect {!r}, as all reads do, and count as unconditional"
 _FAILED: Final = (
     "of the conditional writes failed, so their conditions were not checked. If a false flag "
     "means a mismatch, name it with --field output=put:FLAG instead of outcome="
@@ -73,9 +75,20 @@ def _operations(
 def _with_expected_values(source: FileEvents, paths: Sequence[str]) -> FileEvents:
     ops = [*source.ops]
     skipped = Counter(source.remarks.skipped)
-    for positions, values in _operations(source, paths):
+    operations = [*_operations(source, paths)]
+    # Reads have no condition, so a value that they all have is the placeholder for none.
+    in_reads = [values[:1] for (first, *_), values in operations if ops[first].f in READS]
+    placeholders = [""]
+    if in_reads and in_reads.count(in_reads[0]) == len(in_reads):
+        placeholders += in_reads[0]
+    for positions, values in operations:
         invoke = ops[positions[0]]
-        if invoke.f in (*_WRITES, "delete") and values and values[0] != "":
+        if invoke.f in READS or not values:
+            continue
+        if values[0] in placeholders:
+            if values[0] != "":
+                skipped[_PLACEHOLDER.format(values[0])] += 1
+        elif invoke.f in (*_WRITES, "delete"):
             if ops[positions[-1]].type == "fail":
                 skipped[_FAILED] += 1
             for position in positions:

@@ -70,6 +70,10 @@ class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
         parts = (text.split("+") for text in self.sources.get("key", ()))
         return [path for first, *rest in parts if first == "key" for path in rest]
 
+    def ignores(self, path: str) -> bool:
+        """Return whether a field, or an object that contains it, was declared harmless."""
+        return any(f"{path}.".startswith(f"{name}.") for name in self.ignored)
+
     def joined(self, other: FieldMap) -> FieldMap:
         """Return the map of both lists of options."""
         sources = {

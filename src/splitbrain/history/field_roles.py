@@ -30,7 +30,7 @@ _WORDS: Final = {
     "key": "key|reg|register|object|obj",
     "container": "table|bucket|collection|namespace|keyspace|database|db|schema|tenant|column",
     "server": "server|node|replica|host|endpoint",
-    "location": r"peer|addr\w*|zone|site|dc",
+    "location": r"leader|conn\w*|peer|addr\w*|zone|site|dc",
     "status": r"err\w*|status|code|exception|outcome|reason|result|rc|ret",
     "success": r"ok|succe\w+|swapped|applied|committed|ack|acked|acknowledged",
     "failure": r"fail\w*|abort\w*|reject\w*|refused|denied|declined|conflict|mismatch|rolled",
@@ -41,9 +41,9 @@ _WORDS: Final = {
     "version": "ver|version|rev|revision|etag|cas|generation",
     "label": r"id|seq\w*|size|bytes|len|length|consistency|timeout|client|attempts?|retr[yi]\w*",
     "lifetime": r"ttl|expir\w*|exptime|ex|px|lease|lifetime",
-    "initial": r"init\w*|default",
 }
 """The words by which the name of a field suggests a meaning."""
+_MODE: Final = re.compile(r"(?i:nx|xx|create|overwrite)|(?i:if)[-_A-Z][-_a-zA-Z]+")
 ANY_VERDICT: Final = ("valid", "invalid", "unknown")
 _INVALID: Final = ("invalid",)
 FEW_VALUES: Final = 4
@@ -337,7 +337,9 @@ class Roles:
                 option = f"key={self._filled.get('key', 'key')}+{path}"
                 if is_named(path, "container"):
                     yield Reading(calls[0].invoke, problem, [path], [option], ANY_VERDICT)
-                elif _are_used_side_by_side(calls, values) and not is_named(path, "location"):
+                elif _are_used_side_by_side(calls, values) and not is_named(
+                    path, "location", "retry"
+                ):
                     yield Reading(calls[0].invoke, problem, [path], [option], _INVALID)
                 continue
             reading = Reading(calls[0].invoke, problem, [path], [f"key={path}"])
@@ -371,11 +373,20 @@ class Roles:
                 is_version &= any(in_reads)
             elif is_request:
                 is_version = False
-            if is_version or self._is_raised(path, own, values):
+            pairs = self._sent_and_read(path, own, values)
+            if is_version and _is_other_tag(pairs):
+                fits = True
+            elif is_version or _is_raised(pairs, len(own)):
                 varies = len(set(map(word_of, values + in_reads))) > 1
                 fits = repeats and varies and (any(values) or not any(in_reads))
-            elif any(in_reads) or is_named(path, "server", "status"):
+            elif _has_mode(path, values):
+                fits = True
+            elif is_named(path, "server", "status"):
                 fits = False
+            elif any(in_reads):  # one value in all reads is a placeholder for no condition
+                words = set(map(word_of, in_reads))
+                has_others = len(words) == 1 and not words.issuperset(map(word_of, values))
+                fits = has_others and is_named(path, "condition")
             elif is_named(path, "condition", "version"):
                 fits = any(values) or (repeats and is_named(path, "version"))
             elif is_named(path, "label", "lifetime"):
@@ -384,7 +395,6 @@ class Roles:
                 varies = len(set(map(word_of, values)) - {"true", "false"}) > 1
                 fits = repeats and varies and is_request
                 fits |= self._holds_other_writes(own, values)
-                fits |= any(_is_mode(value) for value in values)
             if fits:
                 advice = self._condition_advice(path, own, values)
                 problem = f'the field "{path}" of this {own[0].f} may be a condition'
@@ -403,34 +413,33 @@ class Roles:
         ]
         return len(matches) > 1 and all(matches)
 
-    def lifetimes(self) -> Iterator[Reading]:
-        """A write has a field that is named like a lifetime."""
+    def lifetimes(self, wrapper: Mapping[str, Any]) -> Iterator[Reading]:
+        """A write or the wrapper has a field that is named like a lifetime."""
+        # A lease in the configuration is usually the leader's.
+        shared = {path: value for path, value in wrapper.items() if "lease" not in path.lower()}
         for call in self._calls:
-            for path, value in self._sent(call).items():
+            for path, value in {**self._sent(call), **shared}.items():
                 if value and call.f in WITH_ARGUMENT and is_named(path, "lifetime"):
-                    problem = f'the field "{path}" of this {call.f} may make its value expire'
+                    problem = f'the field "{path}" may make the value of this {call.f} expire'
                     advice = "Record each expiry as a delete with an unknown outcome"
                     yield Reading(call.invoke, problem, [path], advice=advice)
 
-    def _is_raised(self, path: str, writes: Sequence[Call], values: Sequence[Any]) -> bool:
-        """Return whether a field starts at 0, and is greater in each read than in its write."""
+    def _sent_and_read(
+        self, path: str, writes: Sequence[Call], values: Sequence[Any]
+    ) -> list[tuple[Any, Any]]:
+        """Pair the value of a field in each write with that in each read of the write."""
         sent = {_entry(c.invoke): v for c, v in zip(writes[::-1], values[::-1], strict=True)}
-        pairs = [
+        return [
             (sent[_entry(call.end)], call.response.get(path))
             for call in self._ok
             if call.f in READS and _entry(call.end) in sent
         ]
-        return (
-            values[0] == 0
-            and (0, 1) in pairs
-            and all(type(a) is type(b) is int and a < b <= len(writes) for a, b in pairs)
-        )
 
     def _condition_advice(
         self, path: str, writes: Sequence[Call], values: Sequence[Any]
     ) -> str:
         """Suggest only the options that suit the values of the field."""
-        if all(type(value) is bool for value in values) or any(map(_is_mode, values)):
+        if all(type(value) is bool for value in values) or _has_mode(path, values):
             return "Record a write that requires an absent key as a cas from null"
         advice = []
         counts = Counter(
@@ -640,9 +649,25 @@ def _are_used_side_by_side(calls: Sequence[Call], groups: Sequence[Any]) -> bool
     return len(read & updated) > 1 and changes >= len(set(groups))
 
 
-def _is_mode(value: Any) -> bool:
-    """Return whether a value is itself the name of a condition, such as NX or if_absent."""
-    return bool(re.fullmatch(r"(?i:nx|xx)|(?i:if)[-_A-Z][-_a-zA-Z]+", word_of(value)))
+def _is_raised(pairs: Sequence[tuple[Any, Any]], writes: int) -> bool:
+    """Return whether a field counts from 0, and is greater in each read than in its write."""
+    return (0, 1) in pairs and all(
+        type(a) is type(b) is int and a < b <= writes for a, b in pairs
+    )
+
+
+def _is_other_tag(pairs: Sequence[tuple[Any, Any]]) -> bool:
+    """Return whether writes have tags, but never those that their reads return."""
+    tags = [(a, b) for a, b in pairs if a and type(a) is type(b) is str and not a.isdecimal()]
+    return bool(tags) and all(sent != read for sent, read in tags)
+
+
+def _has_mode(path: str, values: Sequence[Any]) -> bool:
+    """Return whether a text, or the name of a flag that varies, is a mode of writing such as NX."""
+    texts = [*map(word_of, _scalars([*values]))]
+    if any(value is False for value in values) and any(values):
+        texts.append(path.rpartition(".")[2])
+    return any(map(_MODE.fullmatch, texts))
 
 
 def _entry(op: Op) -> str:

@@ -46,7 +46,7 @@ from splitbrain.history.renaming import (
     word_of,
 )
 
-_UNIT: Final = "(time|timestamp|ts|at)?(ns|us|ms|s)?"
+_UNIT: Final = "(time|timestamp|ts|at)?(ns|us|ms|s|nanos|micros|millis)?"
 _DEFAULTS: Final = {
     "call": [f"(call|start|invoke|invocation|begin)(e?d)?{_UNIT}"],
     "return": [f"(return|end|complete|completion|finish)(e?d)?{_UNIT}", "responsetime"],

@@ -55,7 +55,9 @@ def flags(*options: str) -> str:
 
 def unit_suffix(name: str) -> str:
     """Return the unit in the name of a time field, such as ``_ms`` for ``StartMs``, or ""."""
-    match = re.search(r"[-_](ns|us|ms|s)$|[a-z](Ns|Us|Ms)$", name)
+    match = re.search(
+        r"[-_](ns|us|ms|s|nanos|micros|millis)$|[a-z](Ns|Us|Ms|Nanos|Micros|Millis)$", name
+    )
     return "" if match is None else f"_{(match[1] or match[2]).lower()}"
 
 

@@ -37,7 +37,7 @@ from splitbrain.history.field_roles import (
     lacks_argument,
     rejection,
 )
-from splitbrain.history.field_sample import Call, FieldSample
+from splitbrain.history.field_sample import Call, FieldSample, flattened
 from splitbrain.history.file_events import Remarks
 from splitbrain.history.formats import JEPSEN, OPERATIONS
 from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
@@ -213,8 +213,11 @@ class FieldAudit:
             Contradiction: the result is valid, but a field may be the condition of a write. Or
                 the only anomalies are missing values, which may have expired.
         """
-        if _finds_nothing(result, history) and (reading := next(self._roles.lifetimes(), None)):
-            raise Contradiction(reading.op, rejection([reading]))
+        if (self._sample.counts or self._remarks.wrapper) and _finds_nothing(result, history):
+            members = flattened(self._remarks.wrapper).items()
+            wrapper = {path: value for path, value in members if not self._fields.ignores(path)}
+            if reading := next(self._roles.lifetimes(wrapper), None):
+                raise Contradiction(reading.op, rejection([reading]))
         if result.verdict == VALID and (reading := next(self._roles.conditions(), None)):
             raise Contradiction(reading.op, rejection([reading]))
         remarks = self._remarks

@@ -18,18 +18,21 @@ from splitbrain.history.conditions import MAYBE, VERSIONED_KV
 from splitbrain.history.contradictions import Contradiction
 from splitbrain.history.error_texts import meaning_of
 from splitbrain.history.field_map import FieldMap, parse_fields
-from splitbrain.history.field_roles import ANY_VERDICT, Reading, is_named, rejection
+from splitbrain.history.field_roles import ANY_VERDICT, Reading, rejection
 from splitbrain.history.field_sample import flattened
 from splitbrain.history.formats import OPERATIONS, Recorded
 from splitbrain.history.functions import READS
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.operation_records import expects_zero
-from splitbrain.history.renaming import flags, word_of
+from splitbrain.history.renaming import flags, matching_name, word_of
 
 Recheck = Callable[[FieldMap, Mapping[str, Any]], Result]
 """Checks the file again, with these fields and with additional options of the model."""
 
 _TEXTS_MAX: Final = 5
+_INITIAL: Final = (
+    r"\w*(init(ial)?|default)(val(ue)?s?|state|data|contents?|register|kv|count(er)?)?"
+)
 
 
 def require_same_verdict(
@@ -157,13 +160,13 @@ def _wrapper_readings(
         set(map(word_of, results)) - written - {"null"} if verdict == INVALID else set()
     )
     for path, value in flattened(wrapper).items():
-        is_ignored = any(f"{path}.".startswith(f"{name}.") for name in fields.ignored)
+        is_named = matching_name([path.rpartition(".")[2]], [_INITIAL]) is not None
         is_read = not unexplained.isdisjoint(_words(value))
         by_key = _by_key(value, keys)
         is_data = bool(by_key) and all(
             type(v) in types and word_of(v) not in written for v in by_key.values()
         )
-        if is_ignored or not (is_read or is_data or is_named(path, "initial")):
+        if fields.ignores(path) or not (is_read or is_data or is_named):
             continue
         if not isinstance(value, dict | list) or keys.isdisjoint([*by_key, *_words(value)]):
             if value not in ({}, []):
