@@ -23,18 +23,12 @@ def command(*words, exit_code=0):
     return result.stdout + result.stderr
 
 
-def test_data_beside_a_persistent_volume_is_never_discarded(redis, tmp_path, monkeypatch):
+@pytest.mark.parametrize("storage", ["--dir /tmp --appendonly yes", "--dir /data"])
+def test_data_beside_a_persistent_volume_is_never_discarded(
+    storage, redis, tmp_path, monkeypatch
+):
     monkeypatch.setenv("KUBECONFIG", str(redis.cluster.kubeconfig))
-    arguments = [
-        "--dir",
-        "/tmp",
-        "--logfile",
-        "/data/log",
-        "--appendonly",
-        "yes",
-        "--protected-mode",
-        "no",
-    ]
+    arguments = f"{storage} --logfile /data/log --protected-mode no".split()
     container = {"name": "redis", "command": ["redis-server"], "args": arguments}
     patch = {"spec": {"template": {"spec": {"containers": [container]}}}}
     redis.kubectl("patch", "deployment/redis", "--patch", json.dumps(patch))

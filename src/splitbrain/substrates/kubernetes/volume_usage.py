@@ -27,17 +27,28 @@ has_content() {
     done
     return 1
 }
-used= otherwise=unused append_or_write_only=1025
+is_log() {
+    for log in "$1"/fd/[12] "$1"/cwd/*.log "$1"/cwd/*/*.log; do
+        [ "$2" -ef "$log" ] && return 0
+    done
+    return 1
+}
+used= otherwise=unused access_and_append=1027 read_only=0 read_write=2
 for process in /proc/[0-9]*; do
     [ "$process" = /proc/$$ ] && continue
+    working_mount=
     if read_mount 3<"$process/cwd"; then
-        used="$used $mount"
+        working_mount=$mount
     elif read -r status <"$process/stat"; then
         case $status in *") Z "*) ;; *) otherwise=unknown ;; esac
     fi
     for file in "$process"/fd/*; do
-        [ -f "$file" ] && read_info "$process/fdinfo/${file##*/}" &&
-            [ $((flags & append_or_write_only)) = 0 ] && used="$used $mount"
+        [ -f "$file" ] && read_info "$process/fdinfo/${file##*/}" || continue
+        case $((flags & access_and_append)) in
+        $read_only) ;;
+        $read_write) used="$used $mount" ;;
+        *) [ "$mount" = "$working_mount" ] && ! is_log "$process" "$file" && used="$used $mount" ;;
+        esac
     done
 done
 for path; do
@@ -50,8 +61,8 @@ done
 """
 """Prints ``used``, ``unused`` or ``unknown`` for each mount path, with only the shell's builtins.
 
-A directory is used if it is not empty, and a process works in it or has a file open in it. Files in
-append or write-only mode do not count, because they are usually logs.
+A directory is used if a process has a file in it open for writing. A file in append or write-only
+mode is usually a log, so it counts only if the process works on that volume, as Redis does.
 """
 _RESULTS: Final = {b"used": True, b"unused": False}
 
