@@ -78,6 +78,9 @@ OVERDUE: Final = "timeout: no answer within the harness's own limit"
 BUFFERED: Final = "buffered"
 """Marks, in ``ext``, an operation whose result the server may have sent before it was invoked."""
 
+AWAITED_WRITES: Final = "awaited_writes"
+"""The key, in the end marker, of the start and end of a successful wait for writes to recover."""
+
 FAILING_WRITES: Final = "failing_writes"
 """The key, in the end marker, of the last error of a system that no longer accepted writes."""
 
@@ -284,6 +287,7 @@ class Earned:
         restart_ns = main_begin_ns + int(self._expectation.recovery_s * 1e9)
         crashes = [band for band in bands if crash_name(band)]
         restarts = merge(crashes, recovery_ns=restart_ns, end_ns=end_ns)
+        wait_begin_ns, wait_end_ns = end_marker(history).get(AWAITED_WRITES, (0, 0))
         answered = attempted = ok_outside = 0
         # A sequence's clients mostly work while it waits for a node, at the start or after a fault.
         # Their errors therefore count only once that node has responded.
@@ -304,10 +308,16 @@ class Earned:
                 # An application may reject final reads until it has worked off its backlog.
                 is_draining = self._expectation.services and op.time_ns > main_end_ns
                 is_awaited = self._expectation.sequences and period not in responsive
+                is_retry = wait_begin_ns <= op.time_ns < wait_end_ns
                 if outcome == "ok" or (outcome == "fail" and code in self._expectation.answers):
                     answered += weight
                     responsive.add(period)
-                elif is_awaited or is_draining or inside(restarts, op.time_ns, until_ns):
+                elif (
+                    is_awaited
+                    or is_retry
+                    or is_draining
+                    or inside(restarts, op.time_ns, until_ns)
+                ):
                     attempted -= weight
                 elif completion is not None:
                     unanswered.append(completion)

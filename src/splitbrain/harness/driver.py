@@ -29,7 +29,13 @@ import msgspec
 
 from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.durability import Ledger
-from splitbrain.checkers.earned import FAILING_WRITES, OVERDUE, UNIX_LINKS, UNIX_UNOBSERVED
+from splitbrain.checkers.earned import (
+    AWAITED_WRITES,
+    FAILING_WRITES,
+    OVERDUE,
+    UNIX_LINKS,
+    UNIX_UNOBSERVED,
+)
 from splitbrain.checkers.failovers import LEADERS
 from splitbrain.checkers.final_reads import FINAL_READS
 from splitbrain.checkers.first_write import CRASHES, may_write
@@ -252,7 +258,7 @@ class _Driver:
         workload = setup.test.workload
         self._mistake_detector = MistakeDetector(workload.functions, workload.answers)
         self._writes = WriteRecovery(workload.answers)
-        self._write_error = ""
+        self._write_wait: dict[str, Any] = {}
         # A ledger on disk repeats reads in another order, and a simulation must replay.
         ledger = Ledger if setup.test.spec.is_simulated else DiskLedger
         self._ledger = None if workload.durability is None else ledger(workload.durability)
@@ -505,6 +511,7 @@ class _Driver:
         if recovery.unserved_mask or self._skips_recovery or writes.is_complete:
             return recovery
         writes.begin_wait()
+        begin_ns = self._now()
         await self._execute(
             Campaign(
                 work=recovery.work,
@@ -514,8 +521,10 @@ class _Driver:
             ),
             interruptible=False,
         )
-        if not self._skips_recovery:
-            self._write_error = writes.lasting_error
+        if writes.is_complete:
+            self._write_wait = {AWAITED_WRITES: (begin_ns, self._now())}
+        elif writes.lasting_error and not self._skips_recovery:
+            self._write_wait = {FAILING_WRITES: writes.lasting_error}
         ended = self._interpreter.generator
         assert isinstance(ended, Campaign)
         return ended
@@ -615,8 +624,7 @@ class _Driver:
                 value[UNIX_UNOBSERVED] = True
             elif unix_links:
                 value[UNIX_LINKS] = unix_links
-        if self._write_error:
-            value[FAILING_WRITES] = self._write_error
+        value |= self._write_wait
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
         if saturation := self._meter.result():

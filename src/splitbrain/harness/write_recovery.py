@@ -12,7 +12,7 @@ class WriteRecovery:
     """Follows the completions of a run. ``answers`` are the codes of regular responses.
 
     Each function that has written before must succeed again if its latest call failed. A cas may
-    never match, so any successful write stands in for it.
+    never match, so its mismatch is enough if another function can show that writes work.
     """
 
     def __init__(self, answers: Collection[str]) -> None:
@@ -36,15 +36,14 @@ class WriteRecovery:
         self._is_waiting = True
 
     def observe(self, op: Op) -> None:
-        if op.type == "invoke" or op.f == "delete" or not is_known_write(op):
-            return  # a full system may accept deletions
+        if op.type == "invoke" or not is_known_write(op):
+            return
         error = op.error or "an unknown error"
         if op.type == "ok":
             self._has_succeeded.add(op.f)
             self._errors.pop(op.f, None)
-            self._errors.pop("cas", None)
         elif error.partition(":")[0] in self._answers:
-            if op.f != "cas":  # a failed comparison has only read
+            if op.f != "cas" or self._has_succeeded - {"cas", "delete"}:
                 self._errors.pop(op.f, None)
         elif not self._is_waiting:
             if op.f in self._has_succeeded:
