@@ -671,7 +671,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "`--option min-response-fraction`",
     ),
     "unexplained-errors": UnknownReason(
-        "an object store sent conflicts or truncated bodies that no fault or other write explains",
+        "an object store sent unexplained conflicts or truncated bodies",
         "look up these requests in the logs of the server and of any proxy in front of it; to "
         "test the other requests, leave these out with `--option skip-requests`",
     ),
