@@ -60,14 +60,7 @@ def test_a_flag_must_agree_with_its_option(name, value, other, test, invoke):
     assert f"--{name} conflicts with the option {name}" in result.output
 
 
-@pytest.mark.parametrize(
-    ("flags", "error"),
-    [
-        ("--system redis --endpoints redis://127.0.0.1:1 --nodes 3", "--nodes 3 conflicts"),
-        ("--on sim --nodes 1 -o failover-seconds=2", "at least three nodes"),
-    ],
-)
-def test_a_setting_without_effect_is_rejected(flags, error, invoke):
-    result = invoke("run", "register", "--dry-run", *flags.split())
+def test_a_failover_time_without_effect_is_rejected(invoke):
+    result = invoke("run", "register", "--on=sim", "--nodes=1", "-o", "failover-seconds=2")
     assert result.exit_code == 2
-    assert error in result.output
+    assert "at least three nodes" in result.output

@@ -118,12 +118,10 @@ def command(
 
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
     settings["context"] = confirmed_context(settings, is_dry_run=dry_run)
-    source_of = click.get_current_context().get_parameter_source
-    if source_of("time_limit") is click.core.ParameterSource.DEFAULT:
+    source = click.get_current_context().get_parameter_source("time_limit")
+    if source is click.core.ParameterSource.DEFAULT:
         del settings["time_limit"]  # the default depends on the test
     request = Request(settings, dry_run=dry_run, spec=stored)
-    if source_of("nodes") is click.core.ParameterSource.COMMANDLINE:
-        _require_node_count(request.spec, settings["nodes"])
     test = request.test(request.spec.seed)
     if not (as_json or dry_run):
         is_plugin = test.spec.system in request.catalog.plugin_systems
@@ -149,14 +147,6 @@ def command(
         return
     with nullcontext() if test.spec.is_simulated else reporting_crashes(store):
         _run_all(request, test, test_count, store, as_json=as_json)
-
-
-def _require_node_count(spec: TestSpec, count: int) -> None:
-    if spec.has_endpoints and count != len(spec.nodes):
-        raise click.UsageError(
-            f"--nodes {count} conflicts with --endpoints, which sets the number of nodes to "
-            f"{len(spec.nodes)}; remove --nodes"
-        )
 
 
 def _stored_spec(settings: dict[str, Any]) -> TestSpec:
