@@ -30,7 +30,7 @@ INVALID = 1
 def hunt(seeds: Iterable[int], workloads: Sequence[str]) -> Counter[str]:
     """Run the configuration of each seed, and count the verdicts."""
     # Imported here, so that module-level statements count as executed.
-    from splitbrain.campaigns.hunt.simulated import draw_configuration
+    from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
     from splitbrain.runner.catalog import builtin
     from splitbrain.runner.run import run
 

@@ -21,8 +21,8 @@ import tempfile
 from pathlib import Path
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import run_hunt
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
         NamespacedSystem,
         ProgramSystem,
     )
-    from splitbrain.campaigns.sweep.handle import Sweep
+    from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.checkers.budget import Budget
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
@@ -278,7 +278,7 @@ _HOMES = {
     "Step": "splitbrain.checkers.verdict",
     "StoredObject": "splitbrain.contracts.objects",
     "Stream": "splitbrain.env.random",
-    "Sweep": "splitbrain.campaigns.sweep.handle",
+    "Sweep": "splitbrain.campaigns.sweep.attempts.handle",
     "System": "splitbrain._compat.systems.base",
     "SystemUnderTest": "splitbrain.contracts.system",
     "Taken": "splitbrain.contracts.workload",
@@ -346,7 +346,6 @@ def __dir__() -> list[str]:
 _FORMER_PACKAGES = frozenset(
     f"splitbrain.{name}"
     for name in (
-        "checkers.durability",
         "commands.drill",
         "commands.experiment",
         "commands.hunt",

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from splitbrain.checkers.availability import FAULTS_MAX, AvailabilityChecker
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.runs.availability import FAULTS_MAX, AvailabilityChecker
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

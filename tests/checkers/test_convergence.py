@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import ConvergenceChecker
 from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.workloads.convergence import ConvergenceChecker
 from splitbrain.env.random import Random, Stream
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op

@@ -10,7 +10,7 @@ import pytest
 
 from splitbrain.checkers.bands import fault_bands, inside, merge
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.earned import OVERDUE, Earned, Expectation
+from splitbrain.checkers.runs.earned import OVERDUE, Earned, Expectation
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.log import LogChecker
+from splitbrain.checkers.workloads.log import LogChecker
 from splitbrain.history.op import Op
 
 from .scripts import timed

@@ -1,8 +1,8 @@
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.log_failures import LogFailures
-from splitbrain.checkers.node_crash import NodeCrashChecker
+from splitbrain.checkers.runs.log_failures import LogFailures
+from splitbrain.checkers.runs.node_crash import NodeCrashChecker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.substrates.real.log_watch import LogWatch

@@ -9,9 +9,7 @@ import pytest
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.queue import QueueChecker
-from splitbrain.checkers.set_full import SetFullChecker
-from splitbrain.checkers.staleness import StalenessChecker
+from splitbrain.checkers.runs.undecodable import UndecodableChecker
 from splitbrain.checkers.transactions.evidence import (
     Dump,
     Footprint,
@@ -21,8 +19,10 @@ from splitbrain.checkers.transactions.evidence import (
 )
 from splitbrain.checkers.transactions.invariants import InvariantChecker
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
-from splitbrain.checkers.undecodable import UndecodableChecker
 from splitbrain.checkers.verdict import VALID
+from splitbrain.checkers.workloads.queue import QueueChecker
+from splitbrain.checkers.workloads.set_full import SetFullChecker
+from splitbrain.checkers.workloads.staleness import StalenessChecker
 from splitbrain.errors import Undecodable
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -11,7 +11,7 @@ import pytest
 from splitbrain import Budget, History, Op
 from splitbrain.checkers.object_store.listing import ListingChecker
 from splitbrain.checkers.object_store.objects import ObjectsChecker
-from splitbrain.checkers.read_after_write import ReadAfterWriteChecker
+from splitbrain.checkers.workloads.read_after_write import ReadAfterWriteChecker
 
 COUNTS = [600, pytest.param(10_000, marks=pytest.mark.deep)]
 NAMES = ("a", "b/", "b/a", "b/b")

@@ -5,8 +5,8 @@ import pytest
 from splitbrain.checkers.bands import POD_GONE, REJECTED, fault_bands
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import compose
-from splitbrain.checkers.earned import Earned, Expectation
-from splitbrain.checkers.pod_events import PodsChecker
+from splitbrain.checkers.runs.earned import Earned, Expectation
+from splitbrain.checkers.runs.pod_events import PodsChecker
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History

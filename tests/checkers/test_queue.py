@@ -10,7 +10,7 @@ import pytest
 import splitbrain
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
-from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
+from splitbrain.checkers.workloads.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History, renumbered

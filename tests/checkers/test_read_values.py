@@ -6,7 +6,7 @@ from itertools import combinations, permutations
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.read_values import ReadValuesChecker, SumValues, Values
+from splitbrain.checkers.workloads.read_values import ReadValuesChecker, SumValues, Values
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 from splitbrain.workloads.durability import single_key

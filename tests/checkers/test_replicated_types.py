@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 import splitbrain
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.counter import CounterChecker
-from splitbrain.checkers.replicated_set import ReplicatedSetChecker
 from splitbrain.checkers.verdict import INVALID, VALID
+from splitbrain.checkers.workloads.counter import CounterChecker
+from splitbrain.checkers.workloads.replicated_set import ReplicatedSetChecker
 
 from .scripts import scripted
 

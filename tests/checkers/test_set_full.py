@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.set_full import SetFullChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.workloads.set_full import SetFullChecker
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History

@@ -12,8 +12,8 @@ from splitbrain.checkers.linearizable.checker import decide
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import calls_of
 from splitbrain.checkers.linearizable.synthetic import HistoryProfile, synthetic
-from splitbrain.checkers.staleness import StalenessChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.workloads.staleness import StalenessChecker
 from splitbrain.env.random import Random, Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.unhandled import UnhandledChecker, error_class, is_mistake
+from splitbrain.checkers.runs.unhandled import UnhandledChecker, error_class, is_mistake
 from splitbrain.checkers.verdict import Result
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.harness.workers import one_line

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.unique_ids import UniqueIdsChecker
 from splitbrain.checkers.verdict import INVALID, VALID, Result
+from splitbrain.checkers.workloads.unique_ids import UniqueIdsChecker
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History

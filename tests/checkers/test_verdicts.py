@@ -10,9 +10,9 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import compose, merge
 from splitbrain.checkers.isolation.checker import ListAppendChecker
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.lost_table import LostTableChecker, misses_table
-from splitbrain.checkers.node_crash import NodeCrashChecker
-from splitbrain.checkers.stats import StatsChecker
+from splitbrain.checkers.runs.lost_table import LostTableChecker, misses_table
+from splitbrain.checkers.runs.node_crash import NodeCrashChecker
+from splitbrain.checkers.runs.stats import StatsChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, worst
 from splitbrain.errors import HarnessError, RequestError
 from splitbrain.history.history import History

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.version_age import VersionAgeChecker, stale_versions
+from splitbrain.checkers.workloads.version_age import VersionAgeChecker, stale_versions
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 import splitbrain as sb
 from splitbrain.campaigns.shrink.reductions import Reductions
-from splitbrain.checkers.set_full import CHECKERS
+from splitbrain.checkers.workloads.set_full import CHECKERS
 from splitbrain.cli import main
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op

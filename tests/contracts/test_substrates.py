@@ -14,8 +14,8 @@ import pytest
 
 import splitbrain
 import splitbrain.substrates
-from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
-from splitbrain.campaigns.hunt.configurations import Target
+from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.contracts import discovery
 from splitbrain.contracts.substrate_capabilities import FindsNodes, Settles, provides
 from splitbrain.contracts.substrate_traits import TRAITS
@@ -26,7 +26,7 @@ from splitbrain.runner.shared_cluster import _Proxy
 SOURCE = Path(splitbrain.__file__).parent
 ALLOWED = {
     # These create the local substrate themselves, so they reject every other name.
-    "pytest_items.py",
+    "pytest_plugin/items.py",
     "systems/minitikv/up/cluster.py",
 }
 """The files that may contain one comparison each."""

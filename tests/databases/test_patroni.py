@@ -5,11 +5,11 @@ import os
 import pytest
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.first_pass import first_pass
-from splitbrain.campaigns.hunt.goals import Sequences
-from splitbrain.campaigns.hunt.inventory import Survey
-from splitbrain.campaigns.hunt.observations import Observer
-from splitbrain.campaigns.hunt.scope import HuntScope
+from splitbrain.campaigns.hunt.drawing.goals import Sequences
+from splitbrain.campaigns.hunt.drawing.scope import HuntScope
+from splitbrain.campaigns.hunt.outcomes.observations import Observer
+from splitbrain.campaigns.hunt.planning.first_pass import first_pass
+from splitbrain.campaigns.hunt.planning.inventory import Survey
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.draws import possible_faults

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
+from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.workload import TxnOptions
 from splitbrain.errors import Definite, Unsupported

@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.unhandled import UnhandledChecker
+from splitbrain.checkers.runs.unhandled import UnhandledChecker
 from splitbrain.errors import Definite, Undetermined
 from splitbrain.harness.generator import repeat
 from splitbrain.history.history import History

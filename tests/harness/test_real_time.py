@@ -9,7 +9,7 @@ import weakref
 import msgspec
 import pytest
 
-from splitbrain.checkers.saturation import Saturation, saturation_of
+from splitbrain.checkers.runs.saturation import Saturation, saturation_of
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.errors import HarnessError
 from splitbrain.harness import saturation

@@ -8,7 +8,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands
-from splitbrain.checkers.plays import plays
+from splitbrain.checkers.runs.plays import plays
 from splitbrain.env.random import Random
 from splitbrain.nemesis.sequences.compositions import FAULTS, draw_composition
 from splitbrain.runner.catalog import builtin

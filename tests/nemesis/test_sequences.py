@@ -10,7 +10,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands
-from splitbrain.checkers.plays import NO_NEW_CALL, plays
+from splitbrain.checkers.runs.plays import NO_NEW_CALL, plays
 from splitbrain.errors import HarnessError, RequestError, Unsupported
 from splitbrain.harness.driver import _Driver
 from splitbrain.nemesis.faults.nodes import PowerLoss

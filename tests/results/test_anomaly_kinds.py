@@ -13,10 +13,10 @@ from click.testing import CliRunner
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import merge
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.queue import QueueChecker
-from splitbrain.checkers.set_full import SetFullChecker
 from splitbrain.checkers.split.parts import Failures
 from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.workloads.queue import QueueChecker
+from splitbrain.checkers.workloads.set_full import SetFullChecker
 from splitbrain.checkers.write_outcomes import with_write_outcomes
 from splitbrain.cli import main
 from splitbrain.history.history import History

@@ -24,13 +24,13 @@ from splitbrain.checkers.kind_descriptions import (
     title_of,
 )
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
-from splitbrain.checkers.lock import HoldersChecker
-from splitbrain.checkers.monotonic import MonotonicChecker
 from splitbrain.checkers.result_text import because
-from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.invariants import NAMES as INVARIANTS
 from splitbrain.checkers.verdict import Anomaly, Result, Step
-from splitbrain.checkers.write_skew import WriteSkewChecker
+from splitbrain.checkers.workloads.lock import HoldersChecker
+from splitbrain.checkers.workloads.monotonic import MonotonicChecker
+from splitbrain.checkers.workloads.snapshots import SnapshotChecker, VersionedChecker
+from splitbrain.checkers.workloads.write_skew import WriteSkewChecker
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History

@@ -16,10 +16,10 @@ from msgspec.structs import replace
 import splitbrain as sb
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import compose, merge
-from splitbrain.checkers.durability import ledger_of
 from splitbrain.checkers.early import early_anomaly
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.split import keys, parts, rounds, sampler
+from splitbrain.checkers.workloads.durability import ledger_of
 from splitbrain.cli import main
 from splitbrain.harness import disk_ledger
 from splitbrain.history import streaming

@@ -5,7 +5,7 @@ import hashlib
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.checkers.earned import OVERDUE
+from splitbrain.checkers.runs.earned import OVERDUE
 from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported

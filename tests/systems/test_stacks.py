@@ -9,9 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.draws import Draws, Hints
-from splitbrain.campaigns.hunt.scope import HuntScope
-from splitbrain.campaigns.sweep.stack import StackApplication
+from splitbrain.campaigns.hunt.drawing.draws import Draws, Hints
+from splitbrain.campaigns.hunt.drawing.scope import HuntScope
+from splitbrain.campaigns.sweep.applications.stack import StackApplication
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin, make_system

@@ -9,8 +9,8 @@ import pytest
 
 from splitbrain import Deployment, SystemUnderTest
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.durability import Balance, KeyHistory, Register, Write
 from splitbrain.checkers.isolation.checker import ListAppendChecker, RwRegisterChecker
+from splitbrain.checkers.workloads.durability import Balance, KeyHistory, Register, Write
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Definite
 from splitbrain.history.history import History

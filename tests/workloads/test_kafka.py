@@ -4,7 +4,7 @@ import pytest
 from msgspec.structs import replace
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.scope import HuntScope
+from splitbrain.campaigns.hunt.drawing.scope import HuntScope
 from splitbrain.errors import HarnessError
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve

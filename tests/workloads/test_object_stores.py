@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain import Budget, Definite, ObjectPage, Undetermined
-from splitbrain.campaigns.hunt.configurations import Target
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.split import keys, parts
 from splitbrain.checkers.split.choice import kind_for

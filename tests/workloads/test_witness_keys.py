@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 import splitbrain as sb
 from splitbrain.checkers.observations import unchecked
-from splitbrain.checkers.witness_keys import records_lost_witness
+from splitbrain.checkers.runs.witness_keys import records_lost_witness
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.witness_keys import FIRST_KEY
 from splitbrain.errors import Definite, Undetermined

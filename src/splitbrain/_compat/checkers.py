@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
 from splitbrain.checkers.linearizable.prepare import Calls
-from splitbrain.checkers.staleness import ReadAges, StaleRead
 from splitbrain.checkers.transactions.transactions import Transaction
+from splitbrain.checkers.workloads.staleness import ReadAges, StaleRead
 from splitbrain.history.history import History
 
 if TYPE_CHECKING:

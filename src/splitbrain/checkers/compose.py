@@ -1,6 +1,6 @@
 """Combine several checkers into one that reports the worst verdict and all of their evidence.
 
->>> from splitbrain.checkers.stats import StatsChecker
+>>> from splitbrain.checkers.runs.stats import StatsChecker
 >>> from splitbrain.history.history import History
 >>> compose({"stats": StatsChecker()}).check(History(), {}, Budget()).verdict
 'valid'
@@ -163,7 +163,7 @@ def _check_safely(
 class Only:
     """Restricts a checker to the client events of the given functions, plus all nemesis events.
 
-    >>> from splitbrain.checkers.unique_ids import UniqueIdsChecker
+    >>> from splitbrain.checkers.workloads.unique_ids import UniqueIdsChecker
     >>> ops = [Op(process=0, type=kind, f=f, value=7) for f in ("generate", "dump")
     ...        for kind in ("invoke", "ok")]
     >>> Only(UniqueIdsChecker(), "generate").check(History(ops), {}, Budget()).verdict

@@ -22,7 +22,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
 if TYPE_CHECKING:
-    from splitbrain.checkers.durability import Durability
+    from splitbrain.checkers.workloads.durability import Durability
 
 _PREFIX_GROWTH: Final = 1.2
 

@@ -38,7 +38,7 @@ from splitbrain.errors import RequestError
 from splitbrain.results.text import plural
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.hunt.findings import HuntTotals
+    from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
     from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest, HuntResult
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.results.hunts import Finding, HuntOutput
@@ -156,11 +156,11 @@ def command(
     of minitikv accepts only --bug, --option and --load.
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
-    from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
-    from splitbrain.campaigns.hunt.configurations import Target
     from splitbrain.campaigns.hunt.execution import run_hunt
+    from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
+    from splitbrain.campaigns.hunt.planning.configurations import Target
     from splitbrain.campaigns.hunt.request import HuntRequest
-    from splitbrain.campaigns.hunt.tasks import command_of, why_slow
+    from splitbrain.campaigns.hunt.workers.tasks import command_of, why_slow
     from splitbrain.contracts.settings import DEFAULTS
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
@@ -248,7 +248,7 @@ class Screen(LiveScreen):
 
     def announce(self, finding: Finding) -> None:
         """Print a finding before it is reproduced and shrunk."""
-        from splitbrain.campaigns.hunt.findings import group_of
+        from splitbrain.campaigns.hunt.outcomes.findings import group_of
 
         self._groups.add(group_of(finding))
         lines = (f"\n{finding.title}", finding.sentence, *finding.details, *_evidence(finding))
@@ -256,7 +256,7 @@ class Screen(LiveScreen):
 
     def finding(self, finding: Finding) -> None:
         """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
-        from splitbrain.campaigns.hunt.findings import group_of
+        from splitbrain.campaigns.hunt.outcomes.findings import group_of
 
         is_known = not finding.spec.is_simulated and group_of(finding) in self._groups
         if announced := self._announced.get(finding.key):
@@ -277,7 +277,7 @@ class Screen(LiveScreen):
         program: str = "",
     ) -> None:
         """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
-        from splitbrain.campaigns.hunt.findings import by_cause
+        from splitbrain.campaigns.hunt.outcomes.findings import by_cause
         from splitbrain.results.hunt_text import (
             client_crash_lines,
             finding_lines,
@@ -337,7 +337,7 @@ def hunt_output(
     request: HuntRequest, outcome: HuntResult, coverage_points: Sequence[str], program: str = ""
 ) -> HuntOutput:
     """Return the JSON object for a hunt."""
-    from splitbrain.campaigns.hunt.findings import harm_of
+    from splitbrain.campaigns.hunt.outcomes.findings import harm_of
     from splitbrain.results.hunts import HuntOutput
     from splitbrain.results.provenance import current_build
 

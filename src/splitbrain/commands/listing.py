@@ -179,7 +179,7 @@ def _print_coverage(
     json_key: str | None,
 ) -> None:
     """Print the coverage points and, if hunts have run, how many runs reached each one."""
-    from splitbrain.campaigns.hunt.records import Records, coverage
+    from splitbrain.campaigns.hunt.tracking.records import Records, coverage
 
     records = Records(directory or _HUNT_DIRECTORY)
     if directory is not None and not records.file.exists():

@@ -97,7 +97,7 @@ def command(
     """
     from splitbrain.campaigns.drill.matrix import Catalogs
     from splitbrain.campaigns.hunt.selftest import bugs_named, hunt_each, hunter, selftest_exit
-    from splitbrain.campaigns.hunt.tasks import why_slow
+    from splitbrain.campaigns.hunt.workers.tasks import why_slow
     from splitbrain.results.hunts import SelftestOutput
 
     catalogs = Catalogs()

@@ -21,7 +21,7 @@ from splitbrain.commands.sweep_display import SweepDisplay
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, UnknownName
 
 if TYPE_CHECKING:
-    from splitbrain.campaigns.sweep.application import SweptApplication
+    from splitbrain.campaigns.sweep.applications.application import SweptApplication
     from splitbrain.campaigns.sweep.commands import CommandTest
     from splitbrain.campaigns.sweep.execution import Driven, Sweeper
 
@@ -302,8 +302,12 @@ def command(
     """
     from splitbrain.campaigns.sweep.calls import AttemptSchedule
     from splitbrain.campaigns.sweep.commands import CommandTest
-    from splitbrain.campaigns.sweep.copies import CopyCommand, CopySweeper, take_connection
     from splitbrain.campaigns.sweep.execution import DRY_RUN, Sweeper
+    from splitbrain.campaigns.sweep.parallel.copies import (
+        CopyCommand,
+        CopySweeper,
+        take_connection,
+    )
     from splitbrain.campaigns.sweep.settings import SweepSettings
     from splitbrain.runner.checking.evaluation import EXIT_CODES
 
@@ -360,7 +364,7 @@ def _application(
         return _stack_application(load, system)
     if load or system:
         raise RequestError("--compose cannot be combined with --load or --system")
-    from splitbrain.campaigns.sweep.compose import ComposeApplication
+    from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 
     declared: dict[str, str] = {}
     for text in roles:
@@ -379,7 +383,7 @@ def _application(
 
 
 def _stack_application(load: Sequence[str], system: str | None) -> SweptApplication:
-    from splitbrain.campaigns.sweep.stack import StackApplication
+    from splitbrain.campaigns.sweep.applications.stack import StackApplication
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack
 

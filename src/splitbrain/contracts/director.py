@@ -51,7 +51,7 @@ class Controls(Protocol):
         """On Kubernetes, wait for the pods. Return False if several keep claiming to lead."""
 
     def record_step(self, value: Mapping[str, Any]) -> None:
-        """Record an event of a fault sequence. See ``checkers.plays``."""
+        """Record an event of a fault sequence. See ``checkers.runs.plays``."""
 
 
 Director = Callable[[Controls], Awaitable[None]]

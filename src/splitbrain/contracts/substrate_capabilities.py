@@ -197,7 +197,7 @@ class HasPods(Protocol):
 
     @abstractmethod
     def pod_events(self) -> Sequence[tuple[str | None, Mapping[str, Any]]]:
-        """Return the node and the value of each new event; see ``checkers.pod_events``."""
+        """Return the node and the value of each new event; see ``checkers.runs.pod_events``."""
 
     @abstractmethod
     def require_connection(self) -> None:

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.checkers.log_failures import LogFailures
+from splitbrain.checkers.runs.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.clients import ClientProxy

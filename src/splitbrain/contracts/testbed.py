@@ -24,7 +24,7 @@ from typing import Any, Protocol, TypeVar, runtime_checkable
 
 import msgspec
 
-from splitbrain.checkers.log_failures import LogFailures
+from splitbrain.checkers.runs.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.fault import Cut, Fault, Shape
 from splitbrain.contracts.shared_options import TestbedOptions

@@ -1,4 +1,4 @@
-"""How a workload writes and reads its witness keys. See ``checkers.witness_keys``."""
+"""How a workload writes and reads its witness keys. See ``checkers.runs.witness_keys``."""
 
 from __future__ import annotations
 

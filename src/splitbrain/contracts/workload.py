@@ -7,10 +7,10 @@ from typing import Any, Final, Literal, Protocol, TypeVar
 
 import msgspec
 
-from splitbrain.checkers.durability import Durability
-from splitbrain.checkers.final_reads import FinalReadScope
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.durability import Durability
+from splitbrain.checkers.workloads.final_reads import FinalReadScope
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.witness_keys import WitnessPlan
 from splitbrain.errors import HarnessError, Undetermined
@@ -200,7 +200,7 @@ class Queues(Protocol):
     A queue is created empty when it is first used. Elements are unique and JSON-serializable. Each
     method raises ``Definite`` if it certainly enqueued or dequeued nothing. Any other exception
     means that the outcome is unknown. ``consistency`` names the guarantee of a system's queues, which
-    must be in ``checkers.queue.PROMISES``. The default is ``fifo``.
+    must be in ``checkers.workloads.queue.PROMISES``. The default is ``fifo``.
     """
 
     async def enqueue(self, queue: str, element: Any) -> None:

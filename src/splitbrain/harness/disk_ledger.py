@@ -6,7 +6,13 @@ import pickle
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any, Final
 
-from splitbrain.checkers.durability import Durability, FinalRead, KeyHistory, Ledger, Write
+from splitbrain.checkers.workloads.durability import (
+    Durability,
+    FinalRead,
+    KeyHistory,
+    Ledger,
+    Write,
+)
 from splitbrain.history.op import Op
 
 if TYPE_CHECKING:

@@ -28,22 +28,22 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import MARKED
-from splitbrain.checkers.durability import Ledger
-from splitbrain.checkers.earned import (
+from splitbrain.checkers.first_write import CRASHES, may_write
+from splitbrain.checkers.runs.earned import (
     AWAITED_WRITES,
     FAILING_WRITES,
     OVERDUE,
     UNIX_LINKS,
     UNIX_UNOBSERVED,
 )
-from splitbrain.checkers.failovers import LEADERS
-from splitbrain.checkers.final_reads import FINAL_READS
-from splitbrain.checkers.first_write import CRASHES, may_write
-from splitbrain.checkers.invariants import BROKEN
-from splitbrain.checkers.node_crash import NODE_PANIC, has_decisive_crash
-from splitbrain.checkers.plays import SEQUENCE_STEP
-from splitbrain.checkers.pod_events import POD_EVENT
-from splitbrain.checkers.saturation import SATURATION
+from splitbrain.checkers.runs.failovers import LEADERS
+from splitbrain.checkers.runs.invariants import BROKEN
+from splitbrain.checkers.runs.node_crash import NODE_PANIC, has_decisive_crash
+from splitbrain.checkers.runs.plays import SEQUENCE_STEP
+from splitbrain.checkers.runs.pod_events import POD_EVENT
+from splitbrain.checkers.runs.saturation import SATURATION
+from splitbrain.checkers.workloads.durability import Ledger
+from splitbrain.checkers.workloads.final_reads import FINAL_READS
 from splitbrain.contracts.director import ClientLoad, Director
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.services import RunningComposite

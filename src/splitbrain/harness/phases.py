@@ -8,8 +8,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability import Ledger
 from splitbrain.checkers.first_write import is_write
+from splitbrain.checkers.workloads.durability import Ledger
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.harness.context import CLIENTS, NEMESIS_ONLY, thread_bit

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
-from splitbrain.checkers.saturation import Saturation
+from splitbrain.checkers.runs.saturation import Saturation
 
 _PERIOD_S: Final = 0.05
 _TIMER_ROUNDING_S: Final = 0.001

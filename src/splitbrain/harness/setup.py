@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.failovers import LeaderChange
+from splitbrain.checkers.runs.failovers import LeaderChange
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import RELAY, ClientProxy
 from splitbrain.contracts.running import RunningSystem

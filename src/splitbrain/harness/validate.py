@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.unhandled import MISTAKE
+from splitbrain.checkers.runs.unhandled import MISTAKE
 from splitbrain.contracts.fault import Proof
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator
 from splitbrain.contracts.workload import Client

@@ -1,6 +1,6 @@
 """Writes the witness keys before the main phase, and reads them at the end of the test.
 
-``checkers.witness_keys`` describes their purpose. The workers execute these operations one at a
+``checkers.runs.witness_keys`` describes their purpose. The workers execute these operations one at a
 time, and the history does not contain them.
 
 A correct system may support only the keys that its workload uses. It may then acknowledge a write
@@ -21,10 +21,15 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.queue import TAKEN
 from splitbrain.checkers.result_text import excerpt
-from splitbrain.checkers.unhandled import MISTAKE
-from splitbrain.checkers.witness_keys import WITNESS_KEYS, Witness, WitnessRead, WitnessRecord
+from splitbrain.checkers.runs.unhandled import MISTAKE
+from splitbrain.checkers.runs.witness_keys import (
+    WITNESS_KEYS,
+    Witness,
+    WitnessRead,
+    WitnessRecord,
+)
+from splitbrain.checkers.workloads.queue import TAKEN
 from splitbrain.contracts.witness_keys import KEYS_END, NO_WITNESS, WitnessPlan, WitnessRequest
 from splitbrain.harness.context import thread_bit
 from splitbrain.harness.setup import Setup

@@ -20,7 +20,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.unhandled import DECLARED, error_class
+from splitbrain.checkers.runs.unhandled import DECLARED, error_class
 from splitbrain.contracts.clients import ROUTE, ClientProxy
 from splitbrain.contracts.test import Nemesis
 from splitbrain.contracts.workload import Client

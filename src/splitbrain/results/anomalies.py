@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from splitbrain.checkers.unhandled import exception_class, is_mistake
+from splitbrain.checkers.runs.unhandled import exception_class, is_mistake
 from splitbrain.checkers.verdict import Anomaly, Result, sort_anomalies
 from splitbrain.contracts.testbed import UNCAUGHT
 from splitbrain.history.op import Op

@@ -1,7 +1,7 @@
 """The text of the verdict of one attempt of a sweep.
 
 Besides its history, an attempt has an event of the kind ``call`` for each call between services.
-``campaigns.sweep.storage`` writes them.
+``campaigns.sweep.attempts.storage`` writes them.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.attempts import ACT, DURING_STARTUP, UNHEALTHY
+from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
 from splitbrain.results.text import and_list, plural, shorten, visible

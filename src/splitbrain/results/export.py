@@ -27,9 +27,9 @@ from typing import Any, Final, TextIO
 import msgspec
 
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.plays import SEQUENCE_STEP
-from splitbrain.checkers.pod_events import POD_EVENT
-from splitbrain.checkers.witness_keys import records_lost_witness
+from splitbrain.checkers.runs.plays import SEQUENCE_STEP
+from splitbrain.checkers.runs.pod_events import POD_EVENT
+from splitbrain.checkers.runs.witness_keys import records_lost_witness
 from splitbrain.env.nesting import NestedTooDeeply, check_json_depth
 from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.history import formats

@@ -6,8 +6,8 @@ import textwrap
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-from splitbrain.checkers import outside_files
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
+from splitbrain.checkers.runs import outside_files
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput

@@ -10,7 +10,7 @@ from typing import Literal
 import msgspec
 
 from splitbrain.checkers import kinds as anomaly_kinds
-from splitbrain.checkers.plays import NO_NEW_CALL
+from splitbrain.checkers.runs.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.provenance import Build
 

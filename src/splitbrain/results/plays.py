@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.checkers.first_write import is_write
-from splitbrain.checkers.plays import SEQUENCE_STEP, PlayRecord, PlayStep, plays
+from splitbrain.checkers.runs.plays import SEQUENCE_STEP, PlayRecord, PlayStep, plays
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import Op

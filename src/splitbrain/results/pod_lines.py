@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from itertools import groupby
 from typing import Any, Final
 
-from splitbrain.checkers.pod_events import EVENT_COUNTS, PODS
+from splitbrain.checkers.runs.pod_events import EVENT_COUNTS, PODS
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.stored_result import leaders_by_shard
 from splitbrain.results.text import plural

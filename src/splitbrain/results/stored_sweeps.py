@@ -10,8 +10,8 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.runs.attempts import AttemptChecker
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore, RequestError

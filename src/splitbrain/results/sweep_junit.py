@@ -12,7 +12,7 @@ from collections import Counter
 from contextlib import suppress
 from pathlib import Path
 
-from splitbrain.checkers.attempts import FAILED_CHECK
+from splitbrain.checkers.runs.attempts import FAILED_CHECK
 from splitbrain.checkers.verdict import VALID
 from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
 from splitbrain.results.runs import write_bytes

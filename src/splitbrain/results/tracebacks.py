@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from pathlib import PurePath
 
-from splitbrain.checkers.node_crash import lines_since_start
+from splitbrain.checkers.runs.node_crash import lines_since_start
 from splitbrain.results.logs import message_of, simulated_time_ns
 
 _HEADER = "Traceback (most recent call last):"

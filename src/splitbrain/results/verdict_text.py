@@ -36,20 +36,20 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers import outside_files
 from splitbrain.checkers.bands import ALL_REJECTED, value_of
 from splitbrain.checkers.first_write import NO_WRITE, POD_CRASHES
-from splitbrain.checkers.invariants import BROKEN
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, description_of, title_of
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.observations import unchecked
-from splitbrain.checkers.plays import CUT_SHORT, NOT_STARTED, PlayRecord
-from splitbrain.checkers.pod_events import EVENT_COUNTS
 from splitbrain.checkers.result_text import key_prefix
-from splitbrain.checkers.saturation import saturation_lines
+from splitbrain.checkers.runs import outside_files
+from splitbrain.checkers.runs.invariants import BROKEN
+from splitbrain.checkers.runs.plays import CUT_SHORT, NOT_STARTED, PlayRecord
+from splitbrain.checkers.runs.pod_events import EVENT_COUNTS
+from splitbrain.checkers.runs.saturation import saturation_lines
+from splitbrain.checkers.runs.witness_keys import NOT_WRITTEN
 from splitbrain.checkers.time_text import exact, shorten_times
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result, Step
-from splitbrain.checkers.witness_keys import NOT_WRITTEN
 from splitbrain.contracts.endpoint_hosts import shares_endpoints
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.excerpt import operation_count

@@ -64,7 +64,8 @@ T = TypeVar("T")
 _CHECKERS = (
     "checkers.linearizable",
     "checkers.file_models",
-    "checkers",
+    "checkers.workloads",
+    "checkers.runs",
     "checkers.isolation",
     "checkers.transactions",
     "checkers.watch",

@@ -8,7 +8,7 @@ from typing import get_args
 
 import msgspec
 
-from splitbrain.checkers.log_failures import LogFailures
+from splitbrain.checkers.runs.log_failures import LogFailures
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of, client_nodes_of
 from splitbrain.contracts.fault import (
     BETWEEN_NODES,

@@ -10,9 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from splitbrain.checkers.bank import BankChecker
-from splitbrain.checkers.durability import Access, Balance
-from splitbrain.checkers.read_values import SumValues
+from splitbrain.checkers.workloads.bank import BankChecker
+from splitbrain.checkers.workloads.durability import Access, Balance
+from splitbrain.checkers.workloads.read_values import SumValues
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.witness_keys import (

@@ -17,9 +17,9 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
-from splitbrain.checkers.counter import CounterChecker, Sums
-from splitbrain.checkers.messages import MessagesChecker
-from splitbrain.checkers.replicated_set import ReplicatedSetChecker
+from splitbrain.checkers.runs.messages import MessagesChecker
+from splitbrain.checkers.workloads.counter import CounterChecker, Sums
+from splitbrain.checkers.workloads.replicated_set import ReplicatedSetChecker
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.durability import (
+from splitbrain.checkers.workloads.durability import (
     DURABILITY,
     Access,
     DataType,
@@ -17,8 +17,8 @@ from splitbrain.checkers.durability import (
     Elements,
     WithoutLaggingNodes,
 )
-from splitbrain.checkers.final_reads import Skipped
-from splitbrain.checkers.read_values import ReadValuesChecker, Values
+from splitbrain.checkers.workloads.final_reads import Skipped
+from splitbrain.checkers.workloads.read_values import ReadValuesChecker, Values
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

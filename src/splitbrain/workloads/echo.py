@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.echo import EchoChecker
+from splitbrain.checkers.workloads.echo import EchoChecker
 from splitbrain.contracts.generator import Context
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

@@ -11,10 +11,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.durability import Access, DataType, Durability, KeyHistory, Write
-from splitbrain.checkers.log import LogChecker
-from splitbrain.checkers.messages import MessagesChecker
+from splitbrain.checkers.runs.messages import MessagesChecker
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.durability import (
+    Access,
+    DataType,
+    Durability,
+    KeyHistory,
+    Write,
+)
+from splitbrain.checkers.workloads.log import LogChecker
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

@@ -15,14 +15,14 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from splitbrain.checkers.durability import Access, DataType, KeyHistory, Write
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.locks import Lock
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject
-from splitbrain.checkers.lock import PAUSED_S, HoldersChecker
 from splitbrain.checkers.scope import splits_by_key
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.durability import Access, DataType, KeyHistory, Write
+from splitbrain.checkers.workloads.lock import PAUSED_S, HoldersChecker
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.durability import Access, Register
-from splitbrain.checkers.long_fork import LongForkChecker
-from splitbrain.checkers.read_values import Values
+from splitbrain.checkers.workloads.durability import Access, Register
+from splitbrain.checkers.workloads.long_fork import LongForkChecker
+from splitbrain.checkers.workloads.read_values import Values
 from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload

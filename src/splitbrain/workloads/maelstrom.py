@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from splitbrain.checkers.messages import MessagesChecker
+from splitbrain.checkers.runs.messages import MessagesChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload
 from splitbrain.workloads.cas_register import cas_register

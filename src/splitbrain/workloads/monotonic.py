@@ -10,9 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from splitbrain.checkers.durability import ANY_VALUE, Access, Counter, Register
-from splitbrain.checkers.monotonic import MonotonicChecker
-from splitbrain.checkers.read_values import SumValues
+from splitbrain.checkers.workloads.durability import ANY_VALUE, Access, Counter, Register
+from splitbrain.checkers.workloads.monotonic import MonotonicChecker
+from splitbrain.checkers.workloads.read_values import SumValues
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream

@@ -13,10 +13,10 @@ from typing import Any, Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.durability import Access, DataType, KeyHistory, Write
 from splitbrain.checkers.isolation.checker import PredicateChecker
 from splitbrain.checkers.isolation.rows import write_of
 from splitbrain.checkers.transactions.evidence import Footprint
+from splitbrain.checkers.workloads.durability import Access, DataType, KeyHistory, Write
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import PredicateIndexOptions

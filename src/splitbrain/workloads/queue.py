@@ -17,9 +17,9 @@ import msgspec
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import Action
 from splitbrain.checkers.linearizable.objects.queues import FifoQueue
-from splitbrain.checkers.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.checkers.scope import splits_by_key
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Queues, Taken, Txn, Workload
 from splitbrain.env.random import Stream

@@ -23,12 +23,15 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.convergence import ConvergenceChecker
-from splitbrain.checkers.durability import Register
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
-from splitbrain.checkers.read_after_write import READ_AFTER_WRITE, ReadAfterWriteChecker
-from splitbrain.checkers.staleness import StalenessChecker
+from splitbrain.checkers.workloads.convergence import ConvergenceChecker
+from splitbrain.checkers.workloads.durability import Register
+from splitbrain.checkers.workloads.read_after_write import (
+    READ_AFTER_WRITE,
+    ReadAfterWriteChecker,
+)
+from splitbrain.checkers.workloads.staleness import StalenessChecker
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Workload

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.set_full import SetFullChecker
+from splitbrain.checkers.workloads.set_full import SetFullChecker
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload

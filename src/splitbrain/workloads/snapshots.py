@@ -19,12 +19,12 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability import Access, Register
-from splitbrain.checkers.read_values import Values
-from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
-from splitbrain.checkers.version_age import VersionAgeChecker
+from splitbrain.checkers.workloads.durability import Access, Register
+from splitbrain.checkers.workloads.read_values import Values
+from splitbrain.checkers.workloads.snapshots import SnapshotChecker, VersionedChecker
+from splitbrain.checkers.workloads.version_age import VersionAgeChecker
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec

@@ -24,12 +24,12 @@ from typing import Any, Final, Literal, Self
 
 import msgspec
 
-from splitbrain.checkers.final_reads import Skipped
 from splitbrain.checkers.isolation.levels import allows, level_of, weaker
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.transactions.invariants import InvariantChecker
 from splitbrain.checkers.transactions.timestamps import TimestampChecker
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.final_reads import Skipped
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import ConsistencyOptions

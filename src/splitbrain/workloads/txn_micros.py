@@ -18,7 +18,6 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.durability import Access, Elements, Register
 from splitbrain.checkers.isolation.checker import (
     IsolationChecker,
     ListAppendChecker,
@@ -26,6 +25,7 @@ from splitbrain.checkers.isolation.checker import (
 )
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.checkers.verdict import Checker
+from splitbrain.checkers.workloads.durability import Access, Elements, Register
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Transactions, Txn, Workload

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from splitbrain.checkers.compose import Only
-from splitbrain.checkers.set_full import SetFullChecker
+from splitbrain.checkers.workloads.set_full import SetFullChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream

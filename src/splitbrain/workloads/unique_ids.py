@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.checkers.unique_ids import UniqueIdsChecker
+from splitbrain.checkers.workloads.unique_ids import UniqueIdsChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Kv, OpenKv, Workload
 from splitbrain.errors import HarnessError

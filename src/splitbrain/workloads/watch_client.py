@@ -12,7 +12,7 @@ from typing import Any, Final, Self
 
 import msgspec
 
-from splitbrain.checkers.earned import BUFFERED
+from splitbrain.checkers.runs.earned import BUFFERED
 from splitbrain.checkers.watch.feed import WRITE_FUNCTIONS, Change, changes_of
 from splitbrain.contracts.revisions import REVISION, with_revision
 from splitbrain.contracts.watch import Compacted, WatchBatch, WatchEvent, WatchStart

@@ -1,4 +1,4 @@
-"""Adds witness keys to a workload that overwrites its data. See ``checkers.witness_keys``.
+"""Adds witness keys to a workload that overwrites its data. See ``checkers.runs.witness_keys``.
 
 They use the workload's own operations and types of values, so a system needs no other methods.
 """

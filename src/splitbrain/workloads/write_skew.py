@@ -10,9 +10,9 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from splitbrain.checkers.durability import Access, Register
-from splitbrain.checkers.read_values import Values
-from splitbrain.checkers.write_skew import WriteSkewChecker
+from splitbrain.checkers.workloads.durability import Access, Register
+from splitbrain.checkers.workloads.read_values import Values
+from splitbrain.checkers.workloads.write_skew import WriteSkewChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import Txn, Workload
 from splitbrain.env.random import Stream

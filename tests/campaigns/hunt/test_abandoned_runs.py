@@ -9,11 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import cluster_workers, execution
-from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
-from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.goals import Smoke
-from splitbrain.campaigns.hunt.tasks import Run
+from splitbrain.campaigns.hunt import execution
+from splitbrain.campaigns.hunt.drawing.goals import Smoke
+from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
+from splitbrain.campaigns.hunt.planning.configurations import Target
+from splitbrain.campaigns.hunt.workers import cluster_workers
+from splitbrain.campaigns.hunt.workers.tasks import Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.results.hunt_text import CLIENT_CRASHED
 from splitbrain.results.runs import read_run

@@ -9,8 +9,8 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
-from splitbrain.campaigns.hunt.records import Records, write_page
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals, Tally
+from splitbrain.campaigns.hunt.tracking.records import Records, write_page
 from splitbrain.cluster.coverage import COVERAGE_POINTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 from click.testing import CliRunner
 
-from splitbrain.campaigns.hunt.simulated import draw_configuration
+from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import UnknownName

@@ -22,12 +22,12 @@ from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import dask_connection
-from splitbrain.campaigns.hunt.code_digest import local_code
-from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
-from splitbrain.campaigns.hunt.dask_connection import check_address
-from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-from splitbrain.campaigns.hunt.tasks import LocalWorkers, Reply, Run, Shrink, perform
+from splitbrain.campaigns.hunt.dask import connection as dask_connection
+from splitbrain.campaigns.hunt.dask.code_digest import local_code
+from splitbrain.campaigns.hunt.dask.connection import check_address
+from splitbrain.campaigns.hunt.dask.workers import DaskWorkers
+from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
+from splitbrain.campaigns.hunt.workers.tasks import LocalWorkers, Reply, Run, Shrink, perform
 from splitbrain.cli import main
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError

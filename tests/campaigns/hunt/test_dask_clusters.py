@@ -16,9 +16,9 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.dask_clusters import DaskClusters
-from splitbrain.campaigns.hunt.findings import finding_of
-from splitbrain.campaigns.hunt.tasks import Run, ShrinkConfiguration
+from splitbrain.campaigns.hunt.dask.clusters import DaskClusters
+from splitbrain.campaigns.hunt.outcomes.findings import finding_of
+from splitbrain.campaigns.hunt.workers.tasks import Run, ShrinkConfiguration
 from splitbrain.cli import main
 from splitbrain.runner.specify import make_spec
 from tests.campaigns.hunt.test_dask import wait_until

@@ -2,7 +2,7 @@
 
 import pytest
 
-from splitbrain.campaigns.hunt.findings import HuntTotals, Tally
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals, Tally
 from splitbrain.campaigns.hunt.request import HuntResult
 from splitbrain.results.hunt_text import BYPASSED
 

@@ -6,14 +6,14 @@ from pathlib import Path
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.chooser import RandomRuns
-from splitbrain.campaigns.hunt.evidence import AnomalyEvidence
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.outcomes.evidence import AnomalyEvidence
+from splitbrain.campaigns.hunt.planning.chooser import RandomRuns
 from splitbrain.campaigns.hunt.request import HuntRequest
-from splitbrain.campaigns.hunt.tasks import Reply, Run, Shrink, ShrinkConfiguration
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, Shrink, ShrinkConfiguration
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
-from splitbrain.checkers.plays import plays
+from splitbrain.checkers.runs.plays import plays
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec

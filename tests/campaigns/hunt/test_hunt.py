@@ -15,12 +15,18 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import ConfigurationChoice
 from splitbrain.campaigns.hunt.execution import Hunt, HuntRequest
-from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, Tally, finding_of
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.outcomes.findings import (
+    HARNESS,
+    STUCK,
+    HuntTotals,
+    Tally,
+    finding_of,
+)
+from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice
 from splitbrain.campaigns.hunt.selftest import hunt_each, selftest_exit
-from splitbrain.campaigns.hunt.tasks import (
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.campaigns.hunt.workers.tasks import (
     LocalWorkers,
     Reply,
     Report,

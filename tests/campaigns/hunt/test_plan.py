@@ -8,14 +8,19 @@ from pathlib import Path
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.chooser import ConfigurationChoice
-from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.goals import ClusterNeeds, ComposedFaults, Sequences, Smoke
-from splitbrain.campaigns.hunt.inventory import Inventory
-from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.plan import HuntPlan
-from splitbrain.checkers.plays import CUT_SHORT, PlayRecord
+from splitbrain.campaigns.hunt.drawing.goals import (
+    ClusterNeeds,
+    ComposedFaults,
+    Sequences,
+    Smoke,
+)
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.outcomes.observations import Observation
+from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
+from splitbrain.campaigns.hunt.planning.configurations import Target
+from splitbrain.campaigns.hunt.planning.inventory import Inventory
+from splitbrain.campaigns.hunt.planning.plan import HuntPlan
+from splitbrain.checkers.runs.plays import CUT_SHORT, PlayRecord
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
 from splitbrain.nemesis.sequence_options import SequenceOptions

@@ -6,14 +6,14 @@ from pathlib import Path
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.code_coverage import CodeCoverage
-from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.policies import SimulatedProgramPolicy
+from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.outcomes.observations import Observation
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.request import HuntRequest
-from splitbrain.campaigns.hunt.state import HuntState
-from splitbrain.campaigns.hunt.tasks import Reply, Run, broken_run
+from splitbrain.campaigns.hunt.tracking.policies import SimulatedProgramPolicy
+from splitbrain.campaigns.hunt.tracking.state import HuntState
+from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, broken_run
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import Unsupported
 from splitbrain.runner.catalog import builtin, load

@@ -9,13 +9,13 @@ import msgspec
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt import cluster_workers
-from splitbrain.campaigns.hunt.configurations import ConfigurationChoice, Target
-from splitbrain.campaigns.hunt.draws import Hints
-from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals, by_cause
-from splitbrain.campaigns.hunt.observations import Observation
-from splitbrain.campaigns.hunt.recovery_watch import RecoveryWatch
-from splitbrain.campaigns.hunt.tasks import Reply, Run
+from splitbrain.campaigns.hunt.drawing.draws import Hints
+from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals, by_cause
+from splitbrain.campaigns.hunt.outcomes.observations import Observation
+from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
+from splitbrain.campaigns.hunt.workers import cluster_workers
+from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
+from splitbrain.campaigns.hunt.workers.tasks import Reply, Run
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError

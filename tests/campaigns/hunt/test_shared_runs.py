@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 import splitbrain
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.observations import Observer
-from splitbrain.campaigns.hunt.shared_runs import perform_shared
-from splitbrain.campaigns.hunt.tasks import Run
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.outcomes.observations import Observer
+from splitbrain.campaigns.hunt.planning.configurations import Target
+from splitbrain.campaigns.hunt.workers.shared_runs import perform_shared
+from splitbrain.campaigns.hunt.workers.tasks import Run
 from splitbrain.env.signals import Signals
 from splitbrain.errors import NotInstalled
 from splitbrain.runner.shared_cluster import SharedCluster

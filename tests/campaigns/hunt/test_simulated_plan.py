@@ -5,10 +5,10 @@ from collections import Counter
 
 import pytest
 
-from splitbrain.campaigns.hunt.findings import HuntTotals
-from splitbrain.campaigns.hunt.probing import COMPOSED
-from splitbrain.campaigns.hunt.simulated_plan import SimulatedPlan
-from splitbrain.campaigns.hunt.simulated_scope import SimulatedScope
+from splitbrain.campaigns.hunt.drawing.probing import COMPOSED
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
+from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs

@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import run_hunt
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.request import HuntRequest
+from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.commands.hunt import Screen
 from splitbrain.results.hunts import NOT_REACHED
 from splitbrain.runner.specify import make_spec

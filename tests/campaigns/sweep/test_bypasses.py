@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import splitbrain as sb
-from splitbrain.campaigns.sweep.loop import BackgroundLoop
-from splitbrain.campaigns.sweep.stack import StackApplication
+from splitbrain.campaigns.sweep.applications.stack import StackApplication
+from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.contracts.testbed import NullJournal
 from splitbrain.runner.catalog import builtin
 from splitbrain.substrates.sockets.recorder import SWITCH

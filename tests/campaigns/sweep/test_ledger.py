@@ -13,10 +13,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule
-from splitbrain.campaigns.sweep.exclusions import Exclusions
-from splitbrain.campaigns.sweep.plan import SweepPlan
+from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, Habits
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.traffic import AttemptTraffic, Habits
 from splitbrain.substrates.proxy import HeldCall
 from splitbrain.substrates.proxy.digests import digests_of
 

@@ -14,13 +14,13 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     RaceChoice,
 )
-from splitbrain.campaigns.sweep.gaps import unswept_gap, unswept_writes
-from splitbrain.campaigns.sweep.idle import IdleCalls
-from splitbrain.campaigns.sweep.plan import SweepPlan
+from splitbrain.campaigns.sweep.observing.idle import IdleCalls
+from splitbrain.campaigns.sweep.planning.gaps import unswept_gap, unswept_writes
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.verdict import SweepFindings, conclude
 from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.verdict import SweepFindings, conclude
-from splitbrain.checkers.attempts import AttemptChecker
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.runs.attempts import AttemptChecker
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op

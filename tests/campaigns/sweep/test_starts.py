@@ -25,7 +25,8 @@ def sweep(directory, name, *, costly_s=1000, ready_s=60):
     for file in ("starts.py", "migrator.py"):
         shutil.copy(Path(__file__).with_name(file), directory)
     (directory / "conftest.py").write_text(
-        "from splitbrain.campaigns.sweep import snapshot, stack\n"
+        "from splitbrain.campaigns.sweep.applications import stack\n"
+        "from splitbrain.campaigns.sweep.observing import snapshot\n"
         f"snapshot._COSTLY_S = {costly_s}\n"
         "snapshot._NOTICEABLE_S = 1000\n"
         f"stack.StackApplication.ready_s = lambda *_: {ready_s}\n"

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.campaigns.sweep import compose
-from splitbrain.campaigns.sweep.application import Bypass
-from splitbrain.campaigns.sweep.compose import ComposeApplication
+from splitbrain.campaigns.sweep.applications import compose
+from splitbrain.campaigns.sweep.applications.application import Bypass
+from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 from splitbrain.contracts.testbed import NullJournal
 from splitbrain.errors import NodeFailed, NotInstalled, RequestError
 from splitbrain.substrates.docker.compose import keys

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from splitbrain.campaigns.sweep.compose import ComposeApplication
+from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.substrates.docker.engine import RUN
 from splitbrain.substrates.docker.image import image_tag

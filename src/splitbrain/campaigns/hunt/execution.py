@@ -16,31 +16,33 @@ from itertools import count
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.chooser import Chooser, ConfigurationChoice, RandomRuns
-from splitbrain.campaigns.hunt.cluster_workers import ClusterWorkers, clusters_here
-from splitbrain.campaigns.hunt.configurations import Target
-from splitbrain.campaigns.hunt.counting import totals_of, warnings_of
-from splitbrain.campaigns.hunt.dask_clusters import DaskClusters
-from splitbrain.campaigns.hunt.dask_workers import DaskWorkers
-from splitbrain.campaigns.hunt.findings import (
+from splitbrain.campaigns.hunt.dask.clusters import DaskClusters
+from splitbrain.campaigns.hunt.dask.workers import DaskWorkers
+from splitbrain.campaigns.hunt.outcomes.findings import (
     HARNESS,
     Failure,
     by_cause,
     failures_of,
 )
-from splitbrain.campaigns.hunt.follow_ups import FollowUps
-from splitbrain.campaigns.hunt.pod_policy import PodPolicy
-from splitbrain.campaigns.hunt.pods import HuntedPods
-from splitbrain.campaigns.hunt.policies import (
+from splitbrain.campaigns.hunt.planning.chooser import Chooser, ConfigurationChoice, RandomRuns
+from splitbrain.campaigns.hunt.planning.configurations import Target
+from splitbrain.campaigns.hunt.planning.untried import untried
+from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
+from splitbrain.campaigns.hunt.tracking.counting import totals_of, warnings_of
+from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
+from splitbrain.campaigns.hunt.tracking.pod_policy import PodPolicy
+from splitbrain.campaigns.hunt.tracking.pods import HuntedPods
+from splitbrain.campaigns.hunt.tracking.policies import (
     HuntPolicy,
     RealPolicy,
     SimulatedProgramPolicy,
     SimulationPolicy,
 )
-from splitbrain.campaigns.hunt.records import Records, write_page
-from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
-from splitbrain.campaigns.hunt.state import HuntState
-from splitbrain.campaigns.hunt.tasks import (
+from splitbrain.campaigns.hunt.tracking.records import Records, write_page
+from splitbrain.campaigns.hunt.tracking.state import HuntState
+from splitbrain.campaigns.hunt.tracking.triage import Triage
+from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers, clusters_here
+from splitbrain.campaigns.hunt.workers.tasks import (
     LocalWorkers,
     Reply,
     Run,
@@ -48,8 +50,6 @@ from splitbrain.campaigns.hunt.tasks import (
     Task,
     Workers,
 )
-from splitbrain.campaigns.hunt.triage import Triage
-from splitbrain.campaigns.hunt.untried import untried
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE

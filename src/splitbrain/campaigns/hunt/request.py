@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.campaigns.hunt.findings import HARNESS, STUCK, HuntTotals, harm_of
+from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, STUCK, HuntTotals, harm_of
 from splitbrain.results.hunt_text import BYPASSED, PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.checking.evaluation import worst_exit

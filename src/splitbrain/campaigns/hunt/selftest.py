@@ -15,12 +15,12 @@ from pathlib import Path
 from typing import Literal
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.configurations import Target
 from splitbrain.campaigns.hunt.execution import Hunt
-from splitbrain.campaigns.hunt.findings import HARNESS, HuntTotals
-from splitbrain.campaigns.hunt.records import Records
+from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.request import HuntReporter, HuntRequest, HuntResult
-from splitbrain.campaigns.hunt.tasks import LocalWorkers
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.campaigns.hunt.workers.tasks import LocalWorkers
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.env.signals import Signals

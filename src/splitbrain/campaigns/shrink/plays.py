@@ -9,7 +9,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.checkers.plays import PlayRecord
+from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text

@@ -45,7 +45,7 @@ from splitbrain.campaigns.shrink.spec import (
     without_node,
 )
 from splitbrain.checkers.bands import phase_marks
-from splitbrain.checkers.plays import plays
+from splitbrain.checkers.runs.plays import plays
 from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.errors import CannotError, SplitbrainError

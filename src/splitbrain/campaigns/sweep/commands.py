@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Final
 
-from splitbrain.campaigns.sweep.handle import Sweep
+from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.child import describe_exit

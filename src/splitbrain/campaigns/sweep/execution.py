@@ -22,28 +22,28 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, Protocol, Self
 
-from splitbrain.campaigns.sweep.application import SweptApplication
-from splitbrain.campaigns.sweep.attempt import NextAttempt
-from splitbrain.campaigns.sweep.batch import AttemptBatch
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
+from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule
-from splitbrain.campaigns.sweep.copies import CopyCommand
-from splitbrain.campaigns.sweep.cost import Estimate, Meter
-from splitbrain.campaigns.sweep.executor import Executor
-from splitbrain.campaigns.sweep.handle import Sweep
-from splitbrain.campaigns.sweep.jobs import Job, Jobs, assign
-from splitbrain.campaigns.sweep.machine import Neighbors
-from splitbrain.campaigns.sweep.records import SweepRecords
-from splitbrain.campaigns.sweep.search import Steps, SweepSearch
-from splitbrain.campaigns.sweep.settings import SweepSettings
-from splitbrain.campaigns.sweep.sharing import (
+from splitbrain.campaigns.sweep.parallel.copies import CopyCommand
+from splitbrain.campaigns.sweep.parallel.cost import Estimate, Meter
+from splitbrain.campaigns.sweep.parallel.jobs import Job, Jobs, assign
+from splitbrain.campaigns.sweep.parallel.machine import Neighbors
+from splitbrain.campaigns.sweep.parallel.sharing import (
     Footprint,
     Surroundings,
     common_items,
     footprint_of,
     output_files,
 )
-from splitbrain.campaigns.sweep.trials import SweepTrials, Tried
-from splitbrain.campaigns.sweep.verdict import conclude, labeled
+from splitbrain.campaigns.sweep.planning.verdict import conclude, labeled
+from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
+from splitbrain.campaigns.sweep.searching.executor import Executor
+from splitbrain.campaigns.sweep.searching.records import SweepRecords
+from splitbrain.campaigns.sweep.searching.search import Steps, SweepSearch
+from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
+from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build

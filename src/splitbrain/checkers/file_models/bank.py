@@ -13,7 +13,6 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, ClassVar, Final
 
-from splitbrain.checkers.bank import BankChecker, balances_of
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
@@ -24,7 +23,6 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import level_of
 from splitbrain.checkers.observations import (
     at_least_one,
@@ -33,6 +31,8 @@ from splitbrain.checkers.observations import (
 from splitbrain.checkers.result_text import acknowledged, excerpt
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.bank import BankChecker, balances_of
+from splitbrain.checkers.workloads.final_reads import with_keys_read
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -11,7 +11,6 @@ from typing import Any, ClassVar, Final, TypeGuard
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.convergence import healed_ns
 from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.observations import (
     all_of,
@@ -25,6 +24,7 @@ from splitbrain.checkers.result_text import (
     unknown_function,
 )
 from splitbrain.checkers.verdict import VALID, Observation, Result, worst
+from splitbrain.checkers.workloads.convergence import healed_ns
 from splitbrain.errors import BadOperation
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import UNPAIRED_EVENTS, History, freeze

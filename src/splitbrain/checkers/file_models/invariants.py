@@ -17,12 +17,12 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import allows
-from splitbrain.checkers.monotonic import MonotonicChecker
-from splitbrain.checkers.snapshots import SnapshotChecker, VersionedChecker
 from splitbrain.checkers.verdict import Checker, Result
-from splitbrain.checkers.write_skew import WriteSkewChecker
+from splitbrain.checkers.workloads.final_reads import with_keys_read
+from splitbrain.checkers.workloads.monotonic import MonotonicChecker
+from splitbrain.checkers.workloads.snapshots import SnapshotChecker, VersionedChecker
+from splitbrain.checkers.workloads.write_skew import WriteSkewChecker
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 

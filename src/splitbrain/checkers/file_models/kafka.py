@@ -7,8 +7,8 @@ Jepsen and Maelstrom record lists of micro-operations, and one poll may cover se
     {:type :ok, :f :poll, :value [[:poll {"a" [[3 16] [4 17]]}]]}
 
 They do not record the offset at which a poll started, so it is inferred: a consumer continues after
-the last message that it polled, for as long as the log is assigned to it. ``checkers.log`` describes
-the format that a run records.
+the last message that it polled, for as long as the log is assigned to it.
+``checkers.workloads.log`` describes the format that a run records.
 """
 
 from __future__ import annotations
@@ -28,10 +28,10 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.log import Log, Poll, Send, check_logs, logs_of_run
 from splitbrain.checkers.observations import at_least_one, require_observed
 from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.log import Log, Poll, Send, check_logs, logs_of_run
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op

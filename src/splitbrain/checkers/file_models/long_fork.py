@@ -25,11 +25,11 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
     require_no_result,
 )
-from splitbrain.checkers.final_reads import with_keys_read
 from splitbrain.checkers.isolation.levels import allows
-from splitbrain.checkers.long_fork import LongForkChecker, written
 from splitbrain.checkers.result_text import excerpt
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.final_reads import with_keys_read
+from splitbrain.checkers.workloads.long_fork import LongForkChecker, written
 from splitbrain.errors import BadOperation
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze

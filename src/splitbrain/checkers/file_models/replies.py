@@ -11,7 +11,6 @@ from collections.abc import Mapping
 
 import msgspec
 
-from splitbrain.checkers.echo import EchoChecker
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
@@ -19,8 +18,9 @@ from splitbrain.checkers.file_models.base import (
     require_no_argument,
 )
 from splitbrain.checkers.result_text import acknowledged
-from splitbrain.checkers.unique_ids import UniqueIdsChecker
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.echo import EchoChecker
+from splitbrain.checkers.workloads.unique_ids import UniqueIdsChecker
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
 

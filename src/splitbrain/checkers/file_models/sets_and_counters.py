@@ -14,8 +14,6 @@ from typing import ClassVar, Final
 
 import msgspec
 
-from splitbrain.checkers.convergence import FinalReads
-from splitbrain.checkers.counter import CounterChecker
 from splitbrain.checkers.file_models.base import (
     Context,
     FileModel,
@@ -29,6 +27,8 @@ from splitbrain.checkers.file_models.base import (
 from splitbrain.checkers.result_text import acknowledged
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.convergence import FinalReads
+from splitbrain.checkers.workloads.counter import CounterChecker
 from splitbrain.errors import RequestError
 from splitbrain.history.history import UNPAIRED_EVENTS, History
 from splitbrain.history.op import Op
@@ -183,7 +183,7 @@ class SetFull(_Set):
         self._linearizable = linearizable
 
     def _check(self, history: History, context: Context) -> Result:
-        from splitbrain.checkers.set_full import SetFullChecker
+        from splitbrain.checkers.workloads.set_full import SetFullChecker
 
         _note_nil_reads(history, context)
         return SetFullChecker(linearizable=self._linearizable).check(
@@ -205,7 +205,7 @@ class GrowOnlySet(_Set):
         self._wait_s = converge_seconds
 
     def _check(self, history: History, context: Context) -> Result:
-        from splitbrain.checkers.replicated_set import ReplicatedSetChecker
+        from splitbrain.checkers.workloads.replicated_set import ReplicatedSetChecker
 
         _note_nil_reads(history, context)
         checker = ReplicatedSetChecker(

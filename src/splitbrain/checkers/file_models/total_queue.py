@@ -27,10 +27,10 @@ from splitbrain.checkers.file_models.base import (
     require_no_result,
 )
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
-from splitbrain.checkers.queue import NEVER, TAKEN, checker_of_promise
 from splitbrain.checkers.result_text import excerpt, show
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.queue import NEVER, TAKEN, checker_of_promise
 from splitbrain.errors import BadOperation, UnknownName
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze

@@ -9,7 +9,6 @@ from typing import Any, Final, Self
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.final_reads import keys_read
 from splitbrain.checkers.isolation.decision import (
     LevelDecider,
     ListDecider,
@@ -26,6 +25,7 @@ from splitbrain.checkers.observations import (
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.workloads.final_reads import keys_read
 from splitbrain.errors import UnknownName
 from splitbrain.history.history import History
 

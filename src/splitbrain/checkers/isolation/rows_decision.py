@@ -19,7 +19,6 @@ from typing import Final
 import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
-from splitbrain.checkers.final_reads import LastAccesses
 from splitbrain.checkers.isolation.appends import Coverage
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles, graph_of
 from splitbrain.checkers.isolation.decision import SEARCHES, LevelDecider
@@ -41,6 +40,7 @@ from splitbrain.checkers.isolation.rows_outcomes import commit_guesses
 from splitbrain.checkers.isolation.rows_search import contradiction
 from splitbrain.checkers.isolation.rows_views import RULES, Visibility
 from splitbrain.checkers.verdict import Anomaly
+from splitbrain.checkers.workloads.final_reads import LastAccesses
 from splitbrain.history.history import History
 
 ROWS_PER_SELECT_MAX = 200

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.examples import keep_examples
-from splitbrain.checkers.final_reads import keys_read_by
 from splitbrain.checkers.linearizable.engines import ENGINES, decide
 from splitbrain.checkers.linearizable.explain import explain, unexplained
 from splitbrain.checkers.linearizable.keys import KEYS_LISTED, HistoryKeys
@@ -51,6 +50,7 @@ from splitbrain.checkers.verdict import (
     CheckSettings,
     Observation,
 )
+from splitbrain.checkers.workloads.final_reads import keys_read_by
 from splitbrain.errors import BadOperation, RequestError, UnknownName
 from splitbrain.history.contradictions import with_failed_cas
 from splitbrain.history.history import History

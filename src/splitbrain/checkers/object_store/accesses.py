@@ -22,7 +22,7 @@ from splitbrain.checkers.object_store.requests import (
     ObjectRequest,
     error_code,
 )
-from splitbrain.checkers.read_after_write import RegisterCalls
+from splitbrain.checkers.workloads.read_after_write import RegisterCalls
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 

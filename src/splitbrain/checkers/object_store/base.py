@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
-from splitbrain.checkers.final_reads import OTHER_PARTS
 from splitbrain.checkers.object_store.coverage import RequestPlan, RequestTally
 from splitbrain.checkers.object_store.requests import error_code, error_detail
 from splitbrain.checkers.object_store.search import ObjectSearch
 from splitbrain.checkers.result_text import anomaly_from_steps, result, step
 from splitbrain.checkers.scope import ObservesTotals
 from splitbrain.checkers.verdict import Anomaly, Observation, Result, sort_anomalies
+from splitbrain.checkers.workloads.final_reads import OTHER_PARTS
 from splitbrain.history.op import Op
 
 _NO_PLAN: Final = RequestPlan()

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from splitbrain.checkers.linearizable.prepare import Call
-from splitbrain.checkers.read_after_write import RegisterCalls
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.verdict import Anomaly
+from splitbrain.checkers.workloads.read_after_write import RegisterCalls
 
 
 def wrong_etag(register: RegisterCalls, tagged: Iterable[tuple[Call, str]]) -> Anomaly | None:

@@ -29,10 +29,14 @@ from splitbrain.checkers.object_store.requests import (
     error_code,
 )
 from splitbrain.checkers.object_store.search import ObjectSearch
-from splitbrain.checkers.read_after_write import RegisterCalls, impossible_reads, order_conflict
 from splitbrain.checkers.result_text import anomaly_from_steps, because, show, step
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Result
+from splitbrain.checkers.workloads.read_after_write import (
+    RegisterCalls,
+    impossible_reads,
+    order_conflict,
+)
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History
 from splitbrain.history.op import Op

@@ -25,9 +25,9 @@ from splitbrain.checkers.object_store.requests import (
     error_code,
 )
 from splitbrain.checkers.object_store.search import ObjectSearch
-from splitbrain.checkers.read_after_write import impossible_reads, order_conflict
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.workloads.read_after_write import impossible_reads, order_conflict
 from splitbrain.history.history import History
 
 

@@ -12,8 +12,8 @@ from splitbrain.checkers.linearizable.explain import explain
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import Calls, Outcome
 from splitbrain.checkers.observations import all_of
-from splitbrain.checkers.read_after_write import RegisterCalls
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly, Observation
+from splitbrain.checkers.workloads.read_after_write import RegisterCalls
 from splitbrain.history.history import History
 
 _MODEL: Final = make_model("cas-register")

@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from splitbrain.checkers.final_reads import LastAccesses, unread_keys
 from splitbrain.checkers.verdict import Observation
+from splitbrain.checkers.workloads.final_reads import LastAccesses, unread_keys
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.scratch import Scratch
 

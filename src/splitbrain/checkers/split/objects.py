@@ -14,15 +14,15 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.compose import compose
-from splitbrain.checkers.durability import OtherParts
 from splitbrain.checkers.early import early_anomaly
-from splitbrain.checkers.final_reads import OTHER_PARTS, keys_read_by
 from splitbrain.checkers.observations import observed_too_little
 from splitbrain.checkers.scope import ObservesTotals
 from splitbrain.checkers.split.archive import PartState
 from splitbrain.checkers.split.keys import ByKey
 from splitbrain.checkers.split.totals import PartTotals
 from splitbrain.checkers.verdict import INVALID, Result
+from splitbrain.checkers.workloads.durability import OtherParts
+from splitbrain.checkers.workloads.final_reads import OTHER_PARTS, keys_read_by
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.history import freeze
 from splitbrain.history.scratch import Scratch

@@ -16,12 +16,12 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import keep_examples
-from splitbrain.checkers.final_reads import LastAccesses
 from splitbrain.checkers.observations import require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
 from splitbrain.checkers.split.archive import Archive, PartState
 from splitbrain.checkers.split.sampler import Sampler
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
+from splitbrain.checkers.workloads.final_reads import LastAccesses
 from splitbrain.history.contradictions import find_contradictions
 from splitbrain.history.excerpt import HistoryExcerpt, Operation, events_of
 from splitbrain.history.op import Op

@@ -28,14 +28,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.durability import (
-    DURABILITY,
-    DurabilityChecker,
-    OtherParts,
-    Write,
-    node_observations,
-)
-from splitbrain.checkers.final_reads import OTHER_PARTS
 from splitbrain.checkers.isolation.checker import ListAppendChecker, PredicateChecker
 from splitbrain.checkers.isolation.decision import Evidence, result_of
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
@@ -45,6 +37,14 @@ from splitbrain.checkers.split.archive import PartState
 from splitbrain.checkers.split.parts import STATES, SplitCheck
 from splitbrain.checkers.transactions.transactions import OTHER
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
+from splitbrain.checkers.workloads.durability import (
+    DURABILITY,
+    DurabilityChecker,
+    OtherParts,
+    Write,
+    node_observations,
+)
+from splitbrain.checkers.workloads.final_reads import OTHER_PARTS
 from splitbrain.history.excerpt import Operation, Unsplittable
 from splitbrain.history.op import Op
 

@@ -18,11 +18,11 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.bands import value_of
-from splitbrain.checkers.earned import OVERDUE
 from splitbrain.checkers.first_write import is_write
 from splitbrain.checkers.kinds import REPLICAS
 from splitbrain.checkers.result_text import LISTED_MAX
-from splitbrain.checkers.undecodable import undecodable
+from splitbrain.checkers.runs.earned import OVERDUE
+from splitbrain.checkers.runs.undecodable import undecodable
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.excerpt import (
     Category,

@@ -15,9 +15,9 @@ from typing import Any, ClassVar, Final, Literal
 import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
-from splitbrain.checkers.lock import PAUSED_S
 from splitbrain.checkers.result_text import counted
-from splitbrain.checkers.undecodable import undecodable
+from splitbrain.checkers.runs.undecodable import undecodable
+from splitbrain.checkers.workloads.lock import PAUSED_S
 from splitbrain.contracts.clients import Call, DriverOptions, LeaseOptions
 from splitbrain.contracts.fault import Injection, Proof
 from splitbrain.contracts.shared_options import RunOptions

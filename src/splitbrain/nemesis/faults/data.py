@@ -25,7 +25,7 @@ from typing import ClassVar
 import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
-from splitbrain.checkers.node_crash import lines_since_start
+from splitbrain.checkers.runs.node_crash import lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import ListsData, provides

@@ -2,7 +2,7 @@
 
 A node may react to a failing disk in any way. Most databases exit, because the contents of the disk
 are unknown after a failed fsync. Such an exit is expected and does not count as a crash (see
-``checkers.node_crash``). The stop repairs the disk and restarts the node.
+``checkers.runs.node_crash``). The stop repairs the disk and restarts the node.
 
 The proof is either the error at the end of the node's log or the statistics of its disk. minitikv
 keeps these statistics itself. For other programs, the file system in ``substrates.lossy_disk``
@@ -19,7 +19,7 @@ from typing import Any, ClassVar
 import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
-from splitbrain.checkers.node_crash import DISK_ERROR_TEXTS, lines_since_start
+from splitbrain.checkers.runs.node_crash import DISK_ERROR_TEXTS, lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultContext, FaultInjector, gather_in_order

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.checkers.bands import IDLENESS
-from splitbrain.checkers.outside_files import EMPTY_DISK
+from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.contracts.testbed import LostData, Node, Observation
 from splitbrain.nemesis.base import FaultInjector, gather_in_order

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain.checkers.plays import NO_NEW_CALL
+from splitbrain.checkers.runs.plays import NO_NEW_CALL
 
 _TIERS: Final = (
     ("after-rename", "after-truncate"),

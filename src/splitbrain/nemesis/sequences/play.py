@@ -18,8 +18,8 @@ from typing import Any, Final, Literal, TypeVar
 
 import msgspec
 
-from splitbrain.checkers.plays import NO_NEW_CALL
 from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.runs.plays import NO_NEW_CALL
 from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.substrate_capabilities import HasPods, provides

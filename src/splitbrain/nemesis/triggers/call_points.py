@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from splitbrain.checkers.attempts import DURING_STARTUP
+from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_patterns import split_call
 from splitbrain.nemesis.triggers.events import Event

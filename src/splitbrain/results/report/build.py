@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.saturation import saturation_of
+from splitbrain.checkers.runs.saturation import saturation_of
 from splitbrain.results.anomaly_kinds import count_found
 from splitbrain.results.bands import describe, left_out_lines
 from splitbrain.results.report import (

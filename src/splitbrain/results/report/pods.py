@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
-from splitbrain.checkers.pod_events import pod_events
+from splitbrain.checkers.runs.pod_events import pod_events
 from splitbrain.results.pod_logs import KeptLine, is_marker
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import NAME_MAX, PART_MAX, VALUE_MAX, cut, fit

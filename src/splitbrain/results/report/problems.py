@@ -23,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 import numpy as np
 
-from splitbrain.checkers.unhandled import MISTAKE, exception_class, is_mistake
+from splitbrain.checkers.runs.unhandled import MISTAKE, exception_class, is_mistake
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import ReportedAnomaly, background_exceptions, leaves

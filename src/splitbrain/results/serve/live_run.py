@@ -20,8 +20,8 @@ import numpy as np
 import numpy.typing as npt
 
 from splitbrain.checkers.bands import value_of
-from splitbrain.checkers.invariants import BROKEN
-from splitbrain.checkers.plays import SEQUENCE_STEP
+from splitbrain.checkers.runs.invariants import BROKEN
+from splitbrain.checkers.runs.plays import SEQUENCE_STEP
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
 from splitbrain.history.history import UNPAIRED_EVENTS, renumbered

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from splitbrain.checkers.attempts import ACT, CHECK, EXITED, MISSED, UNHEALTHY
+from splitbrain.checkers.runs.attempts import ACT, CHECK, EXITED, MISSED, UNHEALTHY
 from splitbrain.errors import MalformedFile
 from splitbrain.history.op import Op
 from splitbrain.results.attempt_calls import CLIENT, MISSING, AttemptComparison, StoredCall

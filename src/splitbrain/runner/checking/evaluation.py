@@ -23,28 +23,28 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.compose import Except, compose, merge
-from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker
-from splitbrain.checkers.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.kinds import NODE_INVARIANTS, REPLICAS
-from splitbrain.checkers.lost_table import LOST_TABLE, LostTableChecker, misses_table
-from splitbrain.checkers.node_crash import NodeCrashChecker
 from splitbrain.checkers.observations import (
     observed_too_little,
     require_observed,
     unchecked,
 )
-from splitbrain.checkers.pod_events import EVENT_COUNTS, PODS, PodsChecker
-from splitbrain.checkers.stats import StatsChecker
-from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker, undecodable
-from splitbrain.checkers.unhandled import UnhandledChecker
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
-from splitbrain.checkers.witness_keys import (
+from splitbrain.checkers.runs.invariants import InvariantChecker, breaks_invariants
+from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
+from splitbrain.checkers.runs.node_crash import NodeCrashChecker
+from splitbrain.checkers.runs.pod_events import EVENT_COUNTS, PODS, PodsChecker
+from splitbrain.checkers.runs.stats import StatsChecker
+from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker, undecodable
+from splitbrain.checkers.runs.unhandled import UnhandledChecker
+from splitbrain.checkers.runs.witness_keys import (
     WITNESS_KEYS,
     NoWitnessKeys,
     WitnessKeysChecker,
     has_witness_keys,
     needs_witness_keys,
 )
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
+from splitbrain.checkers.workloads.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.write_outcomes import with_write_outcomes
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.env import ticks
@@ -58,7 +58,7 @@ from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.checking.options import flag_of
 
 if TYPE_CHECKING:
-    from splitbrain.checkers.earned import Expectation
+    from splitbrain.checkers.runs.earned import Expectation
 
 EXIT_CODES: dict[Verdict, int] = {"valid": 0, "invalid": 1, "unknown": 3}
 _WORST_FIRST = (1, 4, 2, 3, 0)
@@ -88,7 +88,7 @@ def worst_exit(codes: list[int]) -> int:
 
 def expectation(parts: Parts) -> Expectation:
     """Return the conditions that a run must meet to be valid."""
-    from splitbrain.checkers.earned import Expectation
+    from splitbrain.checkers.runs.earned import Expectation
     from splitbrain.contracts.endpoint_hosts import shares_endpoints
     from splitbrain.contracts.services import services_of
     from splitbrain.contracts.system import election_s_of
@@ -192,9 +192,9 @@ def evaluate_run(
     ``checker_options``, such as ``witness``, are passed to every checker. If the history is an
     excerpt, ``decided`` has the results of the checkers that need all operations.
     """
-    from splitbrain.checkers.availability import AvailabilityChecker
-    from splitbrain.checkers.durability import DURABILITY
-    from splitbrain.checkers.earned import Earned
+    from splitbrain.checkers.runs.availability import AvailabilityChecker
+    from splitbrain.checkers.runs.earned import Earned
+    from splitbrain.checkers.workloads.durability import DURABILITY
     from splitbrain.runner.checking.lost_appends import with_lost_appends
 
     run_options = RunOptions.of(parts.spec)
@@ -302,7 +302,7 @@ def _note_no_anomaly(result: Result, *, external: bool) -> Result:
 
     ``external`` means that the cluster already existed, so any faults were caused by the user.
     """
-    from splitbrain.checkers.durability import DURABILITY
+    from splitbrain.checkers.workloads.durability import DURABILITY
 
     earned = result.checkers["earned"]
     others = (

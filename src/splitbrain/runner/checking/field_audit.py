@@ -25,7 +25,7 @@ from splitbrain.checkers.linearizable.objects import locks
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject, custom_classes
 from splitbrain.checkers.linearizable.version_order import ORDER
 from splitbrain.checkers.result_text import excerpt
-from splitbrain.checkers.undecodable import UNDECODABLE
+from splitbrain.checkers.runs.undecodable import UNDECODABLE
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.conditions import REPLIES

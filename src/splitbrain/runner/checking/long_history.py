@@ -18,16 +18,16 @@ from msgspec.structs import replace
 from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_collection
 from splitbrain.checkers.compose import Except, merge
 from splitbrain.checkers.early import reads_may_lag
-from splitbrain.checkers.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker
 from splitbrain.checkers.scope import scope_of
 from splitbrain.checkers.split.choice import kind_for
 from splitbrain.checkers.split.keys import KeyCheck
 from splitbrain.checkers.split.parts import SplitCheck
 from splitbrain.checkers.split.rounds import RoundCheck
 from splitbrain.checkers.split.sampler import Sampler
-from splitbrain.checkers.undecodable import UNDECODABLE, UndecodableChecker
 from splitbrain.checkers.verdict import VALID, Anomaly, Checker, Result
+from splitbrain.checkers.workloads.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.write_outcomes import with_write_outcomes
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.errors import BadOperation, MalformedFile, RequestError

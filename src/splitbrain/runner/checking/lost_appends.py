@@ -11,9 +11,9 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import merge
-from splitbrain.checkers.durability import DURABILITY, DurabilityChecker
 from splitbrain.checkers.kinds import LOST_WRITE
 from splitbrain.checkers.verdict import INVALID, Result
+from splitbrain.checkers.workloads.durability import DURABILITY, DurabilityChecker
 from splitbrain.history.excerpt import HistoryExcerpt
 from splitbrain.history.history import History
 from splitbrain.runner.catalog import Parts

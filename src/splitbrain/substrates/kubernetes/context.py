@@ -52,5 +52,5 @@ class Context:
         return time.monotonic_ns() - self._start_ns
 
     def record(self, node: str | None, kind: str, text: str, **fields: Any) -> None:
-        """Add an event to the history. ``checkers.pod_events`` lists the kinds."""
+        """Add an event to the history. ``checkers.runs.pod_events`` lists the kinds."""
         self.pod_events.append((node, {"kind": kind, "text": text, **fields}))

@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from functools import partial
 from typing import Final
 
-from splitbrain.checkers.log_failures import without_colors
+from splitbrain.checkers.runs.log_failures import without_colors
 from splitbrain.substrates.kubernetes.context import Context
 from splitbrain.substrates.kubernetes.kubectl import ApiError, path
 from splitbrain.substrates.kubernetes.pods import Container, Pod

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from splitbrain.checkers.log_failures import DistinctFailures, LogFailures, without_colors
-from splitbrain.checkers.node_crash import LOG_LINES_MAX
+from splitbrain.checkers.runs.log_failures import DistinctFailures, LogFailures, without_colors
+from splitbrain.checkers.runs.node_crash import LOG_LINES_MAX
 
 _READ_BYTES = 1 << 20
 _LINE_MAX = 2000

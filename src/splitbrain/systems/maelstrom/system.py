@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from splitbrain.checkers import messages
+from splitbrain.checkers.runs import messages
 from splitbrain.contracts.capabilities import Capabilities, SelfManaged
 from splitbrain.contracts.declarations import Driver, FaultModel, Timeouts
 from splitbrain.contracts.deployment import raise_crash

@@ -11,7 +11,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain.checkers.node_crash import SUPERVISED_EXIT
+from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT
 from splitbrain.contracts.testbed import Node
 
 # The times are the machine's uptime, which no clock fault changes.

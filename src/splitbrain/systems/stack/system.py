@@ -12,7 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.checkers.kinds import NODE_CRASH
-from splitbrain.checkers.queue import PROMISES
+from splitbrain.checkers.workloads.queue import PROMISES
 from splitbrain.contracts.capabilities import Capabilities, capabilities_of, client_nodes_of
 from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.declarations import FaultModel, Server, Timeouts

@@ -7,7 +7,7 @@ from typing import Final
 
 from splitbrain.checkers.object_store.coverage import RequestPlan
 from splitbrain.checkers.object_store.requests import VARIANTS, RequestKind
-from splitbrain.checkers.read_after_write import READ_AFTER_WRITE
+from splitbrain.checkers.workloads.read_after_write import READ_AFTER_WRITE
 from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec

@@ -10,7 +10,7 @@ import pytest
 from click.testing import CliRunner
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.counting import unknown_reason, warnings_of
+from splitbrain.campaigns.hunt.tracking.counting import unknown_reason, warnings_of
 from splitbrain.campaigns.shrink.search import Search
 from splitbrain.cli import main
 from splitbrain.results.runs import read_run

@@ -5,7 +5,7 @@ import importlib.util
 
 import pytest
 
-from splitbrain.campaigns.hunt.simulated import draw_configuration
+from splitbrain.campaigns.hunt.drawing.simulated import draw_configuration
 from splitbrain.cluster.client.txn import Transaction
 from splitbrain.cluster.frontends import mongo_sessions
 from splitbrain.cluster.frontends.sql import sessions

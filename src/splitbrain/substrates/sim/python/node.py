@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, final
 
 import msgspec
 
-from splitbrain.checkers.log_failures import DistinctFailures, LogFailures, without_colors
+from splitbrain.checkers.runs.log_failures import DistinctFailures, LogFailures, without_colors
 from splitbrain.contracts.substrate_capabilities import (
     ErasesData,
     ExpectsExits,

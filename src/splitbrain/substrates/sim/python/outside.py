@@ -1,7 +1,7 @@
 """Tracks the files that a node writes outside its data directory, which no power loss affects.
 
 Most are harmless, such as logs. But if a node reads one back after a power loss, it may have
-recovered data that a real power loss would have destroyed. See ``checkers.outside_files``.
+recovered data that a real power loss would have destroyed. See ``checkers.runs.outside_files``.
 """
 
 from __future__ import annotations

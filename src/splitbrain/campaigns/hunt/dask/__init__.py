@@ -1,0 +1,1 @@
+"""Executes a hunt's tasks on a Dask cluster."""

@@ -1,0 +1,1 @@
+"""What runs have shown, as plain data that can cross processes."""

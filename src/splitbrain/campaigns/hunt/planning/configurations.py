@@ -1,0 +1,253 @@
+"""The run configurations of a hunt: short runs with frequent faults, each drawn from a seed.
+
+A configuration is a plain TestSpec. Every random choice is stored as a flag or an option, so
+``splitbrain run`` can reproduce the run. Configurations stay within the system's fault model.
+
+A ``Chooser`` chooses the next seed, and ``Target`` turns it into a configuration with the user's
+settings. The draws themselves are in ``simulated_scope`` and ``draws``.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import math
+from collections.abc import Mapping, Sequence
+from functools import cached_property
+from typing import Any
+
+from splitbrain.campaigns.hunt.drawing.draws import Draws
+from splitbrain.campaigns.hunt.drawing.omissions import left_out_faults
+from splitbrain.campaigns.hunt.drawing.plan_draws import PlanDraws
+from splitbrain.campaigns.hunt.drawing.scope import HuntScope
+from splitbrain.campaigns.hunt.planning.chooser import (
+    Chooser,
+    ConfigurationChoice,
+    ProgramChooser,
+)
+from splitbrain.campaigns.hunt.planning.inventory import Survey
+from splitbrain.campaigns.hunt.planning.plan import HuntPlan
+from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
+from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
+from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.contracts.services import services_of
+from splitbrain.contracts.settings import DEFAULTS, SETTINGS
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_traits import node_settings, traits_of
+from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.runner.catalog import Catalog, make_system, make_workload
+from splitbrain.runner.draws import possible_faults
+from splitbrain.runner.specify import options_of
+from splitbrain.systems.lifecycle import validate_system
+from splitbrain.workloads.object_store.traffic import hunt_estimate
+
+_SAMPLES = 20
+"""How many configurations are examined for the faults that they support."""
+_SIMULATED = frozenset({"system", "on", "bugs", "options", "load"})
+"""The settings that a system written for the simulator accepts. All others are drawn for each run."""
+
+
+class Target:
+    """The system under test, as specified by the user.
+
+    Args:
+        workloads: the workloads to choose from. If empty, all that the system and the settings
+            support.
+        settings: the ``splitbrain run`` settings that the user specified, by name. Without
+            ``on``, the best available substrate is used.
+
+    Attributes:
+        real: the scope on real nodes, or None if the hunt is simulated.
+        simulates_program: whether the simulator runs the system's own ``program``.
+        given_options: the names of the options that the user specified.
+
+    Raises:
+        RequestError: a setting is malformed, or a name is unknown.
+        Unsupported: the system cannot be tested on this substrate.
+    """
+
+    def __init__(
+        self, workloads: Sequence[str], settings: Mapping[str, Any], catalog: Catalog
+    ) -> None:
+        self.load: tuple[str, ...] = tuple(settings.get("load", ()))
+        self.given_options = frozenset(options_of(settings.get("options", {})))
+        self._workloads = tuple(workloads)
+        self._settings = settings
+        self._catalog = catalog
+        self.real: HuntScope | None = None
+        self._scope: HuntScope | None = None
+        self.simulates_program = False
+        for name in workloads:
+            if name not in catalog.workloads:
+                raise UnknownName("workload", name, catalog.workloads)
+        substrates = self._substrates()
+        if not all(traits_of(name).is_simulated for name in substrates):
+            self._scope = self.real = self._best_scope(substrates)
+            return
+        if capabilities_of(self._simulated_system()[0]).has_program or settings.get(
+            "client_program"
+        ):
+            self._scope = HuntScope(workloads, settings, catalog)
+            self.simulates_program = True
+            return
+        if drawn_settings := sorted(settings.keys() - _SIMULATED):
+            raise RequestError(
+                f"{SETTINGS[drawn_settings[0]].flag} cannot be used with a simulated hunt, "
+                "which chooses this setting at random for each run. Remove the flag, or "
+                "select real nodes with --on"
+            )
+        self._simulated_scope = SimulatedScope(workloads, settings, catalog)
+
+    @property
+    def simulated(self) -> bool:
+        return self.real is None
+
+    def chooser(self, seed: int, seconds: float = math.inf) -> Chooser:
+        """Return the chooser for a hunt with this seed and time limit, which begins now."""
+        if self._scope is None:
+            return SimulatedPlan(seed, self._simulated_scope)
+        plan = HuntPlan(self._survey.inventory(self.faults), seconds)
+        return ProgramChooser(seed, self.configuration(ConfigurationChoice(0)), plan)
+
+    @cached_property
+    def _survey(self) -> Survey:
+        assert self._scope is not None
+        return Survey(self._scope)
+
+    @property
+    def sequences(self) -> tuple[str, ...]:
+        """The fault sequences that the hunt can play."""
+        if self._scope is None:
+            return tuple(self._simulated_scope.sequences)
+        return self._survey.sequences
+
+    @cached_property
+    def workloads(self) -> tuple[str, ...]:
+        """The workloads that the hunt can run."""
+        if self._scope is not None:
+            return tuple(self._scope.plain)
+        return self._simulated_scope.workloads
+
+    @cached_property
+    def faults(self) -> tuple[str, ...]:
+        """The faults that the hunt can inject. Some need a certain workload, size or option."""
+        return tuple(
+            dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
+        )
+
+    @property
+    def all_faults(self) -> tuple[str, ...]:
+        """``faults``, and those that the sequences of a program inject under other names."""
+        assert self._scope is not None
+        support = self._scope.sequence_support(next(iter(self._scope.plain.values())))
+        return tuple(dict.fromkeys((*self.faults, *support.faults_for(self.sequences))))
+
+    @cached_property
+    def _samples(self) -> Sequence[TestSpec]:
+        if self._scope is not None and self._scope.named_sequences:
+            return list(self._scope.plain.values())  # sequences rule out random faults
+        return [self.configuration(ConfigurationChoice(seed)) for seed in range(_SAMPLES)]
+
+    def _faults_for(self, spec: TestSpec) -> Sequence[str]:
+        if self._scope is not None:
+            return self._scope.faults_for(spec)
+        faults = possible_faults(spec, self._catalog, make_system(spec, self._catalog))
+        grouped = {member.name for fault in faults.values() for member in fault.members}
+        return [name for name in faults if name not in grouped]
+
+    def left_out(self) -> dict[str, dict[str, str]]:
+        """Return the workloads, faults and sequences that the hunt does not use, with the reasons."""
+        if self._scope is not None:
+            workloads = self._scope.left_out_workloads()
+            reasons = self._survey.reasons
+        else:
+            workloads = self._simulated_scope.left_out_workloads()
+            reasons = self._simulated_scope.left_out_sequences
+        richest = max(
+            self._samples,
+            key=lambda sample: (len(set(self._faults_for(sample))), len(sample.nodes)),
+        )
+        faults = left_out_faults(richest, self.faults, self._catalog)
+        sequences = {name: text for name, text in reasons.items() if name not in self.sequences}
+        return {"workloads": workloads, "faults": faults, "sequences": sequences}
+
+    def omitted_faults(self) -> list[str]:
+        """Explain why main kinds of faults are never drawn."""
+        return [] if self._scope is None else self._scope.omitted_faults()
+
+    def traffic_estimates(self, seconds: float) -> list[str]:
+        """Describe the traffic of each workload on an existing object store."""
+        if self.real is None:
+            return []
+        rate_hz = self._settings.get("rate")
+        estimates = (
+            hunt_estimate(spec, make_workload(spec, self._catalog), seconds, rate_hz)
+            for spec in self.real.plain.values()
+            if spec.has_endpoints and spec.vocabulary == "objects"
+        )
+        return list(filter(None, estimates))
+
+    def _substrates(self) -> tuple[str, ...]:
+        """Return the substrates to consider."""
+        settings = self._settings
+        if "on" in settings:
+            return (settings["on"],)
+        if settings.get("endpoints"):  # pods are never tested without --on
+            return ("local",)
+        for setting, substrate in node_settings().items():
+            if settings.get(setting):
+                return (substrate,)
+        system, spec = self._simulated_system()
+        if services_of(system, spec):
+            return ("local",)  # only its proxies can lose the replies between services
+        if settings.get("client_program") or capabilities_of(system).is_external:
+            return "local", "netns"
+        try:
+            with contextlib.suppress(RequestError):  # it is raised again for a complete spec
+                validate_system(system, spec)
+        except Unsupported:
+            return "local", "netns"
+        return ("sim",)
+
+    def _simulated_system(self) -> tuple[SystemUnderTest, TestSpec]:
+        """Return the system, and the incomplete spec from which it was created."""
+        spec = TestSpec(
+            workload="",
+            system=self._settings.get("system", DEFAULTS["system"]),
+            substrate="sim",
+            options=options_of(self._settings.get("options", {})),
+            load=self.load,
+        )
+        return make_system(spec, self._catalog), spec
+
+    def _best_scope(self, substrates: Sequence[str]) -> HuntScope:
+        """Use the substrate that can inject the most of the faults that the system withstands."""
+        candidates, errors = [], []
+        for substrate in substrates:
+            settings = {**self._settings, "on": substrate}
+            try:
+                candidates.append(HuntScope(self._workloads, settings, self._catalog))
+            except (RequestError, Unsupported) as error:
+                errors.append(error)
+        if not candidates:
+            raise errors[0]
+        return max(candidates, key=lambda scope: scope.fault_kinds)
+
+    @property
+    def places(self) -> tuple[str, ...]:
+        """The coverage points that a simulated run can reach, whatever its workload."""
+        if not self.simulated:
+            return ()
+        places = instruments_of(
+            make_system(self.configuration(ConfigurationChoice(0)), self._catalog)
+        ).places
+        return tuple(name for name, point in places.items() if not point.prevented)
+
+    def configuration(self, choice: ConfigurationChoice) -> TestSpec:
+        """Return the configuration that a choice identifies."""
+        if self._scope is not None and choice.goal is not None:
+            return PlanDraws(self._scope).draw_for(choice.goal, choice.seed, choice.hints)
+        if self._scope is not None:
+            return Draws(self._scope).draw(choice.seed, choice.hints)
+        return self._simulated_scope.configuration(choice)

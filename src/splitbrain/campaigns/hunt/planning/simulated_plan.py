@@ -1,0 +1,131 @@
+"""The order of the runs in a hunt of a system that is written for the simulator.
+
+Three *tracks* share the CPU time from the start, so that even a short hunt reaches all of them:
+
+- a short run of each workload, two clients at full speed, and then random runs
+- composed faults
+- each other fault sequence, once
+
+Composed faults get a third of the time, the other sequences an eighth until all have been played,
+and the first track the rest.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict, deque
+from collections.abc import Iterable, Iterator, Mapping
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.hunt.drawing.goals import FullLoad, Goal, Sequences, Smoke
+from splitbrain.campaigns.hunt.drawing.probing import COMPOSED, COMPOSED_SHARE, PLAYS_PER_RUN
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.outcomes.observations import Observation
+from splitbrain.campaigns.hunt.planning.chooser import SEEDS, ConfigurationChoice
+from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
+from splitbrain.campaigns.hunt.planning.time_share import TimeShare
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.random import Random
+from splitbrain.results.hunts import SequenceTally
+from splitbrain.runner.result import RunResult
+from splitbrain.runner.run import BrokenRun
+
+_SEQUENCES_SHARE = 1 / 8
+"""Until each sequence has been played, they take this share from the random runs."""
+_SEQUENCES_PER_RUN = 3
+_RUN_CPU_S = 0.5
+"""The CPU time that an unfinished run is assumed to take."""
+
+
+class _Track:
+    """A series of runs, whose seeds do not depend on the other tracks.
+
+    Args:
+        first_pass: the first goals. Later runs have the goal ``later``.
+    """
+
+    def __init__(
+        self, name: str, first_pass: Iterable[Goal] = (), later: Goal | None = None
+    ) -> None:
+        self.name = name
+        self.first_pass = deque(first_pass)
+        self.later = later
+        self.runs = 0
+
+
+class SimulatedPlan:
+    """Implements ``Chooser``. The random runs get the CPU time that the other tracks leave."""
+
+    def __init__(self, seed: int, scope: SimulatedScope) -> None:
+        self._random = Random(seed).child("hunt")
+        self._system = scope.configuration(ConfigurationChoice(0)).system
+        self._random_runs = _Track("random runs", _workload_goals(scope))
+        self._sequences = _Track("fault sequences", _sequence_goals(scope))
+        self._composed = _Track("composed faults")
+        if cluster := scope.sequences.get(COMPOSED):
+            self._composed.later = Sequences(cluster.workload, (COMPOSED,), PLAYS_PER_RUN)
+        self._shares = {
+            self._composed: TimeShare(COMPOSED_SHARE),
+            self._sequences: TimeShare(_SEQUENCES_SHARE),
+        }
+        self._unfinished: dict[int, _Track] = {}
+        """The track of each unfinished run, by seed."""
+        self.skipped: Mapping[str, str] = {}
+
+    @property
+    def is_first_pass(self) -> bool:
+        return bool(self._random_runs.first_pass or self._sequences.first_pass)
+
+    def choose(self, number: int, knowledge: HuntTotals) -> ConfigurationChoice:
+        track = self._due_track()
+        track.runs += 1
+        self._charge(track, _RUN_CPU_S)
+        seed = self._random.stream(track.name, track.runs).randrange(SEEDS)
+        self._unfinished[seed] = track
+        goal = track.first_pass.popleft() if track.first_pass else track.later
+        if isinstance(goal, Sequences):  # continue with the variants that no hunt has played
+            tallies = knowledge.sequences.get(self._system, {})
+            plays = min(tallies.get(name, SequenceTally()).plays for name in goal.names)
+            goal = replace(goal, variant=0 if track is self._composed else plays)
+        is_first_run = track is self._random_runs and goal is not None
+        return ConfigurationChoice(
+            seed, goal=goal, step="each workload" if is_first_run else track.name
+        )
+
+    def _due_track(self) -> _Track:
+        for track, share in self._shares.items():
+            has_goals = bool(track.first_pass) or track.later is not None
+            if has_goals and share.deficit_s > 0:
+                return track
+        return self._random_runs
+
+    def _charge(self, track: _Track, processor_s: float) -> None:
+        for owner, share in self._shares.items():
+            share.add(processor_s, is_own=owner is track)
+
+    def learn(
+        self,
+        spec: TestSpec,
+        run: RunResult | BrokenRun | None,
+        observation: Observation | None,
+        processor_s: float,
+    ) -> None:
+        if track := self._unfinished.pop(spec.seed, None):
+            self._charge(track, processor_s - _RUN_CPU_S)
+
+
+def _workload_goals(scope: SimulatedScope) -> Iterator[Goal]:
+    """Yield a short run of each workload, and then full load with the most frequent one."""
+    yield from map(Smoke, scope.workloads)
+    yield FullLoad(scope.workloads[0])
+
+
+def _sequence_goals(scope: SimulatedScope) -> Iterator[Goal]:
+    """Let the sequences share a run if they need the same cluster and presets."""
+    groups = defaultdict(list)
+    for name, cluster in scope.sequences.items():
+        if name != COMPOSED:
+            groups[cluster, scope.catalog.sequences[name].presets].append(name)
+    for (cluster, _), names in groups.items():
+        for start in range(0, len(names), _SEQUENCES_PER_RUN):
+            yield Sequences(cluster.workload, tuple(names[start : start + _SEQUENCES_PER_RUN]))

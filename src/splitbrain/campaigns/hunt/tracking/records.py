@@ -1,0 +1,232 @@
+"""The hunt directory, which holds the accumulated results and the runs of the findings.
+
+    store/hunt/hunt.json     findings, coverage points, and the configurations behind them
+    store/hunt/index.html    the same information as an HTML page
+    store/hunt/runs/         run directories with reports, as in any results directory
+
+Several hunts can share a directory. Each one merges its results into ``hunt.json`` under a lock and
+replaces the file atomically.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+from collections.abc import Mapping, Sequence
+from pathlib import Path, PurePath
+from typing import Any
+from urllib.parse import quote
+
+import msgspec
+
+from splitbrain.campaigns.drill.matrix import Catalogs
+from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage, location_of
+from splitbrain.campaigns.hunt.outcomes.findings import (
+    HuntTotals,
+    Tally,
+    by_cause,
+    is_violation,
+)
+from splitbrain.campaigns.hunt.workers.tasks import command_of
+from splitbrain.contracts.instrumented import instruments_of
+from splitbrain.env.nesting import decode_record
+from splitbrain.errors import HostError, MalformedFile, NewerStore
+from splitbrain.results.hunt_page import (
+    Campaign,
+    ListedCode,
+    ListedFile,
+    ListedFinding,
+    ListedPoint,
+    hunt_page,
+)
+from splitbrain.results.hunts import Finding, PlaceCoverage
+from splitbrain.results.provenance import current_build
+from splitbrain.results.runs import locked, write_bytes
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.old_plugins import current_system
+
+FORMAT = 1
+"""The format version of ``hunt.json``. Readers reject newer versions."""
+_COMMANDS_MAX = 10
+"""How many of the rarest coverage points are listed with a command that reaches them."""
+_RARE_SHARE = 0.25
+"""Code is rarely reached if at most this fraction of the runs reached it."""
+_GENERATOR = b'<meta name="generator" content="splitbrain'
+
+
+class Records:
+    """Reads and updates a hunt directory."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.file = directory / "hunt.json"
+        self.page = directory / "index.html"
+        self.runs = directory / "runs"
+
+    def read(self) -> HuntTotals:
+        """Return the stored results, which are empty if the file does not exist.
+
+        Raises:
+            MalformedFile: the file is corrupt.
+            NewerStore: the file was written by a newer version.
+            HostError: the file cannot be read.
+        """
+        try:
+            data = self.file.read_bytes()
+        except FileNotFoundError:
+            return HuntTotals()
+        except OSError as error:
+            raise HostError(f"cannot read {self.file}: {error.strerror}") from error
+        try:
+            raw = decode_record(data, dict[str, Any])
+            format_ = msgspec.convert(raw.get("format"), int)
+            if format_ > FORMAT:
+                raise NewerStore(
+                    f"{self.file} was written by a newer version of splitbrain (format "
+                    f"{format_}; this version reads up to {FORMAT}). Upgrade splitbrain, or "
+                    "use a different --directory"
+                )
+            # The addition merges the findings to which earlier versions gave separate keys.
+            return HuntTotals() + msgspec.convert(raw, HuntTotals, str_keys=True)
+        except msgspec.MsgspecError as error:
+            problem = (
+                f"not a valid hunt record: {error}. Fix the file, or use a different "
+                "--directory"
+            )
+            raise MalformedFile(self.file, None, problem) from error
+
+    def add(self, new_knowledge: HuntTotals) -> HuntTotals:
+        """Merge new results into the file, and return the combined results of all hunts.
+
+        Raises:
+            MalformedFile, NewerStore: the file is no longer readable. It is left unchanged.
+            HostError: the file cannot be written.
+        """
+        try:
+            self.directory.mkdir(parents=True, exist_ok=True)
+            with locked(self.directory):
+                total = self.read() + new_knowledge
+                record = {"format": FORMAT, **msgspec.to_builtins(total)}
+                record["recorded_by"] = current_build()
+                write_bytes(self.file, msgspec.json.encode(record) + b"\n")
+        except OSError as error:
+            raise HostError(f"cannot write {self.file}: {error.strerror}") from error
+        return total
+
+    def discard(self, run: Path) -> None:
+        """Delete a run directory, and the ``latest`` link if it points there."""
+        shutil.rmtree(run, ignore_errors=True)
+        with contextlib.suppress(OSError):
+            if not (self.runs / "latest").exists():
+                (self.runs / "latest").unlink()
+
+
+# --- the page -----------------------------------------------------------------------------------
+
+
+def coverage(knowledge: HuntTotals, catalog: Catalog) -> Sequence[PlaceCoverage]:
+    """List the coverage points of the systems that the hunts have simulated."""
+    systems = [current_system(make()) for make in catalog.systems.values()]
+    return [
+        PlaceCoverage(
+            name=name,
+            description=point.description,
+            prevented=point.prevented,
+            runs=knowledge.places.get(name, Tally()).runs,
+        )
+        for system in systems
+        if instruments_of(system).places.keys() & knowledge.places
+        for name, point in instruments_of(system).places.items()
+    ]
+
+
+def write_page(
+    records: Records,
+    knowledge: HuntTotals,
+    catalog: Catalog,
+    catalogs: Catalogs,
+    left_out: Mapping[str, Mapping[str, str]] | None = None,
+) -> None:
+    """Write the HTML page of the hunt directory. ``left_out`` is that of the latest hunt.
+
+    Raises:
+        HostError: the page cannot be written, or would overwrite a file that splitbrain did not
+            create.
+    """
+    try:
+        is_foreign = records.page.exists() and _GENERATOR not in records.page.read_bytes()
+    except OSError as error:
+        raise HostError(f"cannot read {records.page}: {error.strerror}") from error
+    if is_foreign:
+        raise HostError(
+            f"cannot write the hunt's report: {records.page} already exists and was not "
+            "created by splitbrain, so it is not overwritten"
+        )
+
+    def listed(findings: Sequence[Finding]) -> Sequence[ListedFinding]:
+        return [ListedFinding(finding, _report_url(finding, records)) for finding in findings]
+
+    findings = knowledge.findings.values()
+    failing = [finding for finding in findings if not finding.gone]
+    rarest = sorted(knowledge.places.items(), key=lambda item: item[1].runs)[:_COMMANDS_MAX]
+    campaign = Campaign(
+        runs=knowledge.runs,
+        simulated_s=knowledge.simulated_s,
+        processor_s=knowledge.processor_s,
+        undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
+        causes=[listed(cause) for cause in by_cause(failing)],
+        has_violation=any(is_violation(finding.cause) for finding in failing),
+        gone=listed([finding for finding in findings if finding.gone]),
+        places=coverage(knowledge, catalog),
+        faults=knowledge.faults,
+        tried=knowledge.tried,
+        sequences=knowledge.sequences,
+        left_out=left_out or {},
+        code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
+        commands={
+            name: command_of(tally.configurations[-1], catalogs)
+            for name, tally in rarest
+            if tally.configurations
+        },
+    )
+    write_bytes(records.page, hunt_page(campaign).encode())
+
+
+def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedCode:
+    """List the code of a program that no run reached, and the code that the fewest runs reached."""
+    points = {
+        name: ListedPoint(name, location_of(name)[1], text, file.runs.get(name, 0))
+        for file in code.files.values()
+        for name, text in file.points.items()
+    }
+    files = [
+        ListedFile(
+            path,
+            len(file.points),
+            sorted(
+                (points[name] for name in file.points if name not in file.runs),
+                key=lambda point: (point.line, point.name),
+            ),
+        )
+        for path, file in sorted(code.files.items())
+    ]
+    rarest = sorted(code.rarest_points().items(), key=lambda item: item[1])[:_COMMANDS_MAX]
+    # Every run reaches the start of a file, whose counts begin again when it is edited.
+    file_runs = {path: max(file.runs.values(), default=0) for path, file in code.files.items()}
+    file_runs[""] = max(file_runs.values(), default=0)
+    commands = [
+        (points[name], command_of(code.configurations[seed], catalogs))
+        for seed, (runs, name) in rarest
+        if name in points and runs <= _RARE_SHARE * file_runs[location_of(name)[0]]
+    ]
+    return ListedCode(system, files, commands)
+
+
+def _report_url(finding: Finding, records: Records) -> str:
+    """Return the report's URL relative to the page, even if the directory has been moved."""
+    parts = PurePath(finding.directory).parts
+    for start in reversed(range(len(parts))):
+        report = Path(*parts[start:], "report.html")
+        if parts[start] == records.runs.name and (records.directory / report).is_file():
+            return quote(report.as_posix())
+    return ""

@@ -1,0 +1,1 @@
+"""Executes a hunt's tasks in worker processes on this machine."""

@@ -1,0 +1,307 @@
+"""A ``Stack`` as the application of a sweep, on local processes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import os
+from collections import ChainMap
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
+from functools import partial
+from pathlib import Path
+from typing import Final, cast
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.sweep.applications.application import Bypass, LocalProgram, are_busy
+from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
+from splitbrain.campaigns.sweep.applications.destinations import NodePorts
+from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.contracts.deployment import accepts_connections
+from splitbrain.contracts.testbed import Journal, Node, RunInfo
+from splitbrain.env.random import Random
+from splitbrain.errors import CannotError, HostError, RequestError
+from splitbrain.harness.setup import LoopPacer
+from splitbrain.runner.catalog import Catalog, make_system, with_system_options
+from splitbrain.runner.specify import make_spec
+from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.local.links import proxy_name
+from splitbrain.substrates.local.testbed import LocalSubstrate, LocalTestbed
+from splitbrain.substrates.proxy import LinkSpec
+from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.substrates.real.preloading import Preloader
+from splitbrain.substrates.real.testbed import HOST, gather_all
+from splitbrain.systems.stack.commands import OutsideView
+from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
+from splitbrain.systems.stack.running import RunningStack, Starter
+from splitbrain.systems.stack.saved_data import (
+    clear_directory,
+    save_data,
+    save_directory,
+    was_restarted,
+)
+from splitbrain.systems.stack.system import StackSystem
+
+_DURABLE: Final = ("postgres", "mongodb", "etcd", "zookeeper")
+"""The systems that keep no data only in memory."""
+_SERVER_TIMEOUT_S: Final = 120
+"""The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
+
+_Restorer = Callable[[], Awaitable[None]]
+
+
+def _without_fsync(stack: Stack) -> Stack:
+    """Make PostgreSQL's data faster to restore. A sweep never cuts the power."""
+    services = dict(stack.services)
+    for name, service in stack.services.items():
+        if service.system == "postgres" and "postgres.fsync" not in service.options:
+            options = {"fsync": "off", **service.options}
+            services[name] = dataclasses.replace(service, options=options)
+    stack.services = services
+    return stack
+
+
+def _ports_of(node: Node) -> list[int]:
+    return [split_address(address)[1] for address in (node.address, *node.ports.values())]
+
+
+class StackApplication:
+    """Implements ``SweptApplication``. The stack's commands are its programs.
+
+    Raises:
+        RequestError: the stack is invalid.
+        NotInstalled: a server or its driver is missing.
+    """
+
+    services: Mapping[str, tuple[str, ...]]
+    links: Mapping[str, tuple[str, str]]
+    proxies: Proxies
+    volatile = frozenset[str]()
+    _running: RunningStack
+    _view: OutsideView
+
+    def __init__(self, stack: Stack, catalog: Catalog, name: str = "stack") -> None:
+        stack = _without_fsync(without_clients(stack))
+        self._stack = stack
+        self.services = {name: nodes_of(stack, name) for name in stack.services}
+        self._commands = [name for name, service in stack.services.items() if service.command]
+        self._servers = [name for name in stack.services if name not in self._commands]
+        self.programs = tuple(node for name in self._commands for node in self.services[name])
+        self.protected = frozenset(
+            name for name, service in stack.services.items() if not service.faults
+        )
+        self.passive = frozenset(
+            name for name, service in stack.services.items() if service.passive
+        )
+        self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
+        self.has_snapshot = False
+        for server in self._servers:
+            for command in set(stack.services[server].after).intersection(self._commands):
+                raise RequestError(
+                    f"service {server!r}: it cannot start after the command {command!r}, because "
+                    "a sweep keeps the servers running while it restarts the commands"
+                )
+        catalog = with_system_options(catalog, [stack])
+        catalog = replace(catalog, systems=ChainMap({name: stack}, catalog.systems))  # type: ignore[arg-type]
+        settings = {"workload": "register", "system": name, "on": "local", "seed": 0}
+        settings |= {"options": {"op-timeout": str(_SERVER_TIMEOUT_S)}, "load": catalog.loaded}
+        self.spec = make_spec(settings, catalog)
+        self._system = cast("StackSystem", make_system(self.spec, catalog))
+        self._system.validate(self.spec)
+        self._testbed: LocalTestbed | None = None
+        self._restorers: list[_Restorer] = []
+        self._snapshot_restorers: list[_Restorer] = []
+        self._preloaders: list[Preloader] = []
+        self._finder: BypassFinder | None = None
+        self._is_fresh = True
+
+    @property
+    def _bed(self) -> LocalTestbed:
+        assert self._testbed is not None
+        return self._testbed
+
+    async def open(self, directory: Path, label: str, journal: Journal) -> None:
+        spec, server = self.spec, self._system.server
+        run = RunInfo(
+            spec=spec,
+            directory=str(directory),
+            label=label,
+            random=Random(spec.seed),
+            journal=journal,
+            events=lambda _: None,
+            ports=tuple(server.ports),
+            parses_calls=True,
+        )
+        testbed = cast("LocalTestbed", await LocalSubstrate().open(run))
+        self._testbed = testbed
+        self.proxies = testbed.net.proxies
+        self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
+        links = await self._open_links(("", *server.ports))
+        self._finder = BypassFinder(self._members(), links, self.proxies.counts)
+        self._running = RunningStack(
+            self._stack,
+            self._system,
+            spec,
+            testbed,
+            random=run.random,
+            pacer=LoopPacer(testbed),
+        )
+        async with self._time_limit(READY_S):
+            await self._running.bring_up(self._servers)
+        self._restorers = await self._save_servers()
+
+    async def _save_servers(self) -> list[_Restorer]:
+        return await gather_all(
+            save_data(*self._running.service(name)) for name in self._servers
+        )
+
+    async def _open_links(self, ports: Collection[str]) -> dict[str, tuple[int, int]]:
+        """Open the test's own links, which the servers' readiness checks must not use.
+
+        Return the port at which each link of the proxy listens, and the one to which it connects.
+        """
+        nodes = self._bed.nodes
+        specs = {}
+        links = {}
+        ends = {}
+        for name, node in nodes.items():
+            for port in ports:
+                number = split_address(node.ports.get(port, node.address))[1]
+                link = proxy_name((CLIENT, name), port)
+                specs[name, port] = LinkSpec(name=link, port=number, parses=True)
+                for caller in {CLIENT, *self.programs} - {name}:
+                    links[proxy_name((caller, name), port)] = caller, name
+                for caller in nodes:
+                    if listening := self._bed.net.port((caller, name), port):
+                        ends[proxy_name((caller, name), port)] = listening, number
+        self.links = links
+        opened = await self.proxies.open(list(specs.values()), 0)
+        addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
+        self._view = OutsideView(self._stack, self._system.systems, addresses)
+        return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
+
+    def _members(self) -> list[NodePorts]:
+        members = []
+        for service, names in self.services.items():
+            for node in map(self._bed.node, names):
+                ports = _ports_of(node)
+                members.append(NodePorts(service, node.host, ports, service in self._commands))
+        return members
+
+    @contextlib.asynccontextmanager
+    async def _time_limit(self, limit_s: float | None) -> AsyncIterator[None]:
+        """A starter and a setup have their own time limits."""
+        try:
+            async with asyncio.timeout(limit_s):
+                yield
+        except TimeoutError:
+            raise CannotError(
+                f"the stack was not ready in time ({self._running.describe_wait()}). "
+                f"Check the logs in {self._bed.files.directory}/logs"
+            ) from None
+
+    async def start(
+        self,
+        starter: Starter,
+        *,
+        may_preload: bool,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
+        if not self._is_fresh:
+            for name in self.programs:
+                clear_directory(self._bed.node(name).data_dir)
+            restorers = self._snapshot_restorers if from_snapshot else self._restorers
+            await gather_all(restore() for restore in restorers)
+        self._is_fresh = False
+        assert self._finder is not None
+        self._finder.begin_attempt()
+        await gather_all(
+            preloader.begin(may_preload=may_preload) for preloader in self._preloaders
+        )
+        async with self._time_limit(None):
+            await self._running.bring_up(self._commands, starter, omitted_setups)
+
+    async def save_snapshot(self) -> None:
+        nodes = [self._bed.node(name) for name in self.programs]
+        await gather_all(node.stop() for node in nodes)
+        await gather_all(node.kill() for node in nodes)  # any processes that they have left
+        restorers = await self._save_servers()
+        self.volatile = frozenset(
+            name
+            for name in self._servers
+            if self._stack.services[name].system not in _DURABLE
+            and was_restarted(self._running.service(name)[0])
+        )
+        for node in nodes:
+            if self.has_files(node.name):
+                restorers.append(await self._save_files(node))
+        self._snapshot_restorers = restorers
+        self.has_snapshot = True
+
+    async def _save_files(self, node: Node) -> _Restorer:
+        parent = f"{self._bed.files.directory}/data"
+        try:
+            restore = await asyncio.to_thread(save_directory, node.data_dir, parent)
+        except OSError as error:
+            raise HostError(f"cannot save the data of {node.name}: {error}") from error
+        return partial(asyncio.to_thread, restore)
+
+    def has_files(self, node: str) -> bool:
+        return bool(os.listdir(self._bed.node(node).data_dir))
+
+    async def stop(self) -> None:
+        await gather_all(self._bed.node(name).kill() for name in self.programs)
+        for crash in self._bed.crashes():
+            if crash.node not in self.programs:
+                raise CannotError(
+                    f"the server {crash.node} exited with {crash.reason}. See "
+                    + self._bed.files.log(crash.node)
+                )
+
+    async def close(self) -> None:
+        if self._finder is not None:
+            self._finder.close()
+        if self._testbed is not None:
+            try:
+                await gather_all(self._bed.node(name).kill() for name in self.programs)
+                await gather_all(preloader.close() for preloader in self._preloaders)
+                if hasattr(self, "_running"):
+                    await self._running.stop()
+            finally:
+                await self._testbed.close()
+
+    def node(self, name: str) -> Node:
+        return self._bed.node(name)
+
+    def ready_s(self, node: str) -> float:
+        return READY_S
+
+    async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
+        if listens(self._stack, node.rpartition("-")[0]):
+            return await accepts_connections(self._bed.node(node).address)
+        return None
+
+    async def is_busy(self, nodes: Collection[str]) -> bool:
+        return await are_busy(pid for name in nodes for pid in self._bed.node(name).host.pids())
+
+    async def bypasses(self) -> Collection[Bypass]:
+        assert self._finder is not None
+        return await self._finder.find()
+
+    def local_programs(self) -> Sequence[LocalProgram]:
+        return [
+            LocalProgram(node.host.pids(), _ports_of(node), node.data_dir)
+            for node in map(self._bed.node, self.programs)
+        ]
+
+    def remarks(self) -> Sequence[tuple[str, str]]:
+        return self._finder.remarks() if self._finder is not None else ()
+
+    def value(self, placeholder: str) -> str:
+        return self._view.value(placeholder)
+
+    def environment(self) -> Mapping[str, str]:
+        return self._view.environment()

@@ -1,0 +1,1 @@
+"""Executes the test once, injects its faults, and stores it as a run."""

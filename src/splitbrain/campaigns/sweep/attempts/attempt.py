@@ -1,0 +1,512 @@
+"""One execution of the test. It runs on the sweep's event loop, and is stored as a run."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import re
+import time
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any, Final, Literal, NamedTuple
+
+from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
+from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
+from splitbrain.campaigns.sweep.attempts.quiet import Quiet
+from splitbrain.campaigns.sweep.attempts.race import Race
+from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    AttemptSchedule,
+    FaultStep,
+    Observed,
+    RaceChoice,
+)
+from splitbrain.campaigns.sweep.observing.passivity import Passivity
+from splitbrain.campaigns.sweep.observing.snapshot import Start, objection_to_start, saves_work
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, Habits, UsualStart
+from splitbrain.campaigns.sweep.observing.triggers import Triggers
+from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
+from splitbrain.env.tasks import end_tasks, start_task
+from splitbrain.errors import CannotError
+from splitbrain.history.op import NEMESIS, Op, OpType
+from splitbrain.nemesis.triggers.call_points import CallPoint
+from splitbrain.results.sweeps import Purpose
+from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
+
+_HUNG_S: Final = 30.0
+_PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
+_TEXT_MAX: Final = 2000
+
+
+class Study(NamedTuple):
+    """How an attempt without faults learns what the application does by itself.
+
+    Attributes:
+        idle_s: how long it watches the application before the test.
+        pauses_s: how long it waits after each action, before the test can make a call.
+    """
+
+    idle_s: float
+    pauses_s: Sequence[float] = ()
+
+
+class NextAttempt(NamedTuple):
+    """An attempt that the search has chosen.
+
+    Attributes:
+        origin: ``first-start`` forbids the snapshot. ``cheapest`` is for the very first attempt: if
+            its start is costly, it saves the snapshot at once, and runs the test from that.
+    """
+
+    schedule: AttemptSchedule
+    purpose: Purpose
+    study: Study | None = None
+    origin: Literal["usual", "first-start", "cheapest"] = "usual"
+
+    @property
+    def allows_snapshot(self) -> bool:
+        """A failure is confirmed after a first start, so that a snapshot cannot cause a false alarm."""
+        is_first = self.origin == "first-start" or self.purpose == "confirmation"
+        return not (is_first or self.schedule.is_startup)
+
+    @property
+    def is_repetition(self) -> bool:
+        """Whether it repeats an attempt that has not passed. It then takes no shortcuts."""
+        return self.purpose in ("retry", "confirmation")
+
+
+class SweepAttempt:
+    """The state of one attempt.
+
+    A check that runs too early can pass before a retry duplicates a write, or fail before a recovery
+    has finished. It therefore counts only while the application is *quiet*, which ``quiet.py``
+    defines. This class and its parts keep the invariants on which that decision rests:
+
+    1. The proxy reports calls asynchronously. ``catch_up`` precedes each beginning and end of an
+       action, and each decision about a check, so that no earlier call is still unreported.
+    2. The period of silence begins again with each request or reply that is swept and not idle, at
+       the end of each action and fault, and when a program has recovered. Idle calls, excluded
+       calls and those of checks never restart it, or else a poll would prevent quiet forever.
+    3. While a fault is active or a program is recovering, no action returns, and no check is tried
+       or decided. The deadlines of a check count from the end of that disturbance. A program in a
+       crash loop does not count as recovering, or else the attempt would never end.
+    4. A try that passes is final only if no call has restarted the silence since the try began.
+       The exception is a *late* application: a study then learns its polls, and any other attempt
+       clears ``quiet.is_settled``, which the verdict reports.
+    5. A try that fails is final only if it began after the deadline, however quiet the application
+       was, because a timer may still repair the state.
+    6. Each action clears ``quiet.is_checked``. If the test of a study passes without a later check,
+       ``finish`` waits for quiet, and keeps the unchecked work in ``trailing_calls``.
+
+    Args:
+        recorded: is passed to ``Quiet``.
+
+    Attributes:
+        ops: the history so far.
+        trailing_calls: in a study, the calls that the application made after the test had ended.
+        paused_calls: the calls during the pauses of a study.
+        gaps_s: the time from the end of each action to the next one, or to the end of the test.
+        bypasses: what has bypassed the proxy in the phases ``startup``, ``idle`` and ``test``.
+        plumbing: how many exchanges were not calls.
+        own_start: what the programs have done until ``ready_ns``.
+        is_from_snapshot: whether the programs have started from the snapshot.
+        saved_start: the first start from which this attempt has saved the snapshot, if it has.
+        launched_ns: when the data had been reset, and the first program was launched.
+        ready_ns: when the application was ready for the test.
+    """
+
+    def __init__(
+        self,
+        application: SweptApplication,
+        settings: SweepSettings,
+        habits: Habits,
+        request: NextAttempt,
+        *,
+        recorded: Mapping[CallPoint, Observed],
+    ) -> None:
+        self._request = request
+        self._recorded = recorded
+        self.application = application
+        self.settings = settings
+        self.schedule = request.schedule
+        self._habits = habits
+        self._study = request.study
+        self.bypasses = {phase: set[Bypass]() for phase in ("startup", "idle", "test")}
+        self.is_from_snapshot = False
+        self._may_preload = False
+        self.saved_start: Start | None = None
+        self._begin(habits.first_start)
+
+    def _begin(self, usual: UsualStart) -> None:
+        """Create everything that belongs to one start of the application. The clock begins again."""
+        application, settings, habits = self.application, self.settings, self._habits
+        schedule, request = self.schedule, self._request
+        self.ops: list[Op] = []
+        self.choices: list[RaceChoice] = []
+        self.traffic = AttemptTraffic(
+            application, habits, time.monotonic_ns(), is_learning=bool(self._study)
+        )
+        self.programs = Programs(application, usual, self.traffic, self._on_exit)
+        self._triggers = Triggers(
+            schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
+        )
+        self.faults = AttemptFaults(
+            schedule.steps,
+            application,
+            self.programs,
+            self._triggers,
+            stall_s=settings.stall_s,
+            record=partial(self.record, NEMESIS, "info"),
+        )
+        recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
+        self._startup = AttemptStartup(
+            application, self.programs, self.faults, self.traffic, usual, recovery_s=recovery_s
+        )
+        self.passivity = Passivity(application, self.traffic)
+        self.quiet = Quiet(
+            application,
+            settings,
+            self.traffic,
+            self.programs,
+            self.faults,
+            self.passivity,
+            recorded=self._recorded,
+            is_patient=request.purpose != "confirmation",
+        )
+        self.processes = itertools.count(1)
+        self.has_raced = False
+        self.trailing_calls: list[Observed] = []
+        self.paused_calls: list[Observed] = []
+        self.gaps_s: list[float] = []
+        self.plumbing = 0
+        self.launched_ns = 0
+        self.ready_ns = 0
+        self.ended_ns = 0
+        self._supervisor: list[asyncio.Task[None]] = []
+        self._race: Race | None = None
+        self._misplaced: list[FaultStep] = []
+        self._action_ended_s = 0.0
+        self._is_over = False
+        self._was_blocked = False
+
+    def time_ns(self) -> int:
+        return self.traffic.time_ns()
+
+    def record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
+        """Append an event to the history."""
+        error = _PASSWORD.sub(r"\1***@", error)[:_TEXT_MAX]
+        self.ops.append(
+            Op(
+                index=len(self.ops),
+                time_ns=self.time_ns(),
+                process=process,
+                type=kind,
+                f=f,
+                value=value,
+                error=error or None,
+            )
+        )
+
+    def _on_exit(self, node: str) -> None:
+        self.record(NEMESIS, "info", EXITED, {"node": node})
+
+    async def start(self, *, may_preload: bool) -> None:
+        """Reset the application, and wait until it is ready. A repetition waits longer for that."""
+        self._may_preload = may_preload
+        habits = self._habits
+        if self._request.allows_snapshot and habits.snapshot.state != "unused":
+            await self._start_from_snapshot()
+        else:
+            await self._launch(habits.first_start)
+            may_save = self._request.origin == "cheapest" and not self.application.setups
+            if may_save and self.own_start.is_costly:
+                habits.snapshot.state = "trial"
+                await self._start_from_snapshot()
+        self._supervisor.append(start_task(self._supervise()))
+        if self._study and self.application.programs:
+            await self._watch_idle_calls(self._study.idle_s)
+
+    async def _start_from_snapshot(self) -> None:
+        """Save the snapshot if necessary. If it turns out to be useless, make a first start instead."""
+        snapshot = self._habits.snapshot
+        objection = ""
+        try:
+            if snapshot.state == "trial" or not self.application.has_snapshot:
+                await self._save_snapshot()
+            await self._launch(self._habits.later_start, from_snapshot=True)
+        except CannotError as error:
+            if self.is_from_snapshot:
+                failure = "a start from its data failed"
+            else:
+                failure = "it could not be saved"
+            objection = f"{failure} ({str(error).splitlines()[0]})"
+        else:
+            if snapshot.state == "used":
+                return
+            first = self.saved_start
+            assert first is not None
+            programs = {self.traffic.service_of[node] for node in self.application.programs}
+            mocks = programs & (self.application.protected | self.application.passive)
+            volatile = self.application.volatile | mocks | (programs - first.storing())
+            objection = objection_to_start(first, self.own_start, volatile)
+            if not objection and saves_work(first, self.own_start):
+                snapshot.state = "used"
+                return
+        await self.stop()
+        await self._launch(self._habits.first_start)
+        snapshot.give_up(objection)  # not earlier, because preloading may have been the cause
+
+    async def _save_snapshot(self) -> None:
+        """Make a first start without the test, unless this attempt has just done so."""
+        if not self.ready_ns:
+            # The usual calls would end the start early, and a later start has none yet.
+            await self._launch(
+                UsualStart(), omitted_setups=self._habits.snapshot.omitted_setups
+            )
+        await self._startup.await_end_of_writes(max(2 * GAP_S, self.settings.quiet_s))
+        self.saved_start = self._startup.summary()
+        await self._collect_bypasses("startup")
+        self._is_over = True
+        await self.application.save_snapshot()
+        await self.stop()
+
+    async def _launch(
+        self,
+        usual: UsualStart,
+        *,
+        from_snapshot: bool = False,
+        omitted_setups: Collection[str] = (),
+    ) -> None:
+        """Reset the data, and start the programs, which must not be running."""
+        application = self.application
+        await application.proxies.catch_up()
+        self._begin(usual)
+        self.is_from_snapshot = from_snapshot
+        links = list(application.links)
+        has_programs = bool(application.programs)
+        early_steps = [step for step in self.schedule.steps if step.point.is_startup]
+        self._triggers.update(early_steps, may_act=False)
+        unparsed_links = [
+            link for ends in self._habits.old_signatures for link in self._triggers.links(*ends)
+        ]
+        await application.proxies.watch(
+            links, self._on_call, connections=has_programs, old_signatures=unparsed_links
+        )
+        await self._startup.run(
+            may_preload=self._may_preload,
+            from_snapshot=from_snapshot,
+            omitted_setups=omitted_setups,
+        )
+        self._triggers.update((), may_act=False)
+        self.own_start = self._startup.summary()
+        self.ready_ns = self.time_ns()
+        self.launched_ns = self._startup.launched_ns or self.ready_ns
+
+    async def _watch_idle_calls(self, duration_s: float) -> None:
+        await self._collect_bypasses("startup")
+        self._habits.idle.begin_attempt()
+        since_ns = self.time_ns()
+        self.traffic.is_watching = True
+        await asyncio.sleep(duration_s)
+        self.traffic.is_watching = False
+        self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
+        await self._collect_bypasses("idle")
+
+    async def _collect_bypasses(self, phase: str) -> None:
+        """Checks and fixtures may connect wherever they like, because their calls get no faults."""
+        for bypass in await self.application.bypasses():
+            if bypass.caller != CLIENT or self.traffic.actions:
+                self.bypasses[phase].add(bypass)
+
+    def _on_call(self, held: HeldCall) -> None:
+        proxies = self.application.proxies
+        caller, _ = self.application.links[held.link]
+        if self._is_over or (held.signature == CONNECT and caller not in self.traffic.starting):
+            proxies.release(held)
+            return
+        call, points = self.traffic.observe(held)
+        if held.side == "abandoned":
+            self.passivity.observe_abandonment(call)
+        elif held.side == "request" and self.ready_ns and caller not in self.programs.starting:
+            self.passivity.observe_request(call)
+        self._triggers.compare(held, points)
+        is_held = proxies.keep(held)
+        if held.state == "held" and not is_held:
+            self._was_blocked = True
+            points = []
+        proceed = partial(self._proceed, held, call, points)
+        is_ordered = is_held or held.side == "abandoned"
+        if self._race is not None and is_ordered and not call.is_observer:
+            self._race.hold(held.side, call, proceed)
+        else:
+            proceed()
+
+    def _proceed(self, held: HeldCall, call: Observed, points: Sequence[CallPoint]) -> None:
+        if held.side == "request" and call.actor:
+            call.sent_ns = self.time_ns()
+        step = self.faults.step_at(points)
+        if step is None:
+            step = self._triggers.struck_step(held, self.faults.waiting)
+            if step is not None:  # a check's call in another thread can shift the count
+                self._misplaced.append(step)
+        if step is not None and held.state != "forwarded":
+            self.traffic.has_fault = True
+            self.faults.strike(step, held, call)
+            if not step.point.is_startup:
+                self._update_triggers(may_act=bool(self.traffic.actions))
+        else:
+            self.application.proxies.release(held)
+
+    def _update_triggers(self, *, may_act: bool) -> None:
+        steps = [step for step in self.faults.waiting if not step.point.is_startup]
+        self._triggers.update(steps, may_act=may_act, is_racing=self._race is not None)
+
+    async def begin_action(self) -> None:
+        """The triggers must be in place before any call counts."""
+        traffic, proxies = self.traffic, self.application.proxies
+        self._end_gap()
+        await self._collect_bypasses("test" if traffic.is_armed else "startup")
+        self._update_triggers(may_act=bool(traffic.actions))
+        await proxies.catch_up()
+        if not traffic.is_armed:
+            self._check_preparations()
+        self.quiet.is_checked = False
+        traffic.begin_action()
+        self._update_triggers(may_act=True)
+        await proxies.catch_up()
+
+    def _end_gap(self) -> None:
+        if self._action_ended_s:
+            self.gaps_s.append(time.monotonic() - self._action_ended_s)
+            self._action_ended_s = 0.0
+
+    def _check_preparations(self) -> None:
+        """A test need not expect its preparations to fail, but a fault in a startup can cause that."""
+        usual = self._habits.failed_preparations
+        for name in sorted(self.traffic.failed_preparations - usual):
+            if self.faults.struck:
+                self.record(NEMESIS, "info", UNPREPARED, {"call": str(name)})
+            else:
+                usual.add(name)
+
+    async def end_action(self) -> None:
+        """Wait until no fault is active, so that the test's next statement can reach the services."""
+        traffic = self.traffic
+        await self._collect_bypasses("test")
+        self._update_triggers(may_act=traffic.actions > 1)
+        await self.application.proxies.catch_up()
+        traffic.end_action()
+        action_index = len(self.gaps_s)
+        if self._study and action_index < len(self._study.pauses_s):
+            calls_before = len(traffic.all_calls)
+            await asyncio.sleep(self._study.pauses_s[action_index])
+            self.paused_calls += traffic.all_calls[calls_before:]
+        while self.quiet.is_disturbed():  # noqa: ASYNC110 - exits can only be polled
+            await asyncio.sleep(POLL_S)
+        self._action_ended_s = time.monotonic()
+
+    async def _supervise(self) -> None:
+        """Restart the programs that exit, until canceled."""
+        while True:
+            self.programs.supervise()
+            await self._end_hung_calls()
+            await asyncio.sleep(4 * POLL_S)
+
+    async def _end_hung_calls(self) -> None:
+        """Reset the connections of a test that would otherwise wait forever for a reply."""
+        limit_s = max(_HUNG_S, PATIENCE * self.settings.recovery_s)
+        if self.schedule == AttemptSchedule() or self.faults.is_active:
+            return
+        for call in list(self.traffic.pending.values()):
+            if call.node == CLIENT and self.time_ns() > call.sent_ns + limit_s * 1e9:
+                if time.monotonic() < self.faults.healed_s + limit_s:
+                    return
+                self.record(
+                    NEMESIS, "info", HUNG, {"call": str(call.name), "waited_s": limit_s}
+                )
+                links = [
+                    link
+                    for link, (caller, _) in self.application.links.items()
+                    if caller == CLIENT
+                ]
+                for state in (LinkState(reset=True), LinkState()):
+                    await self.application.proxies.set(dict.fromkeys(links, state))
+                return
+
+    def new_race(self, starters: dict[str, Callable[[], None]]) -> Race:
+        self.has_raced = True
+        order = self.schedule.order
+        return Race(self.application, self.traffic, starters, order, self.choices)
+
+    async def run_race(self, race: Race) -> None:
+        self._race = race
+        try:
+            self._update_triggers(may_act=False)
+            await self.application.proxies.catch_up()
+            await race.run()
+        finally:
+            self._race = None
+
+    async def finish(self, failure: tuple[OpType, str] | None) -> None:
+        """End the attempt, given how the test's own statements have failed, if they have."""
+        try:
+            self._end_gap()
+            self.plumbing = await self.application.proxies.catch_up()
+            self.ended_ns = self.time_ns()
+            if failure is not None:
+                kind, text = failure
+                # Before the first action, a failure says nothing about the application.
+                if not self.traffic.is_armed:
+                    kind = "info"
+                self.record(0, "invoke", CHECK, {"name": ""})
+                self.record(0, kind, CHECK, {"name": ""}, text)
+            elif self._study and self.traffic.is_armed and not self.quiet.is_checked:
+                await self._look_for_trailing_calls()
+            await self._collect_bypasses("test" if self.traffic.is_armed else "startup")
+            self.programs.supervise()
+            await asyncio.sleep(0)  # records an exit that has just been noticed
+            if not self.programs.is_recovering:
+                for node in self.programs.starting:
+                    self.record(NEMESIS, "info", UNHEALTHY, {"node": node})
+            for text in self._misses():
+                self.record(NEMESIS, "info", MISSED, {"text": text})
+        finally:
+            await self._disarm()  # the programs keep running for the teardown of fixtures
+
+    def _misses(self) -> Iterator[str]:
+        has_kept_lock = self._was_blocked and (self.faults.waiting or self.schedule.order)
+        if has_kept_lock:
+            yield (
+                "a call could not be held for a kill, a pause or a race, because the test kept "
+                "Python's global interpreter lock; perform the action in a subprocess"
+            )
+        for step in (*self.faults.waiting, *self._misplaced):
+            yield f"the fault {step.fault} found no call at {step.point}"
+        order = self.schedule.order
+        if not "".join(choice.chosen for choice in self.choices).startswith(order):
+            yield f"the race did not follow the order {order}, because its calls vary"
+
+    async def _look_for_trailing_calls(self) -> None:
+        calls = self.traffic.calls
+        await self.quiet.await_end_of_work()
+        self.trailing_calls = [
+            call for call in calls if (call.replied_ns or call.sent_ns) > self.ended_ns
+        ]
+        calls[:] = (call for call in calls if call.sent_ns <= self.ended_ns)
+
+    async def _disarm(self) -> None:
+        if not self._is_over:
+            self._is_over = True
+            self._triggers.update((), may_act=False)
+            await end_tasks(self._supervisor)
+            await self.faults.close()
+
+    async def stop(self) -> None:
+        """Heal all faults, and kill the programs."""
+        try:
+            await self._disarm()
+        finally:
+            await self.programs.stop()

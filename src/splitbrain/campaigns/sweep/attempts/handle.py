@@ -1,0 +1,262 @@
+"""``Sweep``, the object through which a test acts on the application and checks it."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import linecache
+import re
+import reprlib
+import string
+import threading
+import time
+import traceback
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, TypeVar
+
+from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
+from splitbrain.campaigns.sweep.attempts.quiet import PendingCheck
+from splitbrain.checkers.runs.attempts import ACT, CHECK
+from splitbrain.errors import CannotError, RequestError
+from splitbrain.history.op import OpType
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of an action.
+
+    Attributes:
+        ok: whether the action returned. If it raised an exception, it may or may not have taken
+            effect.
+        value: what it returned.
+        error: what it raised.
+    """
+
+    ok: bool
+    value: Any = field(default=None, repr=False)
+    error: BaseException | None = field(default=None, repr=False)
+
+    def __bool__(self) -> bool:
+        return self.ok
+
+
+def is_assertion(error: BaseException) -> bool:
+    """Whether an exception is a failed check, one from ``pytest.fail``, or a group that has one."""
+    return _assertion_in(error) is not None
+
+
+def _assertion_in(error: BaseException) -> BaseException | None:
+    if isinstance(error, BaseExceptionGroup):
+        assertions = (_assertion_in(member) for member in error.exceptions)
+        return next((member for member in assertions if member is not None), None)
+    # The subclasses of Failed, such as that of pytest.xfail, end a test for other reasons.
+    if isinstance(error, AssertionError) or type(error).__name__ == "Failed":
+        return error
+    return None
+
+
+def failure_of(error: BaseException) -> tuple[OpType, str]:
+    """Return the type and the text with which the history records an exception of a check."""
+    assertion = _assertion_in(error)
+    if assertion is None:
+        return "info", _describe(error)
+    text = str(assertion).strip()
+    if text not in ("", "assert False") or assertion.__traceback__ is None:
+        return "fail", text or "AssertionError"
+    # pytest does not show the values in a conditional expression, nor in a helper module.
+    *_, (frame, number) = traceback.walk_tb(assertion.__traceback__)
+    line = linecache.getline(frame.f_code.co_filename, number).strip()
+    names = [name for name in dict.fromkeys(re.findall(r"\w+", line)) if name in frame.f_locals]
+    values = [f"  where {name} = {reprlib.repr(frame.f_locals[name])}" for name in names]
+    return "fail", "\n".join([line or "AssertionError", *values])
+
+
+def _describe(error: BaseException) -> str:
+    return f"{type(error).__name__}: {error}".removesuffix(": ")
+
+
+class Sweep:
+    """The pytest fixture ``sweep``, in a test with the marker ``@pytest.mark.sweep(STACK)``.
+
+    The test runs once for each attempt, with new fixtures and a newly started application. See
+    docs/guides/sweeps.md.
+    """
+
+    def __init__(self, attempt: SweepAttempt, loop: BackgroundLoop) -> None:
+        self._attempt = attempt
+        self._loop = loop
+        self._reported: BaseException | None = None
+        """The exception of a check that is already in the history."""
+        self._around_check: Callable[[], AbstractContextManager[object]] = nullcontext
+        """Encloses each try of a check. The pytest plugin makes it raise soft failures."""
+
+    def url(self, service: str) -> str:
+        """Return the URL of a service such as ``web``, or of one of its nodes such as ``web-2``.
+
+        Calls to it get faults only while ``act`` or ``race`` is running. The parts of a URL have the
+        names of the stack's placeholders, such as ``db.port``.
+        """
+        return self._attempt.application.value(service)
+
+    def act(self, action: Callable[[], Any]) -> Outcome:
+        """Perform a user's action, and return an object with ``ok``, ``value`` and ``error``.
+
+        After a fault, an exception only makes ``ok`` false, which means that the outcome is unknown.
+        Without a fault, the exception is raised. The method returns when no fault is active.
+        """
+        __tracebackhide__ = True
+        _require_functions("act", action)
+        self._loop.run(self._attempt.begin_action())
+        outcome = self._perform(action, "")
+        self._loop.run(self._attempt.end_action())
+        if outcome.error is not None and not self._attempt.faults.struck:
+            raise outcome.error
+        return outcome
+
+    def race(self, *actions: Callable[[], Any]) -> list[Outcome]:
+        """Perform actions concurrently, in another order of their calls in each attempt.
+
+        Each action runs in its own thread. The results are those of ``act``. An exception is raised
+        only if every action raises one, although they ran one after the other without faults.
+        """
+        __tracebackhide__ = True
+        _require_functions("race", *actions)
+        if not 2 <= len(actions) <= len(string.ascii_uppercase):
+            raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
+        attempt = self._attempt
+        outcomes = dict[str, Outcome]()
+
+        def perform(letter: str, action: Callable[[], Any]) -> None:
+            try:
+                outcomes[letter] = self._perform(action, letter)
+            except BaseException as error:  # noqa: BLE001 - such as SystemExit, in this thread
+                outcomes[letter] = Outcome(False, error=error)
+            self._loop.call_soon(race.finish, letter)
+
+        threads = {
+            letter: threading.Thread(target=perform, args=(letter, action), daemon=True)
+            for letter, action in zip(string.ascii_uppercase, actions, strict=False)
+        }
+        race = attempt.new_race({letter: thread.start for letter, thread in threads.items()})
+        self._loop.run(attempt.begin_action())
+        self._loop.run(attempt.run_race(race))
+        self._loop.run(attempt.end_action())
+        results = [outcomes[letter] for letter in threads]
+        if not (any(results) or attempt.faults.struck or attempt.schedule.order):
+            raise results[0].error or AssertionError
+        return results
+
+    def eventually(self, check: Callable[[], T]) -> T:
+        """Require that a check passes once the faults have ended and the application is quiet.
+
+        The check is repeated until then, and its own calls get no faults. It fails by raising
+        ``AssertionError``, or by returning a false value other than None. Use the method as a
+        decorator to check immediately.
+        """
+        __tracebackhide__ = True
+        _require_functions("eventually", check)
+        attempt = self._attempt
+        wait = PendingCheck(time.monotonic())
+        name = _name_of(check, "the check")
+        self._record(0, "invoke", CHECK, {"name": name})
+        while True:
+            self._loop.run(attempt.quiet.await_quiet(wait))
+            outcome = _call(partial(self._try, check))
+            if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
+                break
+        value = {"name": name, "waited_s": attempt.quiet.waited_s(wait)}
+        if outcome.error is None:
+            self._record(0, "ok", CHECK, value)
+            return outcome.value  # type: ignore[no-any-return]
+        kind, text = failure_of(outcome.error)
+        self._record(0, kind, CHECK, value, text)
+        self._reported = outcome.error
+        raise outcome.error
+
+    def _try(self, check: Callable[[], Any]) -> Any:
+        """Call a check. One that returns a false condition instead of asserting must not pass."""
+        __tracebackhide__ = True
+        with self._around_check():
+            value = _completed(check())
+        if value is not None and not value:
+            raise AssertionError(f"the check returned {reprlib.repr(value)}")
+        return value
+
+    def _perform(self, action: Callable[[], Any], actor: str) -> Outcome:
+        __tracebackhide__ = True
+        process = next(self._attempt.processes)
+        value = {"name": _name_of(action, "the action")}
+        if actor:
+            value["actor"] = actor
+        self._record(process, "invoke", ACT, value)
+        outcome = _call(action)
+        error = "" if outcome.error is None else _describe(outcome.error)
+        self._record(process, "ok" if outcome.ok else "info", ACT, value, error)
+        return outcome
+
+    def _record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
+        self._loop.call_soon(self._attempt.record, process, kind, f, value, error)
+
+    def _record_failure(self, error: BaseException) -> None:
+        """Record an exception from outside the test's body, and wait until it is in the history."""
+        kind, text = failure_of(error)
+
+        async def record() -> None:
+            self._attempt.record(0, "invoke", CHECK, {"name": "the teardown"})
+            self._attempt.record(0, kind, CHECK, {"name": "the teardown"}, text)
+
+        if error is not self._reported:
+            self._loop.run(record())
+
+
+def _require_functions(method: str, *values: object) -> None:
+    for value in values:
+        if not callable(value):
+            raise RequestError(
+                f"{method} takes a function, not a {type(value).__name__}. Write "
+                f"sweep.{method}(lambda: ...)"
+            )
+
+
+def _name_of(function: object, default: str) -> str:
+    name = getattr(function, "__name__", default)
+    return default if name.startswith("<") else name  # as in <lambda>
+
+
+def _call(function: Callable[[], Any]) -> Outcome:
+    __tracebackhide__ = True
+    try:
+        return Outcome(True, _completed(function()))
+    except BaseException as error:
+        is_own = isinstance(error, RequestError | CannotError)  # such as an unknown service
+        is_exit = type(error).__module__ == "_pytest.outcomes" and not is_assertion(error)
+        if (isinstance(error, Exception) or is_assertion(error)) and not (is_own or is_exit):
+            return Outcome(False, error=error)
+        raise
+
+
+def _completed(value: Any) -> Any:
+    """Await the result of an ``async def``, in a thread because the test may have its own loop."""
+    if not inspect.isawaitable(value):
+        return value
+    result = Future[Any]()
+
+    async def wait(awaitable: Awaitable[Any]) -> Any:
+        return await awaitable
+
+    def complete() -> None:
+        try:
+            result.set_result(asyncio.run(wait(value)))
+        except BaseException as error:  # noqa: BLE001 - raised again in the test's thread
+            result.set_exception(error)
+
+    # The thread is never joined, so that a time limit or Ctrl-C ends the wait.
+    threading.Thread(target=complete, daemon=True).start()
+    return result.result()

@@ -1,0 +1,184 @@
+"""The part of an attempt before the test, in which the programs start and may get a fault.
+
+A program's *startup* lasts from its launch until it is ready. Its ``setup`` and the services that
+depend on it come afterward, so that a fault never reaches them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
+from splitbrain.campaigns.sweep.attempts.programs import GAP_S, LONG_START, POLL_S, Programs
+from splitbrain.campaigns.sweep.observing.snapshot import Start, is_write
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, UsualStart
+from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S
+from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.systems.stack.running import Launch
+
+_LONGEST_S: Final = LONG_START * READY_S
+
+
+class AttemptStartup:
+    """Starts the application for one attempt.
+
+    Args:
+        recovery_s: how long the programs may take to continue their startup after a fault.
+    """
+
+    def __init__(
+        self,
+        application: SweptApplication,
+        programs: Programs,
+        faults: AttemptFaults,
+        traffic: AttemptTraffic,
+        usual: UsualStart,
+        *,
+        recovery_s: float,
+    ) -> None:
+        self._application = application
+        self._programs = programs
+        self._faults = faults
+        self._traffic = traffic
+        self._usual = usual
+        self._recovery_s = recovery_s
+        self.launched_ns = 0
+        self._has_fault = any(step.point.is_startup for step in faults.waiting)
+
+    async def run(
+        self, *, may_preload: bool, from_snapshot: bool, omitted_setups: Collection[str]
+    ) -> None:
+        """Return when the test can begin, or raise NodeFailed if a program fails without a fault."""
+        await self._application.start(
+            self._start_service,
+            may_preload=may_preload,
+            from_snapshot=from_snapshot,
+            omitted_setups=omitted_setups,
+        )
+        if nodes := self._programs.launched:  # a program may continue to start after a setup
+            if await self._settle(nodes, self._usual.prelude, GAP_S):
+                self._programs.forget_exits()
+            self._learn(nodes, self._usual.prelude)
+        if not self._has_fault:
+            for node, took_s in self._programs.took_s.items():
+                self._usual.took_s[node] = max(self._usual.took_s.get(node, 0), took_s)
+        self._traffic.end_startup()
+
+    def summary(self) -> Start:
+        """Describe the start so far."""
+        traffic, application = self._traffic, self._application
+        first_writes: dict[Name, int] = {}
+        for call in filter(is_write, traffic.all_calls):
+            first_writes.setdefault(call.name, call.replied_ns or call.sent_ns)
+        written_ns = max(first_writes.values(), default=self.launched_ns)
+        with_files = filter(application.has_files, application.programs)
+        setups_with_files = [
+            name
+            for name in application.setups
+            if any(map(application.has_files, application.services[name]))
+        ]
+        return Start(
+            calls=list(traffic.all_calls),
+            startup_calls=traffic.startup_calls,
+            took_s=dict(self._programs.took_s),
+            writing_s=(written_ns - self.launched_ns) / 1e9,
+            has_files=frozenset(
+                [*(traffic.service_of[node] for node in with_files), *setups_with_files]
+            ),
+        )
+
+    async def await_end_of_writes(self, quiet_s: float) -> None:
+        """Wait for work that continues after the start, so that a snapshot does not interrupt it.
+
+        Heartbeats may be unknown yet, so repeated writes prolong this only up to a limit.
+        """
+        traffic, programs = self._traffic, self._programs
+        began_s = time.monotonic()
+        while True:
+            now_s = time.monotonic()
+            since_ns = traffic.time_ns() - quiet_s * 1e9
+            has_pending_write = any(
+                call.may_write and not call.is_idle for call in traffic.pending.values()
+            )
+            is_writing = has_pending_write or any(
+                (call.replied_ns or call.sent_ns) > since_ns
+                for call in filter(is_write, traffic.all_calls)
+            )
+            if not (is_writing or await self._application.is_busy(programs.launched)):
+                return
+            progress_s = max(began_s, *traffic.migrated_s.values(), 0)
+            limit_s = min(progress_s + PATIENCE * self._recovery_s, began_s + _LONGEST_S)
+            if now_s > limit_s:
+                return
+            await asyncio.sleep(4 * POLL_S)
+
+    async def _start_service(self, launches: Mapping[str, Launch]) -> bool:
+        if not self.launched_ns:
+            self.launched_ns = self._traffic.time_ns()
+        self._traffic.starting.update(launches)
+        for node, launch in launches.items():
+            self._programs.launch(node, launch)
+        is_ready = await self._settle(launches, self._usual.startup, 0)
+        self._learn(launches, self._usual.startup)
+        self._traffic.starting.difference_update(launches)
+        return is_ready
+
+    def _learn(self, nodes: Collection[str], usual: dict[str, set[Name]]) -> None:
+        if self._has_fault:
+            return
+        for node in nodes:
+            names = self._traffic.first_requests[node].keys()
+            usual.setdefault(node, set(names)).intersection_update(names)
+
+    async def _settle(
+        self, nodes: Collection[str], usual: Mapping[str, set[Name]], gap_s: float
+    ) -> bool:
+        """Wait until programs are ready, and have made their usual calls or no new one for a gap.
+
+        Return False if a fault has left one of them unable to start.
+        """
+        programs, faults, requests = self._programs, self._faults, self._traffic.first_requests
+        service_of, passive = self._traffic.service_of, self._application.passive
+        active = [node for node in nodes if service_of[node] not in passive]
+        began_s = time.monotonic()
+        while True:
+            are_ready = await programs.are_ready(nodes)
+            if programs.failure and not faults.struck:
+                raise programs.failure
+            now_s = time.monotonic()
+            calm_s = max(began_s, faults.healed_s)
+            if faults.is_active:
+                await asyncio.sleep(POLL_S)
+            elif are_ready:
+                times_s = [time_s for node in active for time_s in requests[node].values()]
+                last_s = max([calm_s, *times_s])
+                is_usual = all(
+                    node in usual and usual[node] <= requests[node].keys() for node in active
+                )
+                progress_s = max([calm_s, *(self._traffic.migrated_s[node] for node in active)])
+                limit_s = min(progress_s + READY_S, calm_s + _LONGEST_S)
+                has_gap = now_s >= min(last_s, limit_s) + gap_s
+                if (is_usual or has_gap) and now_s >= self._recovered_s(nodes):
+                    return True
+                await asyncio.sleep(POLL_S)
+            elif programs.are_failing(nodes, since_s=faults.healed_s + self._recovery_s):
+                return False
+
+    def _recovered_s(self, nodes: Collection[str]) -> float:
+        """Return the time until which a fault may still strike these programs, or affect them.
+
+        Their usual calls do not prove a recovery, because a subscription may be retried later.
+        """
+        traffic, faults = self._traffic, self._faults
+        callers = {traffic.service_of[node] for node in nodes}
+        callers |= {call.name.callee for call in traffic.pending.values() if call.node in nodes}
+        awaited = (step.point for step in faults.waiting)
+        if any(point.is_startup and point.name.caller in callers for point in awaited):
+            return max(faults.healed_s, self._programs.recovered_s) + self._recovery_s
+        if faults.healed_s:
+            return faults.healed_s + self._recovery_s
+        return 0.0

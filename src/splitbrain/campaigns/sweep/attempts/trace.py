@@ -1,0 +1,66 @@
+"""What the search needs of a finished attempt. A parallel copy sends this to the sweep."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from splitbrain.campaigns.sweep.applications.application import Bypass
+from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed, RaceChoice
+from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.checkers.runs.attempts import ACT
+from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.results.sweeps import AttemptResult
+
+
+@dataclass(kw_only=True)
+class AttemptTrace:
+    """``SweepAttempt`` and ``AttemptTraffic`` describe most attributes.
+
+    Attributes:
+        swept_calls: the calls of the startup if a fault was to strike it, or else those of the test.
+        passive_calls: the calls that passive services have made by themselves.
+        test_s: the time from the end of the startup to the end of the attempt.
+        has_swallowed_assertion: whether an assertion has failed inside an action.
+    """
+
+    finished: Finished
+    all_calls: Sequence[Observed]
+    swept_calls: Sequence[Observed]
+    choices: Sequence[RaceChoice]
+    bypasses: Mapping[str, set[Bypass]]
+    plumbing: int
+    passive_calls: Collection[Name]
+    test_s: float
+    has_swallowed_assertion: bool
+    is_settled: bool
+
+    @classmethod
+    def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
+        traffic = attempt.traffic
+        errors = (op.error or "" for op in attempt.ops if op.f == ACT)
+        return cls(
+            finished=finished,
+            all_calls=traffic.all_calls,
+            swept_calls=traffic.startup_calls if attempt.schedule.is_startup else traffic.calls,
+            choices=attempt.choices,
+            bypasses=attempt.bypasses,
+            plumbing=attempt.plumbing,
+            passive_calls=attempt.passivity.violations,
+            test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
+            has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
+            is_settled=attempt.quiet.is_settled,
+        )
+
+    @property
+    def schedule(self) -> AttemptSchedule:
+        return self.finished.schedule
+
+    @property
+    def is_parallel(self) -> bool:
+        return self.finished.record.is_parallel
+
+    @property
+    def result(self) -> AttemptResult | None:
+        return self.finished.record.result

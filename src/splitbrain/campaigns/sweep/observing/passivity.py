@@ -1,0 +1,66 @@
+"""Checks that passive services make calls only while they handle a request. It does no I/O.
+
+Checks do not wait for the background work of a passive service. If the declaration is wrong, they
+may pass too early, so a call that refutes it makes the verdict unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
+from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.results.text import and_list
+
+_UNDELIVERED: Final = ("dropped-request", "rejected-request", "partition")
+"""The faults whose call never reaches its callee."""
+
+
+class Passivity:
+    """The passive programs during one attempt.
+
+    Attributes:
+        nodes: those that certainly work only while a request to them is pending. A node is removed
+            if a caller stops waiting for it, because the end of that work cannot be seen.
+        violations: the calls that they have made by themselves.
+    """
+
+    def __init__(self, application: SweptApplication, traffic: AttemptTraffic) -> None:
+        self._traffic = traffic
+        self.nodes = {
+            node
+            for node in application.programs
+            if traffic.service_of[node] in application.passive
+        }
+        self.violations: set[Name] = set()
+
+    def observe_request(self, call: Observed) -> None:
+        """Examine a call by a program that has finished starting."""
+        if call.node not in self.nodes or call.is_excluded:
+            return
+        if not any(pending.target == call.node for pending in self._traffic.pending.values()):
+            self.violations.add(call.name)
+            self.nodes.remove(call.node)
+
+    def observe_abandonment(self, call: Observed) -> None:
+        if call.fault not in _UNDELIVERED:
+            self.nodes.discard(call.target)
+
+
+def violation_gap(names: Collection[Name]) -> tuple[str, str]:
+    """Return the reason and the text of the unknown verdict."""
+    name = min(names)
+    return "unchecked", (
+        f"{name.caller} is declared passive, but made the call {name} while it was not handling a "
+        "request; remove the declaration, or exclude the call"
+    )
+
+
+def assumption(services: Collection[str]) -> str:
+    return (
+        f"{and_list(sorted(services))} (passive) can work only while handling a request, so the "
+        "sweep did not wait for later calls"
+    )

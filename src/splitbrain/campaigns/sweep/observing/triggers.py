@@ -1,0 +1,99 @@
+"""Keeps the proxy informed of the calls that an attempt's faults and races wait for.
+
+During an action, every call counts, so the proxy can count them and strike by itself. That works
+even if the test's client keeps Python's global interpreter lock. At other times, a call counts only
+if no check has caused it. The proxy then holds each candidate, and ``AttemptTraffic`` numbers it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, FaultStep
+from splitbrain.campaigns.sweep.observing.idle import IdleCalls
+from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
+from splitbrain.nemesis.triggers.call_actions import action_of
+from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint
+from splitbrain.substrates.proxy import Action, HeldCall, Trigger
+
+_RACE_ID: Final = 0
+
+
+class Triggers:
+    """The triggers of one attempt. Each has the position of its step as its ID, counted from 1."""
+
+    def __init__(
+        self,
+        steps: Sequence[FaultStep],
+        application: SweptApplication,
+        traffic: AttemptTraffic,
+        idle: IdleCalls,
+        *,
+        stall_s: float,
+    ) -> None:
+        self._steps = dict(enumerate(steps, 1))
+        self._application = application
+        self._traffic = traffic
+        self._idle = idle
+        self._stall_s = stall_s
+        self._uncounted = Counter[int]()
+
+    def update(
+        self, steps: Collection[FaultStep], *, may_act: bool, is_racing: bool = False
+    ) -> None:
+        """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself."""
+        triggers = [
+            self._trigger(trigger_id, step, may_act=may_act and not is_racing)
+            for trigger_id, step in self._steps.items()
+            if step in steps
+        ]
+        if is_racing:
+            triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
+        self._application.proxies.set_triggers(triggers)
+
+    def compare(self, held: HeldCall, points: Collection[CallPoint]) -> None:
+        """Note the triggers that have counted a call which ``AttemptTraffic`` has not counted."""
+        counted = {point._replace(occurrence=0) for point in points}
+        for trigger_id in self._steps.keys() & held.triggers:
+            if self._steps[trigger_id].point._replace(occurrence=0) not in counted:
+                self._uncounted[trigger_id] += 1
+
+    def struck_step(self, held: HeldCall, waiting: Collection[FaultStep]) -> FaultStep | None:
+        """Return the step whose fault the proxy has injected at a call by itself."""
+        if held.state != "struck":
+            return None
+        steps = (self._steps.get(trigger_id) for trigger_id in held.triggers)
+        return next((step for step in steps if step in waiting), None)
+
+    def action(self, step: FaultStep) -> Action:
+        """Return the action of a fault that affects no process."""
+        name = step.point.name
+        return action_of(step.fault, self._stall_s, self.links(name.caller, name.callee))
+
+    def _trigger(self, trigger_id: int, step: FaultStep, *, may_act: bool) -> Trigger:
+        point = step.point
+        return Trigger(
+            id=trigger_id,
+            links=frozenset(self.links(point.name.caller, point.name.callee)),
+            side=PROXY_SIDES[point.side],
+            signature=point.name.signature,
+            outcome=point.outcome,
+            unlike=self._idle.likeness(point.name, point.outcome) if point.skips_idle else None,
+            earlier_calls=frozenset(
+                number for number, call in self._traffic.pending.items() if call.is_observer
+            ),
+            first=point.occurrence + self._uncounted[trigger_id],
+            action=self.action(step) if may_act and step.fault not in PROCESS_FAULTS else None,
+        )
+
+    def links(self, caller: str, callee: str) -> tuple[str, ...]:
+        """Return the names of the proxy's links from one service to another."""
+        services = self._traffic.service_of
+        return tuple(
+            link
+            for link, (node, target) in self._application.links.items()
+            if (services[node], services[target]) == (caller, callee)
+        )

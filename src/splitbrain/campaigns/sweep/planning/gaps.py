@@ -1,0 +1,196 @@
+"""Finds what may have written without getting a fault, once the plan is complete. It does no I/O.
+
+Such a *gap* makes the verdict unknown, because the bug may be at exactly that write. It is traffic
+that bypassed the proxy, a write that every fault missed or that only the first attempt made, or one
+by the test's process after its action. What the user has excluded, and what appears to be
+independent of the test, is only listed as skipped.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.applications.application import Bypass
+from splitbrain.campaigns.sweep.calls import CLIENT, Observed
+from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
+from splitbrain.campaigns.sweep.observing.idle import IdleCalls
+from splitbrain.campaigns.sweep.planning.ledger import (
+    AFTER_FAULT,
+    BEYOND_DEPTH,
+    FIRST_ATTEMPT,
+    IDLE,
+    OTHER_ORDER,
+    UNDER_LOAD,
+    UNSTABLE,
+    CallLedger,
+)
+from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.results.text import and_list
+
+BYPASSED, LEAKED_STATE, UNSWEPT = "bypassed", "leaked-state", "unswept"
+_NAMES_MAX: Final = 3
+
+Gap = tuple[str, str]
+"""The reason for an unknown verdict, and its text."""
+
+
+class BypassTally:
+    """The traffic of all attempts that has not gone through the proxy."""
+
+    def __init__(
+        self, services: Collection[str], protected: Collection[str], exclusions: Exclusions
+    ) -> None:
+        self._services = services
+        self._protected = protected
+        self._exclusions = exclusions
+        self._by_phase: dict[str, set[Bypass]] = {}
+
+    def add(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
+        for phase, bypasses in by_phase.items():
+            self._by_phase.setdefault(phase, set()).update(bypasses)
+
+    def includes(self, bypass: Bypass) -> bool:
+        return any(bypass in bypasses for bypasses in self._by_phase.values())
+
+    def unexplained(self) -> list[Bypass]:
+        return [bypass for bypass in self._all() if not self._reason(bypass)]
+
+    def omissions(self) -> Iterator[str]:
+        """Describe those that do not prevent a valid verdict."""
+        by_reason: dict[str, list[str]] = {}
+        for bypass in self._all():
+            if reason := self._reason(bypass):
+                by_reason.setdefault(reason, []).append(f"{_caller(bypass)} -> {bypass.callee}")
+        for reason, links in by_reason.items():
+            yield f"traffic outside the proxy ({_some(links)}) {reason}"
+
+    def _all(self) -> list[Bypass]:
+        return sorted(set[Bypass]().union(*self._by_phase.values()))
+
+    def _reason(self, bypass: Bypass) -> str:
+        """Return why a bypass is harmless, or "". Only the user can excuse one to a service."""
+        if self._exclusions.includes_bypass(bypass):
+            return "that the setting exclude selects"
+        if bypass.caller in self._protected:
+            return "whose caller is protected"
+        if bypass.callee in self._services:
+            return ""
+        idle_links = {(other.caller, other.callee) for other in self._by_phase.get("idle", ())}
+        if (bypass.caller, bypass.callee) in idle_links:
+            return "that the application also sends when it is idle"
+        if bypass not in self._by_phase.get("test", ()):
+            return "that precedes the test"
+        return ""
+
+
+def bypass_gap(bypass: Bypass) -> Gap:
+    link = f"{bypass.caller or '*'}->{bypass.callee}"
+    return BYPASSED, (
+        f"{_caller(bypass)} reached {bypass.callee} {bypass.route} and so bypassed the proxy; "
+        f"those calls got no faults, so use an address that the sweep provides, or exclude '{link}'"
+    )
+
+
+def leak_gap(calls: Sequence[Observed]) -> Gap:
+    return LEAKED_STATE, (
+        f"only the first attempt made {_calls(calls)}, so state has leaked between attempts; keep "
+        "files in a program's {data}, and the test's own objects in the test or its fixtures. "
+        "If the caller is only slow to start, make the check wait for its work"
+    )
+
+
+def unswept_gap(calls: Sequence[Observed]) -> Gap:
+    return UNSWEPT, (
+        f"{_calls(calls)} may write, but got no fault because only some attempts made "
+        f"{'them' if len(_names(calls)) > 1 else 'it'}; make the test deterministic, or use exclude"
+    )
+
+
+def background_gap(calls: Sequence[Observed]) -> Gap:
+    return UNSWEPT, (
+        f"the test's process made {_calls(calls)} after its action had returned, when its calls get "
+        "no faults; wait for that work inside the action, or use exclude"
+    )
+
+
+def endless_text(names: Sequence[Name], waited_s: float) -> str:
+    return (
+        f"{_some([str(name) for name in names])} is a heartbeat, because it began with the test "
+        f"and still recurred after {waited_s:g} s; if it is part of a long job, raise recovery_s"
+    )
+
+
+def unswept_writes(ledger: CallLedger, idle: IdleCalls, depth: int) -> list[Observed]:
+    """Return the calls that every fault has missed, although the test may write with them.
+
+    The number of heartbeats varies, so it is enough if faults have struck others with the same words.
+    """
+    struck = {entry.call.fingerprint for entry in ledger.entries if entry.has_fault}
+    calls = []
+    for entry in ledger.open_entries:
+        if entry.depth > depth or entry.is_parallel:
+            continue
+        call = entry.call
+        is_heartbeat = call.fingerprint in struck and idle.likeness(*call.kind) is not None
+        is_covered = is_heartbeat or (entry.is_recovery and call.fingerprint in struck)
+        if entry.is_required and not (is_covered or idle.includes(call)):
+            calls.append(call)
+    return calls
+
+
+def close_entries(ledger: CallLedger, idle: IdleCalls, depth: int) -> None:
+    """Give a reason to each call that every fault has missed."""
+    for entry in ledger.open_entries:
+        if entry.depth > depth:
+            entry.skipped = BEYOND_DEPTH
+        elif entry.call.is_idle or idle.includes(entry.call):
+            entry.skipped = IDLE
+        elif entry.is_first_only:
+            entry.skipped = FIRST_ATTEMPT
+        elif entry.is_parallel and entry.is_required:
+            entry.skipped = UNDER_LOAD
+        elif entry.is_recovery:
+            entry.skipped = AFTER_FAULT
+        elif entry.order:
+            entry.skipped = OTHER_ORDER
+        else:
+            entry.skipped = UNSTABLE
+
+
+def background_writes(
+    paused: Sequence[Observed], earlier: Sequence[Observed]
+) -> list[Observed]:
+    """Return the writes that the test's process made while the test itself was paused.
+
+    One that recurs, or that also preceded the first action, is taken for a heartbeat.
+    """
+    counts = Counter(call.fingerprint for call in (*earlier, *paused))
+    writes = []
+    for call in paused:
+        is_own_write = call.node == CLIENT and call.needs_fault and not call.is_excluded
+        is_heartbeat = counts[call.fingerprint] > 1
+        if is_own_write and not is_heartbeat and not call.is_in_action:
+            writes.append(call)
+    return writes
+
+
+def _caller(bypass: Bypass) -> str:
+    return bypass.caller or "a program"
+
+
+def _names(calls: Sequence[Observed]) -> list[str]:
+    return list(dict.fromkeys(str(call.name) for call in calls))
+
+
+def _calls(calls: Sequence[Observed]) -> str:
+    names = _names(calls)
+    return f"the {'calls' if len(names) > 1 else 'call'} {_some(names)}"
+
+
+def _some(texts: Sequence[str]) -> str:
+    texts = list(dict.fromkeys(texts))
+    if len(texts) > _NAMES_MAX:
+        texts[_NAMES_MAX:] = [f"{len(texts) - _NAMES_MAX} more"]
+    return and_list(texts)

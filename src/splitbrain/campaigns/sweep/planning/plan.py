@@ -1,0 +1,516 @@
+"""Chooses the attempts of a sweep, the most promising first. It does no I/O.
+
+The attempts are ordered by their depth (see ``depths``), and within it as follows:
+
+1. Lose the reply to each write, and kill its caller. Preempt each race once.
+2. Drop each request, and answer each write with an error.
+3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
+4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
+5. Kill or partition each program at the calls of its startup.
+6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
+
+Guesses about a call determine this order and the choice of further faults. ``selection`` decides
+which calls get a first fault, and the ``ledger`` accounts for the others.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    FAULT_SIDES,
+    PROCESS_FAULTS,
+    UNPARSED,
+    AttemptSchedule,
+    FaultStep,
+    Observed,
+    RaceChoice,
+)
+from splitbrain.campaigns.sweep.planning import depths
+from splitbrain.campaigns.sweep.planning import ledger as reasons
+from splitbrain.campaigns.sweep.planning.ledger import CallEntry, CallLedger
+from splitbrain.campaigns.sweep.planning.selection import (
+    Recording,
+    select_calls,
+    select_startup_calls,
+)
+from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
+from splitbrain.results.sweeps import DEPTHS, PlannedFault
+
+_WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
+    range(9)
+)
+"""The ranks, which order the attempts of one depth as the module's docstring describes."""
+_EARLY_OCCURRENCES: Final = 2
+"""Later occurrences of a call count as repetitions."""
+_PROTOCOL_ORDER: Final = {"http": 0, "grpc": 0, "redis": 2, "amqp": 2}
+_OTHER_PROTOCOLS: Final = 1
+_URGENCIES: Final = 12
+"""Exceeds every result of ``_urgency``."""
+_STARTUP_RANKS: Final = {
+    "partition": _STARTUP,
+    "kill": _STARTUP,
+    "lost-reply": _READS,
+    "late-request": _READS,
+    "rejected-request": _READS,
+}
+"""The faults for a call during a startup that may write. Any other gets only the partition."""
+_REDUCED_FAULTS: Final = ("lost-reply", "dropped-request")
+
+
+def _urgency(fault: str, call: Observed) -> int:
+    """Order the attempts of one rank. They follow the orders of races.
+
+    No transaction can undo a call to another program, and a task queue makes many writes of its own.
+    """
+    urgency = 2 * _PROTOCOL_ORDER.get(call.protocol, _OTHER_PROTOCOLS)
+    if fault not in ("lost-reply", "late-request"):
+        urgency += 1
+    if not call.has_effect:  # it follows all calls that have one
+        urgency += _URGENCIES // 2
+    return urgency
+
+
+def _rank(fault: str, call: Observed) -> int:
+    """Return the rank of a first fault at a call."""
+    occurrence = call.point.occurrence
+    is_after = FAULT_SIDES[fault] == AFTER
+    if call.is_startup:
+        if occurrence > 1:
+            return _REPETITIONS
+        return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
+    if call.is_idle:
+        return _OTHER_WRITES if call.is_in_action and call.writes else _IDLE
+    if occurrence > _EARLY_OCCURRENCES:
+        return _REPETITIONS
+    if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
+        return _READS  # the application sees no request, or an ordinary one
+    if fault == "dropped-request" or (fault in ERROR_FAULTS and call.has_effect):
+        return _DROPS if occurrence == 1 else _OTHER_WRITES
+    if fault == "partition" and call.is_poll:  # the caller must reconnect by itself
+        return _RETRIED
+    if not call.has_effect:
+        return _READS
+    return _WRITES if occurrence == 1 and is_after else _OTHER_WRITES
+
+
+class Position(NamedTuple):
+    """The place of an attempt in the order of the plan."""
+
+    depth: int
+    rank: int
+    tie: int
+
+
+class SweepPlan:
+    """The attempts that a sweep has not made yet.
+
+    Args:
+        protected: the callers whose calls get no faults.
+        unkillable: the callers that cannot be killed or paused.
+
+    Attributes:
+        ledger: the calls that the sweep has seen.
+        depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
+        has_more_orders: whether a race has orders beyond the limit on preemptions.
+    """
+
+    def __init__(
+        self, settings: SweepSettings, protected: Collection[str], unkillable: Collection[str]
+    ) -> None:
+        self._settings = settings
+        self._protected = protected
+        self._unkillable = unkillable
+        self.ledger = CallLedger()
+        self.depth = DEPTHS.index(settings.depth)
+        self.has_more_orders = False
+        self._skipped: dict[CallPoint, str] = {}
+        self._recorded: set[CallPoint | None] = set()
+        self._recorded_names: set[Name] = set()
+        self._recorded_kinds: set[tuple[Name, str]] = set()
+        self._startup_kinds: set[tuple[Name, str]] = set()
+        self._fingerprints: dict[Name, set[tuple[Name, str]]] = {}
+        """The fingerprints of each name that has the same ones in all recordings."""
+        self._recoveries: dict[CallPoint, set[frozenset[str]]] = {}
+        """For each call that only a fault causes, the sets of services written to before it."""
+        self._one_way_callers: set[str] = set()
+        self._early_kills: set[CallPoint] = set()
+        self._partitioned: set[tuple[str, str]] = set()
+        self._positions: dict[AttemptSchedule, Position] = {}
+        """Every schedule that has been planned."""
+        self._queues: list[dict[AttemptSchedule, None]] = [{} for _ in DEPTHS]
+        """The remaining schedules of each depth."""
+
+    def pop(self) -> AttemptSchedule:
+        """Remove and return the first schedule of the shallowest depth that has one."""
+        queue = next(queue for queue in self._queues if queue)
+        schedule = min(queue, key=self.position)
+        del queue[schedule]
+        return schedule
+
+    def put_back(self, schedule: AttemptSchedule) -> None:
+        self._queues[self.depth_of(schedule)][schedule] = None
+
+    @property
+    def remaining(self) -> list[AttemptSchedule]:
+        """The schedules of all depths, in order."""
+        return [
+            schedule for queue in self._queues for schedule in sorted(queue, key=self.position)
+        ]
+
+    def count(self, depth: int) -> int:
+        """Return how many attempts remain up to a depth."""
+        return sum(map(len, self._queues[: depth + 1]))
+
+    def __len__(self) -> int:
+        return self.count(self.depth)
+
+    def __contains__(self, schedule: AttemptSchedule) -> bool:
+        """Whether it has ever been planned."""
+        return schedule in self._positions
+
+    def position(self, schedule: AttemptSchedule) -> Position:
+        return self._positions[schedule]
+
+    def depth_of(self, schedule: AttemptSchedule) -> int:
+        return self._positions[schedule].depth
+
+    def deepen_if_empty(self) -> None:
+        """A test that only reads has no attempts at the first depth, and would pass without a fault."""
+        if self.depth == depths.WRITES and not len(self):
+            self.depth = depths.CALLS
+
+    def describe(self, step: FaultStep) -> PlannedFault:
+        rows = self.ledger.rows_at(step.point)
+        return PlannedFault(fault=step.fault, at=str(step.point), calls=rows)
+
+    def add_recordings(self, recordings: Sequence[Recording]) -> None:
+        """Plan the faults at the calls of the test."""
+        calls = [call for recording in recordings for call in recording]
+        self._one_way_callers = {call.name.caller for call in calls if depths.is_one_way(call)}
+        for recording in recordings:
+            self._early_kills |= depths.points_around_one_way_writes(recording)
+        for entry in select_calls(recordings, self._settings.occurrences):
+            self._add_entry(entry)
+        self._recorded_names |= {call.name for call in calls}
+        self._recorded_kinds |= {call.kind for call in calls}
+        self._recorded |= {point for call in calls for point in (call.before, call.after)}
+        first, *others = map(_fingerprints_by_name, recordings)
+        self._fingerprints = {
+            name: fingerprints
+            for name, fingerprints in first.items()
+            if all(other.get(name) == fingerprints for other in others)
+        }
+
+    def add_first_calls(self, calls: Sequence[Observed]) -> None:
+        """Plan faults at the writes that the recordings have missed, perhaps by ending too early."""
+        for call in calls:
+            if call.needs_fault and not self.ledger.rows_at(call.point):
+                self._add_entry(CallEntry(call, is_optional=True, is_first_only=True))
+
+    def add_startups(self, startups: Sequence[Recording]) -> None:
+        """Plan the faults at the calls and connections with which the programs start."""
+        for entry in select_startup_calls(startups, self._settings.occurrences):
+            self._startup_kinds.add(entry.call.kind)
+            self._add_entry(entry)
+
+    def account(
+        self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
+    ) -> None:
+        """Enter all calls of an attempt in the ledger. A new one that may write gets faults."""
+        with_reasons = [
+            (call, self._reason(call, schedule, is_parallel=is_parallel)) for call in calls
+        ]
+        self.ledger.tally((call, reason) for call, reason in with_reasons if reason)
+
+    def scope_reason(self, call: Observed) -> str:
+        """Return why the settings or the test leave a call without faults, or ""."""
+        if call.is_excluded:
+            return reasons.EXCLUDED
+        if call.is_observer:
+            return reasons.OBSERVER
+        if call.name.caller in self._protected:
+            return reasons.PROTECTED
+        if call.before is None and call.after is None:
+            return reasons.IDLE if call.is_idle else reasons.PRELUDE
+        if call.is_startup and not self._settings.startup:
+            return reasons.NO_STARTUP
+        return "" if self._steps(CallEntry(call)) else reasons.NO_FAULT
+
+    def _reason(self, call: Observed, schedule: AttemptSchedule, *, is_parallel: bool) -> str:
+        """Return why a call gets no faults, or "" if it gets some.
+
+        If the call is new and no reason applies, this also plans its faults.
+        """
+        if reason := self.scope_reason(call):
+            return reason
+        entries = self.ledger.entries_at(call.point)
+        for entry in entries:
+            if entry.is_parallel and not is_parallel:
+                self._rule_out_load(entry)
+        # The entry of a recovery does not cover the same call when no fault precedes it.
+        has_entry = any(call.follows_fault or not entry.is_recovery for entry in entries)
+        if call.fault or has_entry:
+            return ""
+        if call.is_idle:
+            return reasons.IDLE
+        if call.follows_fault:
+            return reasons.AFTER_FAULT
+        if schedule.order and call.kind in self._recorded_kinds:
+            return reasons.OTHER_ORDER
+        if call.is_startup:
+            return self._skipped.get(call.point, reasons.VARYING_STARTUP)
+        if not call.needs_fault and not schedule.order:
+            return self._skipped.get(call.point, reasons.UNSTABLE)
+        entry = CallEntry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
+        # Load makes timers fire. All faults at their calls would add more load, and more such calls.
+        entry.is_reduced = is_parallel and not schedule.order
+        self._add_entry(entry)
+        return ""
+
+    def _rule_out_load(self, entry: CallEntry) -> None:
+        """Give a call all its faults, now that an attempt has made it while running alone."""
+        entry.is_parallel = False
+        if entry.is_reduced:
+            entry.is_reduced = False
+            self._add_faults(entry)
+
+    def record_miss(self, schedule: AttemptSchedule) -> bool:
+        """Record that a fault has not found its call. Return whether that was to be expected.
+
+        An optional call that has never been struck gets no more faults. The exception is a call of
+        a recovery that the verdict does not depend on, whose other faults stay in the plan.
+        """
+        entries = self.ledger.targets_of(schedule)
+        for entry in entries:
+            keeps_faults = entry.is_recovery and not entry.is_required
+            if entry.is_optional and entry.is_open and not keeps_faults:
+                self._withdraw(entry)
+        return bool(entries) and all(entry.is_optional for entry in entries)
+
+    def _withdraw(self, entry: CallEntry) -> None:
+        for schedule in self.remaining:
+            if self.ledger.targets_of(schedule) == [entry]:
+                del self._queues[self.depth_of(schedule)][schedule]
+
+    def add_recovery(
+        self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
+    ) -> None:
+        """Plan the attempts that the application's reaction to a schedule suggests."""
+        if not schedule.steps:
+            return
+        known_entries = len(self.ledger.entries)
+        struck = (position for position, call in enumerate(calls) if call.fault)
+        # A late request may outlast the startup, and is then not among these calls.
+        last_struck = max(struck, default=len(calls))
+        written = frozenset[str]()
+        fingerprints = set[tuple[Name, str]]()
+        for position, call in enumerate(calls):
+            if position > last_struck and not call.is_idle:
+                struck_call = calls[last_struck]
+                is_retry = call.name == struck_call.name and call.before not in self._recorded
+                if is_retry and not (call.is_poll or call.is_startup):
+                    self._prefer_stalls(struck_call)
+                if len(schedule.steps) < self._settings.max_faults:
+                    is_new = call.fingerprint not in fingerprints and self._is_new_request(call)
+                    self._add_further_faults(schedule, call, written, is_new_request=is_new)
+            fingerprints.add(call.fingerprint)
+            if call.has_effect and call.name.caller != CLIENT:
+                written |= {call.name.callee}
+        for entry in self.ledger.entries[known_entries:]:
+            entry.is_parallel = is_parallel
+
+    def _is_new_request(self, call: Observed) -> bool:
+        """Whether a call may write something new, although a recorded one has its signature."""
+        usual = self._fingerprints.get(call.name)
+        if usual is None or call.is_startup or call.protocol in UNPARSED:
+            return False
+        return call.needs_fault and call.fingerprint not in usual
+
+    def _prefer_stalls(self, call: Observed) -> None:
+        """A retry can overtake a late request, and a partition can exhaust the retries."""
+        faults = ["late-request"] if call.writes else []
+        link = call.name.caller, call.name.callee
+        if link not in self._partitioned:
+            self._partitioned.add(link)
+            faults.append("partition")
+        if call.before is None:
+            return
+        for fault in faults:
+            schedule = AttemptSchedule((FaultStep(fault, call.before),))
+            if schedule in self:
+                self._positions[schedule] = self.position(schedule)._replace(rank=_RETRIED)
+
+    def _add_further_faults(
+        self,
+        schedule: AttemptSchedule,
+        call: Observed,
+        written: frozenset[str],
+        *,
+        is_new_request: bool,
+    ) -> None:
+        """Plan faults at a call that only a fault causes, once for each stage of the work.
+
+        A recovery that loses a job does no harm if the job has already had its effect. The services
+        that have been written to distinguish such cases.
+        """
+        is_routine = call.kind in self._startup_kinds
+        is_usual = is_routine or call.kind in self._recorded_kinds
+        is_recovery_code = is_new_request or (not is_usual and call.point.occurrence == 1)
+        if not (is_new_request or self._deserves_further_fault(call, is_usual=is_usual)):
+            return
+        if self.scope_reason(call):
+            return
+        if call.is_startup and (is_routine or call.after is None):
+            return
+        is_new = is_recovery_code and (is_new_request or call.name not in self._recorded_names)
+        entry = CallEntry(call, is_optional=True, is_recovery=True, is_new=is_new)
+        stages = self._recoveries.setdefault(call.point, set())
+        if not stages:
+            self.ledger.enter(entry)
+        elif written in stages or not is_recovery_code:
+            return
+        stages.add(written)
+        rank = _OTHER_WRITES if call.has_effect and not is_routine else _READS
+        for step in self._steps(entry):
+            if step.fault not in _further_faults(call, is_recovery_code=is_recovery_code):
+                continue
+            further = schedule._replace(steps=(*schedule.steps, step))
+            if is_recovery_code and call.has_effect and step.fault == "lost-reply":
+                self._push(further, Position(depths.FULL, _RECOVERY, len(written)))
+            else:
+                tie = _urgency(step.fault, call) + _URGENCIES
+                self._push(further, Position(depths.FULL, rank, tie))
+
+    def _deserves_further_fault(self, call: Observed, *, is_usual: bool) -> bool:
+        if call.point in self._recorded:
+            return False
+        if call.has_effect:
+            return call.point.occurrence <= _EARLY_OCCURRENCES
+        is_new = call.name not in self._recorded_names or (call.needs_fault and not is_usual)
+        return is_new and call.point.occurrence == 1
+
+    def add_orders(self, order: str, choices: Sequence[RaceChoice]) -> None:
+        """Plan the orders that differ from an attempt's in one choice after its own ``order``.
+
+        The alternatives to its earlier choices were planned together with ``order`` itself.
+        """
+        taken = ""
+        preemptions = 0
+        for number, choice in enumerate(choices):
+            if number >= len(order):
+                alternatives = choice.enabled.replace(choice.chosen, "")
+                for letter in alternatives:
+                    total = preemptions + 1 if _preempts(choice, letter) else preemptions
+                    self._add_order(taken + letter, total)
+            taken += choice.chosen
+            if _preempts(choice, choice.chosen):
+                preemptions += 1
+
+    def _add_order(self, order: str, preemptions: int) -> None:
+        if preemptions > self._settings.preemptions:
+            self.has_more_orders = True
+            return
+        tie = preemptions - _IDLE  # a negative tie precedes all faults of the same rank
+        if preemptions <= 1:
+            position = Position(depths.WRITES, _WRITES, tie)
+        else:  # each preemption beyond the second costs one rank
+            rank = min(_RETRIED + preemptions - 2, _IDLE)
+            position = Position(depths.CALLS, rank, tie)
+        self._push(AttemptSchedule(order=order), position)
+
+    def _push(self, schedule: AttemptSchedule, position: Position) -> None:
+        """Calls with different replies share the point before them, and the shallower one decides."""
+        if schedule not in self:
+            self._positions[schedule] = position
+            self.put_back(schedule)
+            return
+        depth = self.depth_of(schedule)
+        if position.depth < depth and schedule in self._queues[depth]:
+            del self._queues[depth][schedule]
+            self._positions[schedule] = position
+            self.put_back(schedule)
+
+    def _add_entry(self, entry: CallEntry) -> None:
+        """Plan the faults at a call. ``account`` counts one that gets none."""
+        call = entry.call
+        if entry.skipped:
+            self._skipped[call.point] = entry.skipped
+            return
+        if self.scope_reason(call):
+            return
+        self.ledger.enter(entry)
+        self._add_faults(entry)
+
+    def _add_faults(self, entry: CallEntry) -> None:
+        call = entry.call
+        steps = self._steps(entry)
+        step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
+        entry.depth = min(step_depths, default=depths.FULL)
+        for step, depth in zip(steps, step_depths, strict=True):
+            tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)
+            position = Position(depth, _rank(step.fault, call), tie)
+            self._push(AttemptSchedule((step,), entry.order), position)
+
+    def _steps(self, entry: CallEntry) -> list[FaultStep]:
+        points = entry.points
+        steps = [
+            FaultStep(fault, points[FAULT_SIDES[fault]])
+            for fault in self._faults_for(entry.call)
+            if FAULT_SIDES[fault] in points
+        ]
+        if self._needs_early_kill(entry.call) and BEFORE in points:
+            steps.append(FaultStep("kill", points[BEFORE]))
+        if not entry.is_reduced:
+            return steps
+        preferred = [step for step in steps if step.fault in _REDUCED_FAULTS]
+        return preferred or steps[: len(_REDUCED_FAULTS)]
+
+    def _needs_early_kill(self, call: Observed) -> bool:
+        """Whether to kill the caller just before a call.
+
+        That usually equals a kill after its previous call, which is impossible without a reply.
+        """
+        if call.is_startup or call.is_idle or "kill" not in self._faults_for(call):
+            return False
+        return call.name.caller in self._one_way_callers
+
+    def _faults_for(self, call: Observed) -> Iterator[str]:
+        writes_in_startup = (call.writes or call.may_write) and not call.is_idle
+        for fault in self._settings.faults:
+            if fault in ERROR_FAULTS and not call.accepts_error:
+                continue
+            if fault in PROCESS_FAULTS and call.name.caller in self._unkillable:
+                continue
+            is_for_startup = fault == "partition" or (
+                writes_in_startup and fault in _STARTUP_RANKS
+            )
+            if is_for_startup or not call.is_startup:
+                yield fault
+
+
+def _preempts(choice: RaceChoice, letter: str) -> bool:
+    """Whether choosing a request interrupts another one that could have continued."""
+    return choice.previous not in ("", letter)
+
+
+def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:
+    faults = ["partition" if call.is_startup else "dropped-request"]
+    if call.has_effect or (is_recovery_code and call.needs_fault):
+        faults += ["lost-reply", "kill"]
+    if is_recovery_code and call.needs_fault:
+        faults += ERROR_FAULTS
+    return faults
+
+
+def _fingerprints_by_name(calls: Recording) -> dict[Name, set[tuple[Name, str]]]:
+    fingerprints = defaultdict(set)
+    for call in calls:
+        if not call.is_idle:
+            fingerprints[call.name].add(call.fingerprint)
+    return dict(fingerprints)

@@ -1,0 +1,338 @@
+"""The verdict of a sweep.
+
+It is invalid only if a failure has recurred, because a single one may be due to timing or load.
+It is valid only if the test passed in every planned attempt, and the ledger has no open entry.
+Anything in between is unknown. Its reasons are the doubts about single attempts, then the obstacle
+that ended the sweep, and then the gaps in its coverage. The first of them becomes the headline.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, AttemptSchedule, Observed
+from splitbrain.campaigns.sweep.planning.depths import FULL
+from splitbrain.campaigns.sweep.planning.ledger import REPEATED, CallEntry
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.checkers.runs.attempts import DURING_STARTUP
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
+from splitbrain.results.attempts import FAULT_NOUNS, faults_text
+from splitbrain.results.sweeps import DEPTHS, AttemptRecord
+from splitbrain.results.text import and_list, plural, visible
+
+_LABEL_WIDTH: Final = 10
+_EXAMPLES_MAX: Final = 3
+_SAMPLED: Final = {
+    False: "resembling earlier or idle ones",
+    True: "seen only in parallel attempts",
+}
+"""Why a call has got fewer faults, by ``CallEntry.is_parallel``."""
+
+
+@dataclass
+class Finished:
+    """An attempt with the text of its own verdict."""
+
+    record: AttemptRecord
+    schedule: AttemptSchedule
+    sentence: str
+    details: tuple[str, ...]
+    waited_s: float = 0.0
+
+
+@dataclass
+class SweepFindings:
+    """What the attempts of a sweep have shown.
+
+    Attributes:
+        failure: a failure that has recurred.
+        repetitions: how often it was repeated until it recurred.
+        passed: the schedules with a fault or an order under which the test has passed.
+        doubts: the reasons for an unknown verdict, each with its attempt.
+        obstacle: a reason and a text, if the sweep could not begin or continue.
+        gaps: the same for each possible write that got no fault, although the sweep was completed.
+        complete_depth: for an unfinished sweep, the greatest depth at which it would be valid.
+        passed_alone: the parallel attempts that have not passed until they were repeated alone.
+        parallel: how many attempts ran beside others, at most ``jobs`` at once.
+        shared_logs: describes the logs to which all copies append.
+        missing: describes the usual writes that the attempt ``shown`` has not made.
+        remarks: the label and text of further lines.
+        has_active_programs: whether any program is not declared passive.
+        unrepeated: how many faults were dropped, because their call varies and did not recur.
+        unsettled: in how many attempts the application never became quiet.
+        retried: how many attempts ended with an error, but passed when they were repeated.
+        swallowed: in how many attempts an assertion failed inside an action.
+        is_inspected: whether the test has a check, or makes a call after its last action.
+    """
+
+    failure: Finished | None = None
+    repetitions: int = 0
+    passed: list[AttemptSchedule] = field(default_factory=list)
+    doubts: list[tuple[str, Finished]] = field(default_factory=list)
+    obstacle: tuple[str, str] | None = None
+    gaps: list[tuple[str, str]] = field(default_factory=list)
+    remarks: list[tuple[str, str]] = field(default_factory=list)
+    complete_depth: int | None = None
+    passed_alone: list[AttemptRecord] = field(default_factory=list)
+    parallel: int = 0
+    shared_logs: Sequence[str] = ()
+    jobs: int = 1
+    missing: str = ""
+    has_race: bool = False
+    has_programs: bool = False
+    has_active_programs: bool = False
+    uses_snapshot: bool = False
+    is_single: bool = False
+    unrepeated: int = 0
+    unsettled: int = 0
+    retried: int = 0
+    swallowed: int = 0
+    is_inspected: bool = True
+
+    @property
+    def shown(self) -> Finished | None:
+        """The attempt that the verdict describes."""
+        if self.failure:
+            return self.failure
+        return next((attempt for _, attempt in self.doubts), None)
+
+
+def conclude(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> tuple[Verdict, str | None, str, list[str]]:
+    """Return the verdict, the reason for an unknown one, the headline and the evidence."""
+    if failure := findings.failure:
+        evidence = (*_evidence(findings), *_confirmation(findings))
+        roles = [labeled(label, text) for label, text in findings.remarks if label == "roles"]
+        return INVALID, None, failure.sentence, [*evidence, *roles]
+    lines = [labeled(label, text) for label, text in _coverage(findings, plan, settings)]
+    reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
+    if findings.obstacle:
+        reasons.append(findings.obstacle)
+    reasons += findings.gaps
+    if not reasons:
+        return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
+    (reason, explanation), *further = reasons
+    others = [labeled("also", text) for _, text in further[:_EXAMPLES_MAX]]
+    if len(further) > _EXAMPLES_MAX:
+        others.append(labeled("", f"and {len(further) - _EXAMPLES_MAX} more"))
+    if reason == "unconfirmed" and findings.has_programs and settings.preload:
+        others.append(labeled("cause", "timing, or the preloading of libraries (preload)"))
+    if reason == "unconfirmed" and findings.uses_snapshot:
+        text = (
+            "or the snapshot: the failure followed a second start, and neither the confirmations "
+            "nor the repeat command do; snapshot=False tests only first starts"
+        )
+        others.append(labeled("cause", text))
+    headline = f"UNKNOWN: {visible(explanation)}"
+    return UNKNOWN, reason, headline, [*_evidence(findings), *others, *lines]
+
+
+def _evidence(findings: SweepFindings) -> Iterator[str]:
+    if findings.shown:
+        yield from findings.shown.details
+    if findings.missing:
+        yield labeled("missing", findings.missing)
+
+
+def labeled(label: str, text: str) -> str:
+    """Format a line of the verdict."""
+    return f"  {label:{_LABEL_WIDTH}}{visible(text)}"
+
+
+def _confirmation(findings: SweepFindings) -> Iterator[str]:
+    assert findings.failure is not None
+    waited_s = findings.failure.waited_s
+    if waited_s >= 1:
+        yield labeled(
+            "waited",
+            f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
+            f"(the limit is {PATIENCE} times as long)",
+        )
+    if findings.repetitions > 1:
+        yield labeled("timing", f"it recurred in only 1 of {findings.repetitions} repetitions")
+
+
+def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
+    _, _, text = attempt.sentence.partition(": ")  # the headline without its verdict
+    if reason == "unconfirmed":
+        return reason, f"{text}, but passed when the attempt was repeated"
+    if reason == "test-error":
+        if attempt.schedule.order:
+            return reason, f"in a race, {text}"
+        faults = [step.fault for step in attempt.schedule.steps]
+        when = f"after {faults_text(faults)}" if faults else "without any fault"
+        if attempt.schedule.is_startup:
+            when += DURING_STARTUP
+        return reason, f"{when}, {text}"
+    return reason, text
+
+
+def _covered(plan: SweepPlan) -> list[CallEntry]:
+    return [entry for entry in plan.ledger.entries if entry.has_fault]
+
+
+def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
+    if findings.is_single:
+        return "the test passed in this one attempt"
+    parts = []
+    if covered := _covered(plan):
+        faults = sum(1 for schedule in findings.passed if schedule.steps)
+        parts.append(f"with {plural(faults, 'fault')} at {plural(len(covered), 'call')}")
+    if findings.has_race:
+        other_orders = sum(1 for schedule in findings.passed if not schedule.steps)
+        orders = other_orders + 1  # that of the recordings
+        parts.append(f"in {plural(orders, 'order')} of its race")
+    depth = "" if plan.depth == FULL else f", at the depth {DEPTHS[plan.depth]}"
+    return f"the test passed {' and '.join(parts)}{depth}"
+
+
+def _depth_text(findings: SweepFindings, plan: SweepPlan, settings: SweepSettings) -> str:
+    """Name the depth that the sweep has reached, and count what lies beyond it."""
+    depth = findings.complete_depth if findings.obstacle else plan.depth
+    if depth is None:
+        return f"{DEPTHS[plan.depth]}, which is not complete"
+    text: str = DEPTHS[depth]
+    if findings.obstacle:
+        text += f' is complete and has passed; depth="{text}" accepts that'
+    beyond = []
+    for deeper in range(depth + 1, len(DEPTHS)):
+        number = plan.count(deeper) - plan.count(deeper - 1)
+        more = plural(number, "attempt") if number else "nothing"
+        has_second_faults = deeper == FULL and settings.max_faults > 1
+        if number and (has_second_faults or findings.has_race):
+            more = f"at least {more}"
+        elif has_second_faults:
+            more = "only second faults"
+        beyond.append(f"{DEPTHS[deeper]} would add {more}")
+    return f"{text}; {', and '.join(beyond)}" if beyond else text
+
+
+def _parallelism(findings: SweepFindings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
+    if findings.jobs > 1 and findings.parallel:
+        attempts = plural(findings.parallel, "attempt")
+        yield "parallel", f"{attempts} ran beside others, up to {findings.jobs} at once"
+        text = "the parallel copies share no state"
+        if findings.shared_logs:
+            logs = and_list(findings.shared_logs[:_EXAMPLES_MAX])
+            text += f", and nothing reads {logs}, to which they all append"
+        yield "assumed", text
+    elif settings.jobs != 1 and findings.passed and not findings.is_single:
+        yield "parallel", "none: no copy was worthwhile, usable or ready in time"
+    for record in findings.passed_alone[:_EXAMPLES_MAX]:
+        problem = record.text or "it had a call outside the proxy, or one by a passive service"
+        yield "warning", f"attempt {record.number} passed only when repeated alone: {problem}"
+    if len(findings.passed_alone) > _EXAMPLES_MAX:
+        yield "", f"and {len(findings.passed_alone) - _EXAMPLES_MAX} more"
+
+
+def _coverage(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
+    if plan.ledger.entries and not findings.is_single:
+        yield "depth", _depth_text(findings, plan, settings)
+    links = Counter(_link(entry.call) for entry in _covered(plan))
+    if links:
+        yield "calls", ", ".join(f"{link}: {count}" for link, count in links.items())
+    with_faults = [schedule for schedule in findings.passed if schedule.steps]
+    if with_faults:
+        yield "faults", _count_faults(with_faults)
+    yield from _parallelism(findings, settings)
+    if findings.swallowed:
+        attempts = plural(findings.swallowed, "attempt")
+        yield "ignored", f"an assertion inside an action, which failed in {attempts}"
+    if findings.retried:
+        attempts = plural(findings.retried, "attempt")
+        yield "retried", f"{attempts} ended with an error, but passed when repeated"
+    if not findings.is_inspected:
+        yield "warning", "the test has no check, and made no call after its last action"
+    if not findings.is_single and plan.ledger.entries:
+        yield from _limits(findings, plan, settings)
+    yield from findings.remarks
+
+
+def _count_faults(schedules: Sequence[AttemptSchedule]) -> str:
+    """Describe these attempts by their last faults."""
+    faults = Counter(schedule.steps[-1].fault for schedule in schedules)
+    nouns = [plural(faults[name], *FAULT_NOUNS[name]) for name in FAULT_SIDES if faults[name]]
+    text = and_list(nouns)
+    further = sum(len(schedule.steps) > 1 for schedule in schedules)
+    if further:
+        text += f"; {further} of them followed another fault"
+    early = sum(schedule.is_startup for schedule in schedules)
+    if early:
+        text += f"; {early} struck{DURING_STARTUP}"
+    return text
+
+
+def _limits(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
+    covered = _covered(plan)
+    for protocol, name in UNPARSED.items():
+        links = _links([entry for entry in covered if entry.call.protocol == protocol])
+        if links:
+            yield (
+                "unparsed",
+                f"{links} used {name}, so each exchange of bytes counted as a call",
+            )
+    for is_parallel, kind in _SAMPLED.items():
+        reduced = [
+            entry for entry in covered if entry.is_reduced and entry.is_parallel == is_parallel
+        ]
+        if reduced:
+            calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
+            yield "sampled", f"{calls}, {kind}, got two faults at most"
+    for text in _omissions(findings, plan, settings):
+        yield "skipped", text
+    if findings.has_active_programs:
+        quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
+        yield "assumed", f"the application has finished when it has made {quiet},"
+        longer_s = max(settings.quiet_s, settings.recovery_s)
+        yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
+
+
+def _link(call: Observed) -> str:
+    return f"{call.name.caller} -> {call.name.callee}"
+
+
+def _links(entries: Sequence[CallEntry]) -> str:
+    return and_list(list(dict.fromkeys(_link(entry.call) for entry in entries)))
+
+
+def _omissions(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[str]:
+    if not settings.faults:
+        yield "all faults"
+    else:
+        omitted = [name for name in FAULT_SIDES if name not in settings.faults]
+        if omitted:
+            noun = "faults" if len(omitted) > 1 else "fault"
+            yield f"the {noun} {and_list(omitted)}"
+        yield from _skipped_calls(plan)
+    if findings.unrepeated:
+        yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"
+    if plan.has_more_orders:
+        yield f"the orders with more than {plural(settings.preemptions, 'preemption')}"
+    if findings.unsettled:
+        attempts = plural(findings.unsettled, "attempt")
+        yield f"waiting for quiet in {attempts}, because the application kept repeating calls"
+
+
+def _skipped_calls(plan: SweepPlan) -> Iterator[str]:
+    by_reason = defaultdict(list)
+    for entry in plan.ledger.entries:
+        if entry.skipped:
+            by_reason[entry.skipped].append(entry)
+    for reason, entries in by_reason.items():
+        calls = plural(sum(entry.count for entry in entries), "call")
+        advice = "; raise occurrences to include them" if reason == REPEATED else ""
+        yield f"{calls} ({_links(entries)}) {reason}{advice}"
+    if plan.ledger.plumbing:
+        exchanges = plural(plan.ledger.plumbing, "exchange")
+        yield f"{exchanges} without any effect, such as logins and pings"

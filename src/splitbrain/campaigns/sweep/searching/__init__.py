@@ -1,0 +1,1 @@
+"""Works through the recordings and the plan, with retries and confirmations."""

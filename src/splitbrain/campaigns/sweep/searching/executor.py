@@ -1,0 +1,168 @@
+"""Runs attempts on one application, one at a time. The sweep and each of its copies have one."""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+import shutil
+from collections.abc import Mapping
+from contextlib import ExitStack
+from pathlib import Path
+from typing import NamedTuple
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
+from splitbrain.campaigns.sweep.attempts.handle import Sweep, failure_of
+from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
+from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
+from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
+from splitbrain.campaigns.sweep.calls import FaultStep, Observed
+from splitbrain.campaigns.sweep.observing.traffic import Habits
+from splitbrain.campaigns.sweep.planning.verdict import Finished
+from splitbrain.campaigns.sweep.searching.trials import Tried
+from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT
+from splitbrain.checkers.verdict import INVALID, VALID
+from splitbrain.errors import NodeFailed
+from splitbrain.nemesis.triggers.call_points import CallPoint
+from splitbrain.results.sweeps import AttemptRecord, AttemptResult
+from splitbrain.runner.run import open_journal
+
+
+class Assignment(NamedTuple):
+    """An attempt, with all that it needs from the earlier ones.
+
+    Attributes:
+        recorded: the call that has been seen at each point of its faults.
+    """
+
+    request: NextAttempt
+    habits: Habits
+    recorded: Mapping[CallPoint, Observed]
+    may_preload: bool
+
+
+class _Current(NamedTuple):
+    attempt: SweepAttempt
+    request: NextAttempt
+    sweep: Sweep
+    log_offsets: Mapping[Path, int]
+
+
+class Executor:
+    """Its methods are called from the test's thread.
+
+    Attributes:
+        label: identifies the application's processes to ``splitbrain heal``, after ``open``.
+        can_preload: false once a program with preloaded libraries has failed to start.
+    """
+
+    def __init__(self, application: SweptApplication, settings: SweepSettings) -> None:
+        self._application = application
+        self._settings = settings
+        self._resources = ExitStack()
+        self._current: _Current | None = None
+        self._has_started = False
+        self.can_preload = True
+        self.label = ""
+
+    @property
+    def struck(self) -> list[FaultStep]:
+        """The faults of the current attempt so far."""
+        return self._current.attempt.faults.struck if self._current else []
+
+    def open(self, directory: Path) -> None:
+        """Start the servers. ``close`` must follow, even after an error."""
+        resources = self._resources
+        self._directory = directory
+        self.label = f"splitbrain-sweep-{directory.name}-{secrets.token_hex(4)}"
+        journal = resources.enter_context(open_journal(directory, self.label))
+        self._loop = BackgroundLoop()
+        resources.callback(self._loop.close)
+        resources.callback(lambda: self._loop.run(self._close()))
+        resources.callback(self._loop.cancel)
+        self._loop.run(self._application.open(directory.absolute(), self.label, journal))
+
+    def close(self) -> None:
+        self._resources.close()
+
+    async def _close(self) -> None:
+        if self._current is not None:
+            await asyncio.gather(self._current.attempt.stop(), return_exceptions=True)
+        await self._application.close()
+
+    def begin(self, assignment: Assignment) -> Sweep:
+        """Start the programs.
+
+        Raises:
+            CannotError: a service failed to start.
+        """
+        request = assignment.request
+        attempt = SweepAttempt(
+            self._application,
+            self._settings,
+            assignment.habits,
+            request,
+            recorded=assignment.recorded,
+        )
+        sweep = Sweep(attempt, self._loop)
+        self._current = _Current(attempt, request, sweep, log_sizes(self._directory))
+        may_preload = self.can_preload and assignment.may_preload and not request.is_repetition
+        try:
+            self._loop.run(attempt.start(may_preload=may_preload))
+        except NodeFailed:
+            if not (self._has_started and may_preload):
+                raise
+            self.stop()
+            self.can_preload = False
+            return self.begin(assignment)
+        self._has_started = True
+        return sweep
+
+    def end(self, error: BaseException | None) -> None:
+        """End the attempt, given the exception that the test has raised."""
+        assert self._current is not None
+        is_new = error is not None and error is not self._current.sweep._reported
+        failure = failure_of(error) if error and is_new else None
+        self._loop.run(self._current.attempt.finish(failure))
+
+    def amend(self, error: BaseException) -> None:
+        """Add an exception from the test's teardown to the attempt that has just ended."""
+        assert self._current is not None
+        self._current.sweep._record_failure(error)
+
+    def store(self, directory: Path) -> Tried:
+        """Check the attempt that has ended, and write its run directory, perhaps again.
+
+        The record in the result has neither a number nor faults yet.
+        """
+        assert self._current is not None
+        attempt, request, _, log_offsets = self._current
+        if directory.exists():
+            shutil.rmtree(directory)
+        result = store_attempt(attempt, directory, log_offsets)
+        outcome: AttemptResult
+        if result.verdict == VALID:
+            outcome = "passed"
+        elif result.verdict == INVALID:
+            outcome = "failed"
+        elif result.reason == NO_EFFECT:
+            outcome = "missed"
+        else:
+            outcome = "error"
+        record = AttemptRecord(
+            purpose=request.purpose,
+            result=outcome,
+            text="" if outcome == "passed" else result.sentence.partition(": ")[2],
+            seconds=round(attempt.time_ns() / 1e9, 2),
+        )
+        checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
+        waited_s = next((op.value.get("waited_s", 0) for op in checks), 0)
+        finished = Finished(record, request.schedule, result.sentence, result.details, waited_s)
+        return Tried(attempt, AttemptTrace.of(attempt, finished))
+
+    def stop(self) -> None:
+        """Kill the programs of the previous attempt, if there was one."""
+        if self._current is not None:
+            self._loop.run(self._current.attempt.stop())
+            self._current = None

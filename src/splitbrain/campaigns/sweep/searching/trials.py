@@ -1,0 +1,269 @@
+"""Makes one attempt alone, with its retries and confirmations, and collects what attempts show.
+
+A failure counts only if it recurs in a *confirmation*, which runs alone, and without the snapshot or
+preloaded libraries. Otherwise, the sweep's own shortcuts could cause a false alarm. A failure that
+does not recur makes the verdict unknown, unless parallel attempts or an aged snapshot explain it.
+
+A planned attempt that ends with an error, or whose fault misses its call, has shown nothing about
+that fault. It is retried a limited number of times.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Generator
+from typing import Final, NamedTuple, TypeVar
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
+from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
+from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule
+from splitbrain.campaigns.sweep.observing import passivity
+from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
+from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
+from splitbrain.campaigns.sweep.observing.traffic import Habits
+from splitbrain.campaigns.sweep.planning import gaps
+from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.verdict import Finished, SweepFindings
+from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.checkers.runs.attempts import TEST_ERROR
+from splitbrain.results.sweeps import AttemptResult
+
+_TRIES: Final = 3
+_TRIES_AMONG_IDLE_CALLS: Final = 10
+"""Such a fault strikes the same call again only by chance."""
+_TRIES_AT_RARE_WRITE: Final = 15
+"""Telemetry may sample only some requests. The verdict is unknown if all tries miss."""
+
+
+class SweepOutOfTime(Exception):
+    """The setting ``minutes`` allows no further attempt."""
+
+
+class Tried(NamedTuple):
+    """An attempt that this process has made."""
+
+    attempt: SweepAttempt
+    trace: AttemptTrace
+
+    @property
+    def result(self) -> AttemptResult | None:
+        return self.trace.result
+
+
+_T = TypeVar("_T")
+Attempts = Generator[NextAttempt, Tried, _T]
+
+
+class SweepTrials:
+    """What the attempts of a sweep share. ``Sweeper`` describes the arguments.
+
+    Attributes:
+        unkillable: the callers that cannot be killed or paused.
+        may_preload: whether programs may still start from a process with preloaded libraries.
+        first_calls: compares the first attempt with later ones, once it has passed.
+        misses: the attempts whose fault should have found its call, but never did.
+        undecided: the schedules that have been taken from the plan, and have no result yet.
+        is_passivity_refuted: whether a passive service has made a call by itself.
+        longest_s: the longest time from the end of a startup to the end of its test.
+    """
+
+    def __init__(
+        self,
+        application: SweptApplication,
+        settings: SweepSettings,
+        *,
+        only: AttemptSchedule | None,
+        kills_client: bool,
+    ) -> None:
+        self.application = application
+        self.settings = settings
+        self.only = only
+        self.unkillable = set[str]() if kills_client else {CLIENT}
+        self.plan = SweepPlan(settings, application.protected, self.unkillable)
+        names = [step.point.name for step in (only or NO_FAULTS).steps]
+        unparsed = frozenset(
+            (name.caller, name.callee) for name in names if name.signature == "bytes"
+        )
+        self.habits = Habits(Exclusions(settings.exclude), unparsed)
+        self.findings = SweepFindings(is_single=only is not None)
+        self.may_preload = settings.preload and only is None
+        self.bypasses = gaps.BypassTally(
+            application.services, application.protected, self.habits.exclusions
+        )
+        self.first_calls: FirstCalls | None = None
+        self.misses: list[Finished] = []
+        self.undecided: set[AttemptSchedule] = set()
+        self.longest_s = 0.0
+        self.is_passivity_refuted = False
+        self._deadline_s = time.monotonic() + 60 * settings.minutes
+
+    @property
+    def has_time(self) -> bool:
+        return self.only is not None or time.monotonic() < self._deadline_s
+
+    def take(self) -> AttemptSchedule:
+        """Return the next schedule of the plan. Either ``finish`` or ``put_back`` follows."""
+        schedule = self.plan.pop()
+        self.undecided.add(schedule)
+        return schedule
+
+    def put_back(self, schedule: AttemptSchedule) -> None:
+        self.undecided.remove(schedule)
+        self.plan.put_back(schedule)
+
+    def finish(self, schedule: AttemptSchedule, passed: AttemptTrace | None) -> None:
+        """Extend the plan by what an attempt has shown, if it has passed."""
+        self.undecided.remove(schedule)
+        if passed is None:
+            return
+        plan, is_parallel = self.plan, passed.is_parallel
+        plan.ledger.record_pass(schedule)
+        plan.add_recovery(schedule, passed.swept_calls, is_parallel=is_parallel)
+        plan.account(schedule, passed.all_calls, is_parallel=is_parallel)
+        if not schedule.steps:
+            plan.add_orders(schedule.order, passed.choices)
+
+    def make(self, request: NextAttempt) -> Attempts[Tried]:
+        """Make one attempt, or raise SweepOutOfTime. The first attempt of a sweep is always made."""
+        if self.first_calls is not None and not self.has_time:
+            raise SweepOutOfTime
+        tried = yield request
+        self.collect(tried.trace)
+        if request.study is None or self.first_calls is None:
+            self.longest_s = max(self.longest_s, tried.trace.test_s)
+        return tried
+
+    def collect(self, trace: AttemptTrace) -> None:
+        """Collect what every attempt shows."""
+        ledger = self.plan.ledger
+        self.bypasses.add(trace.bypasses)
+        ledger.plumbing = max(ledger.plumbing, trace.plumbing)
+        if self.first_calls is not None:
+            self.first_calls.compare(trace.all_calls)
+        if trace.passive_calls and not self.is_passivity_refuted:
+            self.is_passivity_refuted = True
+            self.findings.gaps.append(passivity.violation_gap(trace.passive_calls))
+        if trace.is_parallel:  # a copy has applied its own exclusions
+            for name in {call.name for call in trace.all_calls if call.is_excluded}:
+                self.habits.exclusions.includes(name)  # marks the pattern as used
+        if trace.result == "missed" and self.only is None:
+            self.plan.account(trace.schedule, trace.all_calls, is_parallel=trace.is_parallel)
+
+    def decide(
+        self, request: NextAttempt, *, earlier_misses: int = 0
+    ) -> Attempts[Tried | None]:
+        """Make an attempt, with any retries and confirmations. Return it if it has passed.
+
+        Args:
+            earlier_misses: how many parallel attempts have missed its call. They count only if the
+                call is absent from some attempts anyway.
+        """
+        findings = self.findings
+        tried = yield from self.make(request)
+        is_preloaded = self.may_preload and self.first_calls is not None
+        if request.purpose == "recording" and is_preloaded and tried.result != "passed":
+            self.may_preload = False  # it may have broken the application
+            tried = yield from self.make(request)
+        had_error = tried.result == "error"
+        retries = self.retries(tried.result, request)
+        targets = self.plan.ledger.targets_of(request.schedule)
+        is_optional = bool(targets) and all(entry.is_optional for entry in targets)
+        if tried.result == "missed" and is_optional:
+            retries -= earlier_misses
+        for _ in range(retries):
+            if tried.result not in ("passed", "failed"):
+                tried = yield from self.make(request._replace(purpose="retry"))
+        if tried.result == "passed":
+            self.record_pass(tried.trace, had_error=had_error)
+            return tried
+        is_expected = tried.result == "missed" and is_optional
+        if not is_expected and (yield from self._has_snapshot_aged(request, tried)):
+            return (yield from self.decide(request))
+        if tried.result == "failed":
+            yield from self._confirm(request, tried.trace.finished)
+        elif tried.result == "error":
+            findings.doubts.append((TEST_ERROR, tried.trace.finished))
+        else:
+            self.record_miss(tried.trace.finished)
+        return None
+
+    def reexamine(self, request: NextAttempt, failure: Finished) -> Attempts[Tried | None]:
+        """Decide a schedule that has failed in a batch, even if the time has run out.
+
+        It gets as many chances to fail again as in a confirmation.
+        """
+        passed = None
+        for _ in range(self._confirmations(request.schedule)):
+            tried = yield request
+            self.collect(tried.trace)
+            if tried.result == "failed":
+                if (yield from self._has_snapshot_aged(request, tried)):
+                    return (yield from self.decide(request))
+                yield from self._confirm(request, tried.trace.finished)
+                return None
+            if tried.result == "passed":
+                passed = tried
+        if not failure.record.is_parallel:  # load cannot explain it
+            self.findings.doubts.append(("unconfirmed", failure))
+            return None
+        if passed is None:
+            return (yield from self.decide(request))
+        self.record_pass(passed.trace, had_error=False)
+        return passed
+
+    def _has_snapshot_aged(self, request: NextAttempt, tried: Tried) -> Attempts[bool]:
+        """Give the snapshot up if the test no longer passes from it, as when a key has expired."""
+        if request.schedule == NO_FAULTS or not tried.attempt.is_from_snapshot:
+            return False
+        control = yield NextAttempt(NO_FAULTS, "recording")
+        if control.result == "passed" and not control.attempt.traffic.has_unfinished_work():
+            return False
+        snapshot = self.habits.snapshot
+        snapshot.give_up("the test behaved differently when its data had aged")
+        self.findings.remarks.append(objection_remark(snapshot.objection))
+        return True
+
+    def record_miss(self, miss: Finished) -> None:
+        """Give up a fault that has not found its call."""
+        if self.only is None and self.plan.record_miss(miss.schedule):
+            self.findings.unrepeated += 1
+        else:
+            self.misses.append(miss)
+
+    def retries(self, result: AttemptResult | None, request: NextAttempt) -> int:
+        """An idle call, or one that has been seen only after a fault, gets fewer chances to recur."""
+        schedule = request.schedule
+        if result == "missed":
+            targets = self.plan.ledger.targets_of(schedule)
+            if any(entry.is_rare for entry in targets):
+                return _TRIES_AT_RARE_WRITE - 1
+            is_idle = bool(targets) and all(entry.call.is_idle for entry in targets)
+            return 1 if is_idle or len(schedule.steps) > 1 else _TRIES - 1
+        return 1 if result == "error" and request.purpose != "recording" else 0
+
+    def record_pass(self, trace: AttemptTrace, *, had_error: bool) -> None:
+        findings = self.findings
+        if trace.schedule != NO_FAULTS:
+            findings.passed.append(trace.schedule)
+        if trace.has_swallowed_assertion:
+            findings.swallowed += 1
+        if had_error:
+            findings.retried += 1
+        if not trace.is_settled:
+            findings.unsettled += 1
+
+    def _confirmations(self, schedule: AttemptSchedule) -> int:
+        targets = self.plan.ledger.targets_of(schedule)
+        is_among_idle_calls = any(entry.call.is_idle for entry in targets)
+        return _TRIES_AMONG_IDLE_CALLS if is_among_idle_calls else _TRIES
+
+    def _confirm(self, request: NextAttempt, failure: Finished) -> Attempts[None]:
+        for repetition in range(1, 1 + self._confirmations(failure.schedule)):
+            tried = yield request._replace(purpose="confirmation")
+            if tried.result == "failed":
+                self.findings.failure = failure
+                self.findings.repetitions = repetition
+                return
+        self.findings.doubts.append(("unconfirmed", failure))

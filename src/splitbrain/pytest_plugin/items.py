@@ -1,0 +1,142 @@
+"""Reads the marker ``sweep`` of a pytest item, and runs the item for each attempt.
+
+This is what the process of a sweep and those of its parallel copies have in common.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+
+from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.handle import Sweep
+from splitbrain.campaigns.sweep.execution import Driven
+from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
+from splitbrain.pytest_plugin.attempts import ItemRun, SharedTimeLimit, decisive
+from splitbrain.runner.catalog import builtin
+from splitbrain.systems.stack.definition import Stack
+
+ENDS_SESSION: Final = (KeyboardInterrupt, pytest.exit.Exception)
+
+
+class EndedByPytest(Exception):
+    """An attempt has neither passed nor failed."""
+
+
+def marker_arguments(item: pytest.Item) -> tuple[SweptApplication, dict[str, Any]]:
+    """Return the application and the settings. A function overrides its class and its module."""
+    markers = list(item.iter_markers("sweep"))
+    settings: dict[str, Any] = {}
+    for marker in reversed(markers):
+        settings.update(marker.kwargs)
+    arguments = next((marker.args for marker in markers if marker.args), ())
+    if "compose" in settings and not arguments:
+        return _compose_application(item, settings), settings
+    if len(arguments) != 1 or not isinstance(arguments[0], Stack) or "compose" in settings:
+        raise RequestError(
+            "the marker sweep takes one Stack or compose=FILE, followed by keyword arguments"
+        )
+    substrate = item.config.getoption("--splitbrain-on")
+    if substrate not in (None, "local"):
+        raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
+    from splitbrain.campaigns.sweep.applications.stack import StackApplication  # requires Linux
+
+    return StackApplication(arguments[0], builtin()), settings
+
+
+def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> SweptApplication:
+    """Remove the keyword arguments that describe the project from ``settings``."""
+    from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
+
+    def take(key: str) -> list[str]:
+        given = settings.pop(key, ())
+        return [str(given)] if isinstance(given, str | Path) else [*map(str, given)]
+
+    paths = [item.path.parent / file for file in take("compose")]
+    roles = settings.pop("roles", {})
+    if not isinstance(roles, dict):
+        raise RequestError(f'roles must be a dict such as {{"db": "server"}}: {roles!r}')
+    return ComposeApplication(
+        paths,
+        protect=take("protect"),
+        setup=take("setup"),
+        roles=roles,
+        passive=take("passive"),
+    )
+
+
+class ItemAttempts:
+    """The attempts that this process makes of one test.
+
+    Attributes:
+        runs: one for each attempt that has begun, in order.
+    """
+
+    def __init__(self, item: pytest.Item) -> None:
+        self.item = item
+        self.limit = SharedTimeLimit(item)
+        self.runs: list[ItemRun] = []
+        self._user_properties = list(item.user_properties)
+        self._has_begun = False
+        self._has_ended = False
+        self._problem: BaseException | None = None
+
+    def run(self, driven: Driven) -> None:
+        """Run the item for as long as there are attempts.
+
+        Raises:
+            EndedByPytest: the test's body did not run to a result.
+        """
+        self._driven = driven
+        while driven.advance():
+            try:
+                self._attempt()
+            except (CannotError, EndedByPytest) as error:
+                if not driven.excuse(error):
+                    raise
+                self._problem = None
+
+    def begin(self) -> Sweep:
+        """Start the application for the fixture ``sweep``."""
+        try:
+            sweep = self._driven.begin()
+        except Exception as error:
+            self._problem = error
+            raise
+        self._has_begun = True
+        sweep._around_check = self.runs[-1].raising_soft_failures
+        return sweep
+
+    def _attempt(self) -> None:
+        self._has_begun = False
+        self._has_ended = False
+        self.item.user_properties[:] = self._user_properties
+        run = ItemRun(self.item, self._end_attempt)
+        self.runs.append(run)
+        run.run()
+        if problem := self.limit.expired or self._problem:
+            raise problem
+        if not self._has_ended:
+            if self.item.config.getoption("setuponly", False):
+                raise EndedByPytest("pytest was started with --setup-only")
+            raise EndedByPytest("the test skipped itself, or one of its fixtures failed")
+        if (error := decisive(run.teardown_failures)) is not None:
+            self._driven.amend(error)
+
+    def _end_attempt(self, run: ItemRun) -> None:
+        """End the attempt if the test's body has run, and has either passed or failed."""
+        failures = run.failures
+        last = run.reported[-1].report
+        for error in failures:
+            if not self._problem and isinstance(error, (SplitbrainError, *ENDS_SESSION)):
+                self._problem = error
+        if self._problem or self.limit.expired or not self._has_begun:
+            return
+        if last.when == "call" and (failures or last.passed):
+            try:
+                self._driven.end(decisive(failures))
+            except Exception as problem:  # noqa: BLE001 - not a failure of the teardown
+                self._problem = problem
+            self._has_ended = True
