@@ -100,7 +100,7 @@ if TYPE_CHECKING:
     from splitbrain.workloads.clients import KvClient
     from splitbrain.workloads.kv import kv_ops
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "ANY",
