@@ -1,4 +1,10 @@
-"""Transactions as columns, in histories that create their events on demand."""
+"""Transactions as columns, in histories that create their events on demand.
+
+Plume files and list-append transactions are read straight into numpy columns. A pass over all
+events therefore makes a check several times slower. For lists, this code handles only well-formed
+files, and leaves all others to the general code. If a single read is wrong, the general code
+rereads only the accesses to that key.
+"""
 
 from __future__ import annotations
 

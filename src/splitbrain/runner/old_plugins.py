@@ -1,4 +1,9 @@
-"""Applies the adapters in ``_compat`` to the plugins of earlier releases, and loads them only then."""
+"""Applies the adapters in ``_compat`` to the plugins of earlier releases, and loads them only then.
+
+Other code sees only the current interfaces, except that ``systems.cluster`` validates the clients
+of an old plugin less strictly. An old plugin that extends a bundled system extends a generated
+class that wraps the current one (``_compat.systems.extended``).
+"""
 
 from __future__ import annotations
 
