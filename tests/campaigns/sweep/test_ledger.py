@@ -112,7 +112,7 @@ def test_each_write_gets_a_fault_and_every_other_call_is_counted(
 
     steps = [schedule.steps[0] for schedule in plan.remaining]
     lost_replies = {step.point for step in steps if step.fault == "lost-reply"}
-    counted = sum(entry.count for entry in plan.ledger.entries if entry.skipped)
+    counted = sum(entry.count for entry in plan.ledger.entries if entry.row.skipped)
     for traffic, writes in recordings:
         first_copies = {call.request_digests or call: call for call in reversed(writes)}
         for call in writes:

@@ -193,7 +193,7 @@ class Estimate:
         needed = {
             (entry.call.name.caller, entry.call.name.callee)
             for entry in ledger.entries
-            if not (entry.call.is_idle or entry.call.is_startup or entry.skipped)
+            if entry.treatment.gets_faults and not (entry.call.is_idle or entry.call.is_startup)
         }
         by_link = defaultdict(set)
         for schedule in schedules:

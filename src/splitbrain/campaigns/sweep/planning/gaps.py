@@ -16,16 +16,12 @@ from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
+from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.ledger import (
-    AFTER_FAULT,
-    BEYOND_DEPTH,
-    FIRST_ATTEMPT,
-    IDLE,
-    OTHER_ORDER,
-    UNDER_LOAD,
-    UNSTABLE,
+    CallEntry,
     CallLedger,
 )
+from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.text import and_list
 
@@ -55,34 +51,30 @@ class BypassTally:
         return any(bypass in bypasses for bypasses in self._by_phase.values())
 
     def unexplained(self) -> list[Bypass]:
-        return [bypass for bypass in self._all() if not self._reason(bypass)]
+        return [bypass for bypass in self._all() if self._treatment(bypass).is_gap]
 
     def omissions(self) -> Iterator[str]:
         """Describe those that do not prevent a valid verdict."""
-        by_reason: dict[str, list[str]] = {}
+        by_reason: dict[Treatment, list[str]] = {}
         for bypass in self._all():
-            if reason := self._reason(bypass):
+            reason = self._treatment(bypass)
+            if not reason.is_gap:
                 by_reason.setdefault(reason, []).append(f"{_caller(bypass)} -> {bypass.callee}")
         for reason, links in by_reason.items():
-            yield f"traffic outside the proxy ({_some(links)}) {reason}"
+            yield f"traffic outside the proxy ({_some(links)}) {reason.text}"
 
     def _all(self) -> list[Bypass]:
         return sorted(set[Bypass]().union(*self._by_phase.values()))
 
-    def _reason(self, bypass: Bypass) -> str:
-        """Return why a bypass is harmless, or "". Only the user can excuse one to a service."""
-        if self._exclusions.includes_bypass(bypass):
-            return "that the setting exclude selects"
-        if bypass.caller in self._protected:
-            return "whose caller is protected"
-        if bypass.callee in self._services:
-            return ""
+    def _treatment(self, bypass: Bypass) -> Treatment:
         idle_links = {(other.caller, other.callee) for other in self._by_phase.get("idle", ())}
-        if (bypass.caller, bypass.callee) in idle_links:
-            return "that the application also sends when it is idle"
-        if bypass not in self._by_phase.get("test", ()):
-            return "that precedes the test"
-        return ""
+        return decisions.bypassing(
+            is_excluded=self._exclusions.includes_bypass(bypass),
+            is_protected=bypass.caller in self._protected,
+            is_to_service=bypass.callee in self._services,
+            is_idle=(bypass.caller, bypass.callee) in idle_links,
+            is_in_test=bypass in self._by_phase.get("test", ()),
+        )
 
 
 def bypass_gap(bypass: Bypass) -> Gap:
@@ -123,40 +115,27 @@ def endless_text(names: Sequence[Name], waited_s: float) -> str:
 
 
 def unswept_writes(ledger: CallLedger, idle: IdleCalls, depth: int) -> list[Observed]:
-    """Return the calls that every fault has missed, although the test may write with them.
-
-    The number of heartbeats varies, so it is enough if faults have struck others with the same words.
-    """
-    struck = {entry.call.fingerprint for entry in ledger.entries if entry.has_fault}
-    calls = []
-    for entry in ledger.open_entries:
-        if entry.depth > depth or entry.is_parallel:
-            continue
-        call = entry.call
-        is_heartbeat = call.fingerprint in struck and idle.likeness(*call.kind) is not None
-        is_covered = is_heartbeat or (entry.is_recovery and call.fingerprint in struck)
-        if entry.is_required and not (is_covered or idle.includes(call)):
-            calls.append(call)
-    return calls
+    """Return the calls that every fault has missed, although the test may write with them."""
+    return [entry.call for entry, reason in _missed(ledger, idle, depth) if reason.is_gap]
 
 
 def close_entries(ledger: CallLedger, idle: IdleCalls, depth: int) -> None:
     """Give a reason to each call that every fault has missed."""
+    for entry, reason in _missed(ledger, idle, depth):
+        entry.treatment = reason
+
+
+def _missed(
+    ledger: CallLedger, idle: IdleCalls, depth: int
+) -> Iterator[tuple[CallEntry, Treatment]]:
+    struck = {entry.call.fingerprint for entry in ledger.entries if entry.has_fault}
     for entry in ledger.open_entries:
-        if entry.depth > depth:
-            entry.skipped = BEYOND_DEPTH
-        elif entry.call.is_idle or idle.includes(entry.call):
-            entry.skipped = IDLE
-        elif entry.is_first_only:
-            entry.skipped = FIRST_ATTEMPT
-        elif entry.is_parallel and entry.is_required:
-            entry.skipped = UNDER_LOAD
-        elif entry.is_recovery:
-            entry.skipped = AFTER_FAULT
-        elif entry.order:
-            entry.skipped = OTHER_ORDER
-        else:
-            entry.skipped = UNSTABLE
+        known = decisions.Resemblance(
+            is_idle=idle.includes(entry.call),
+            has_idle_kind=idle.likeness(*entry.call.kind) is not None,
+            has_struck_twin=entry.call.fingerprint in struck,
+        )
+        yield entry, decisions.missed(entry, known, depth)
 
 
 def background_writes(

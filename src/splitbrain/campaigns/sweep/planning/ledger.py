@@ -2,7 +2,7 @@
 
 A call that the plan selects has its own entry. All others are counted by their kind and reason. An
 entry that has neither had a fault nor a reason is *open*, and a valid verdict leaves none open. At
-the end, ``gaps`` decides which open entries merely need a reason, and which make the verdict unknown.
+the end, ``decisions.missed`` gives each open entry a reason, which may make the verdict unknown.
 
 The plan relies on guesses about calls. Without the ledger, a wrong guess could leave a write
 untested, and the verdict would not show it.
@@ -13,30 +13,12 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import Final
 
 from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.planning.depths import FULL
+from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.results.sweeps import SweptCall
-
-# Each reason follows the words "a call" or "3 calls".
-PROTECTED: Final = "whose caller is protected"
-EXCLUDED: Final = "that the setting exclude selects"
-NO_STARTUP: Final = "during startup, which the settings exclude"
-NO_FAULT: Final = "to which none of the chosen faults applies"
-OBSERVER: Final = "made for the test's checks and fixtures"
-PRELUDE: Final = "made between the startup and the first action"
-IDLE: Final = "resembling those of the idle application"
-REPEATED: Final = "repeating an earlier one, and assumed only to read"
-UNSTABLE: Final = "that occurred in only some attempts"
-VARYING_STARTUP: Final = "absent from some startups"
-FIRST_ATTEMPT: Final = "that occurred more often in the first attempt"
-AFTER_FAULT: Final = "that followed a fault, and got no further one"
-OTHER_ORDER: Final = "that occurred only in other orders of the race"
-UNDER_LOAD: Final = "seen only in parallel attempts, and missed by all faults"
-BEYOND_DEPTH: Final = "whose faults belong to a greater depth"
-AFTER_TEST: Final = "made after the test had ended"
 
 
 @dataclass(eq=False)
@@ -44,12 +26,7 @@ class CallEntry:
     """A call that may get faults, or a count of calls that get none.
 
     Attributes:
-        skipped: why it gets no faults, if it gets none.
         is_optional: whether it is absent from some attempts, so that a fault may miss it.
-        is_reduced: whether it gets only a few faults, because it resembles calls that get all.
-        is_recovery: whether it occurs only after a fault.
-        is_new: for such a call, whether no attempt without faults has had one like it.
-        is_first_only: whether the first attempt has made it, but no recording has.
         is_parallel: whether only parallel attempts have made it, so that load may be its cause.
         depth: the shallowest depth at which it gets a fault.
         order: the order of a race, if it occurs only in that one.
@@ -57,12 +34,9 @@ class CallEntry:
     """
 
     call: Observed
-    skipped: str = ""
+    treatment: Treatment = Treatment.SWEPT
+    origin: CallOrigin = CallOrigin.TEST
     is_optional: bool = False
-    is_reduced: bool = False
-    is_recovery: bool = False
-    is_new: bool = False
-    is_first_only: bool = False
     is_parallel: bool = False
     depth: int = FULL
     order: str = ""
@@ -80,19 +54,7 @@ class CallEntry:
 
     @property
     def is_open(self) -> bool:
-        return not (self.has_fault or self.skipped)
-
-    @property
-    def is_required(self) -> bool:
-        """Whether the verdict is unknown if it stays open. ``leaks`` covers the first attempt."""
-        is_retry = self.is_recovery and not self.is_new
-        is_incidental = is_retry or self.is_first_only or bool(self.order)
-        return self.call.needs_fault and not (self.call.is_idle or is_incidental)
-
-    @property
-    def is_rare(self) -> bool:
-        """Whether it needs a fault, but has not got one yet, and is absent from some attempts."""
-        return self.is_optional and self.is_open and self.is_required
+        return self.treatment.gets_faults and not self.has_fault
 
     @property
     def row(self) -> SweptCall:
@@ -107,9 +69,9 @@ class CallEntry:
             protocol=call.protocol,
             writes=call.has_effect,
             is_idle=call.is_idle,
-            is_recovery=self.is_recovery,
+            is_recovery=self.origin.follows_fault,
             is_startup=call.is_startup,
-            skipped=self.skipped,
+            skipped="" if self.treatment.gets_faults else self.treatment.text,
             count=self.count,
         )
 
@@ -128,7 +90,7 @@ class CallLedger:
         self.recorded: dict[CallPoint, Observed] = {}
         self.plumbing = 0
         self._rows = defaultdict[CallPoint, list[int]](list)
-        self._tallies: dict[tuple[Name, str, str], CallEntry] = {}
+        self._tallies: dict[tuple[Name, str, Treatment], CallEntry] = {}
 
     def enter(self, entry: CallEntry) -> None:
         """Add a call that gets faults."""
@@ -137,17 +99,17 @@ class CallLedger:
             self.recorded.setdefault(point, entry.call)
         self.entries.append(entry)
 
-    def tally(self, calls: Iterable[tuple[Observed, str]]) -> None:
+    def tally(self, calls: Iterable[tuple[Observed, Treatment]]) -> None:
         """Count the calls of one attempt that get no faults, each with its reason.
 
         A count is the maximum over all attempts, because a sum would grow with their number.
         """
-        counts = Counter[tuple[Name, str, str]]()
+        counts = Counter[tuple[Name, str, Treatment]]()
         for call, reason in calls:
             key = (*call.kind, reason)
             counts[key] += 1
             if key not in self._tallies:
-                self._tallies[key] = CallEntry(call, skipped=reason)
+                self._tallies[key] = CallEntry(call, reason)
                 self.entries.append(self._tallies[key])
             self._tallies[key].count = max(self._tallies[key].count, counts[key])
 
@@ -163,7 +125,7 @@ class CallLedger:
             return []
         is_recovery = len(schedule.steps) > 1
         entries = self.entries_at(schedule.steps[-1].point)
-        return [entry for entry in entries if entry.is_recovery == is_recovery]
+        return [entry for entry in entries if entry.origin.follows_fault == is_recovery]
 
     def record_pass(self, schedule: AttemptSchedule) -> None:
         """Record that the test has passed with the faults of a schedule."""

@@ -9,8 +9,8 @@ The attempts are ordered by their depth (see ``depths``), and within it as follo
 5. Kill or partition each program at the calls of its startup.
 6. Try the remaining faults at writes, then at reads, then at repetitions, and last at idle calls.
 
-Guesses about a call determine this order and the choice of further faults. ``selection`` decides
-which calls get a first fault, and the ``ledger`` accounts for the others.
+Guesses about a call determine this order and the choice of further faults. ``decisions`` selects
+the calls that get faults, and the ``ledger`` accounts for the others.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     RaceChoice,
 )
-from splitbrain.campaigns.sweep.planning import depths
-from splitbrain.campaigns.sweep.planning import ledger as reasons
+from splitbrain.campaigns.sweep.planning import decisions, depths
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry, CallLedger
 from splitbrain.campaigns.sweep.planning.selection import (
     Recording,
     select_calls,
     select_startup_calls,
 )
+from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
@@ -46,8 +46,6 @@ _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITI
     range(9)
 )
 """The ranks, which order the attempts of one depth as the module's docstring describes."""
-_EARLY_OCCURRENCES: Final = 2
-"""Later occurrences of a call count as repetitions."""
 _PROTOCOL_ORDER: Final = {"http": 0, "grpc": 0, "redis": 2, "amqp": 2}
 _OTHER_PROTOCOLS: Final = 1
 _URGENCIES: Final = 12
@@ -60,7 +58,7 @@ _STARTUP_RANKS: Final = {
     "rejected-request": _READS,
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
-_REDUCED_FAULTS: Final = ("lost-reply", "dropped-request")
+_SAMPLE_FAULTS: Final = ("lost-reply", "dropped-request")
 
 
 def _urgency(fault: str, call: Observed) -> int:
@@ -86,7 +84,7 @@ def _rank(fault: str, call: Observed) -> int:
         return _STARTUP_RANKS[fault] if call.after and not call.is_idle else _READS
     if call.is_idle:
         return _OTHER_WRITES if call.is_in_action and call.writes else _IDLE
-    if occurrence > _EARLY_OCCURRENCES:
+    if occurrence > decisions.EARLY_OCCURRENCES:
         return _REPETITIONS
     if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
         return _READS  # the application sees no request, or an ordinary one
@@ -129,7 +127,7 @@ class SweepPlan:
         self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
         self.has_more_orders = False
-        self._skipped: dict[CallPoint, str] = {}
+        self._skipped: dict[CallPoint, Treatment] = {}
         self._recorded: set[CallPoint | None] = set()
         self._recorded_names: set[Name] = set()
         self._recorded_kinds: set[tuple[Name, str]] = set()
@@ -211,7 +209,8 @@ class SweepPlan:
         """Plan faults at the writes that the recordings have missed, perhaps by ending too early."""
         for call in calls:
             if call.needs_fault and not self.ledger.rows_at(call.point):
-                self._add_entry(CallEntry(call, is_optional=True, is_first_only=True))
+                entry = CallEntry(call, origin=CallOrigin.FIRST_ATTEMPT, is_optional=True)
+                self._add_entry(entry)
 
     def add_startups(self, startups: Sequence[Recording]) -> None:
         """Plan the faults at the calls and connections with which the programs start."""
@@ -228,22 +227,19 @@ class SweepPlan:
         ]
         self.ledger.tally((call, reason) for call, reason in with_reasons if reason)
 
-    def scope_reason(self, call: Observed) -> str:
-        """Return why the settings or the test leave a call without faults, or ""."""
-        if call.is_excluded:
-            return reasons.EXCLUDED
-        if call.is_observer:
-            return reasons.OBSERVER
-        if call.name.caller in self._protected:
-            return reasons.PROTECTED
-        if call.before is None and call.after is None:
-            return reasons.IDLE if call.is_idle else reasons.PRELUDE
-        if call.is_startup and not self._settings.startup:
-            return reasons.NO_STARTUP
-        return "" if self._steps(CallEntry(call)) else reasons.NO_FAULT
+    def scope_reason(self, call: Observed) -> Treatment | None:
+        """Return why the settings or the test leave a call without faults, if they do."""
+        return decisions.out_of_scope(
+            call,
+            is_protected=call.name.caller in self._protected,
+            sweeps_startup=self._settings.startup,
+            has_applicable_fault=bool(self._steps(CallEntry(call))),
+        )
 
-    def _reason(self, call: Observed, schedule: AttemptSchedule, *, is_parallel: bool) -> str:
-        """Return why a call gets no faults, or "" if it gets some.
+    def _reason(
+        self, call: Observed, schedule: AttemptSchedule, *, is_parallel: bool
+    ) -> Treatment | None:
+        """Return why a call gets no faults, or None if it gets some.
 
         If the call is new and no reason applies, this also plans its faults.
         """
@@ -253,43 +249,40 @@ class SweepPlan:
         for entry in entries:
             if entry.is_parallel and not is_parallel:
                 self._rule_out_load(entry)
-        # The entry of a recovery does not cover the same call when no fault precedes it.
-        has_entry = any(call.follows_fault or not entry.is_recovery for entry in entries)
-        if call.fault or has_entry:
-            return ""
-        if call.is_idle:
-            return reasons.IDLE
-        if call.follows_fault:
-            return reasons.AFTER_FAULT
-        if schedule.order and call.kind in self._recorded_kinds:
-            return reasons.OTHER_ORDER
-        if call.is_startup:
-            return self._skipped.get(call.point, reasons.VARYING_STARTUP)
-        if not call.needs_fault and not schedule.order:
-            return self._skipped.get(call.point, reasons.UNSTABLE)
-        entry = CallEntry(call, is_optional=True, is_parallel=is_parallel, order=schedule.order)
-        # Load makes timers fire. All faults at their calls would add more load, and more such calls.
-        entry.is_reduced = is_parallel and not schedule.order
+        if call.fault or any(decisions.covers(entry, call) for entry in entries):
+            return None
+        treatment = decisions.unplanned(
+            call,
+            self._novelty(call),
+            is_other_order=bool(schedule.order),
+            is_parallel=is_parallel,
+        )
+        if not treatment.gets_faults:
+            return treatment
+        origin = CallOrigin.OTHER_ORDER if schedule.order else CallOrigin.TEST
+        entry = CallEntry(
+            call,
+            treatment,
+            origin,
+            is_optional=True,
+            is_parallel=is_parallel,
+            order=schedule.order,
+        )
         self._add_entry(entry)
-        return ""
+        return None
 
     def _rule_out_load(self, entry: CallEntry) -> None:
         """Give a call all its faults, now that an attempt has made it while running alone."""
         entry.is_parallel = False
-        if entry.is_reduced:
-            entry.is_reduced = False
+        if entry.treatment is Treatment.PARALLEL_ONLY:
+            entry.treatment = Treatment.SWEPT
             self._add_faults(entry)
 
     def record_miss(self, schedule: AttemptSchedule) -> bool:
-        """Record that a fault has not found its call. Return whether that was to be expected.
-
-        An optional call that has never been struck gets no more faults. The exception is a call of
-        a recovery that the verdict does not depend on, whose other faults stay in the plan.
-        """
+        """Record that a fault has not found its call. Return whether that was to be expected."""
         entries = self.ledger.targets_of(schedule)
         for entry in entries:
-            keeps_faults = entry.is_recovery and not entry.is_required
-            if entry.is_optional and entry.is_open and not keeps_faults:
+            if decisions.is_abandoned(entry):
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
 
@@ -359,24 +352,21 @@ class SweepPlan:
         A recovery that loses a job does no harm if the job has already had its effect. The services
         that have been written to distinguish such cases.
         """
-        is_routine = call.kind in self._startup_kinds
-        is_usual = is_routine or call.kind in self._recorded_kinds
-        is_recovery_code = is_new_request or (not is_usual and call.point.occurrence == 1)
-        if not (is_new_request or self._deserves_further_fault(call, is_usual=is_usual)):
-            return
         if self.scope_reason(call):
             return
-        if call.is_startup and (is_routine or call.after is None):
+        known = self._novelty(call, is_new_request=is_new_request)
+        origin = decisions.after_fault(call, known)
+        if origin is None:
             return
-        is_new = is_recovery_code and (is_new_request or call.name not in self._recorded_names)
-        entry = CallEntry(call, is_optional=True, is_recovery=True, is_new=is_new)
+        is_recovery_code = decisions.is_recovery_code(call, known)
+        entry = CallEntry(call, origin=origin, is_optional=True)
         stages = self._recoveries.setdefault(call.point, set())
         if not stages:
             self.ledger.enter(entry)
         elif written in stages or not is_recovery_code:
             return
         stages.add(written)
-        rank = _OTHER_WRITES if call.has_effect and not is_routine else _READS
+        rank = _OTHER_WRITES if call.has_effect and not known.has_startup_kind else _READS
         for step in self._steps(entry):
             if step.fault not in _further_faults(call, is_recovery_code=is_recovery_code):
                 continue
@@ -387,13 +377,15 @@ class SweepPlan:
                 tie = _urgency(step.fault, call) + _URGENCIES
                 self._push(further, Position(depths.FULL, rank, tie))
 
-    def _deserves_further_fault(self, call: Observed, *, is_usual: bool) -> bool:
-        if call.point in self._recorded:
-            return False
-        if call.has_effect:
-            return call.point.occurrence <= _EARLY_OCCURRENCES
-        is_new = call.name not in self._recorded_names or (call.needs_fault and not is_usual)
-        return is_new and call.point.occurrence == 1
+    def _novelty(self, call: Observed, *, is_new_request: bool = False) -> decisions.Novelty:
+        return decisions.Novelty(
+            has_recorded_name=call.name in self._recorded_names,
+            has_recorded_kind=call.kind in self._recorded_kinds,
+            has_recorded_point=call.point in self._recorded,
+            has_startup_kind=call.kind in self._startup_kinds,
+            is_new_request=is_new_request,
+            skipped_as=self._skipped.get(call.point),
+        )
 
     def add_orders(self, order: str, choices: Sequence[RaceChoice]) -> None:
         """Plan the orders that differ from an attempt's in one choice after its own ``order``.
@@ -439,8 +431,8 @@ class SweepPlan:
     def _add_entry(self, entry: CallEntry) -> None:
         """Plan the faults at a call. ``account`` counts one that gets none."""
         call = entry.call
-        if entry.skipped:
-            self._skipped[call.point] = entry.skipped
+        if not entry.treatment.gets_faults:
+            self._skipped[call.point] = entry.treatment
             return
         if self.scope_reason(call):
             return
@@ -466,10 +458,10 @@ class SweepPlan:
         ]
         if self._needs_early_kill(entry.call) and BEFORE in points:
             steps.append(FaultStep("kill", points[BEFORE]))
-        if not entry.is_reduced:
+        if not entry.treatment.is_sampled:
             return steps
-        preferred = [step for step in steps if step.fault in _REDUCED_FAULTS]
-        return preferred or steps[: len(_REDUCED_FAULTS)]
+        preferred = [step for step in steps if step.fault in _SAMPLE_FAULTS]
+        return preferred or steps[: len(_SAMPLE_FAULTS)]
 
     def _needs_early_kill(self, call: Observed) -> bool:
         """Whether to kill the caller just before a call.

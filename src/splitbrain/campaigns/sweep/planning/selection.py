@@ -1,12 +1,4 @@
-"""Decides how many faults each recorded call gets. It does no I/O.
-
-A call that may write gets faults, unless it is byte for byte an idle call that has already got them.
-Resembling other calls can only reduce the number of its faults.
-
-The reason is that resemblance is a guess: the last write of a loop, or the poll that removes a job,
-looks like the others. Calls that only read can be skipped if they repeat or vary, which keeps loops
-and polls from multiplying the attempts.
-"""
+"""Compares the recordings, so that ``decisions`` can select their calls. It does no I/O."""
 
 from __future__ import annotations
 
@@ -16,13 +8,11 @@ from dataclasses import replace
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
+from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.ledger import (
-    IDLE,
-    REPEATED,
-    UNSTABLE,
-    VARYING_STARTUP,
     CallEntry,
 )
+from splitbrain.campaigns.sweep.planning.treatments import Extent
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 
 Recording = Sequence[Observed]
@@ -38,21 +28,15 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
-            is_last = counts[point] == len(recordings) and following not in counts
-            is_early = point.occurrence <= occurrences
-            entry = CallEntry(call, is_optional=call.is_idle or counts[point] < len(recordings))
-            is_unparsed_push = call.protocol in UNPARSED and not call.before
-            if is_unparsed_push:  # it may be only the end of a slow reply
-                entry.is_optional = True
-            is_stable = counts[point] >= min(2, len(recordings))
-            if call.is_idle:
-                _limit_idle(entry, is_copy=is_copy, is_early=is_early, is_stable=is_stable)
-            elif call.is_possible_write:
-                entry.is_reduced = is_copy and not (is_early or is_last)
-            elif not (is_early or is_last):
-                entry.skipped = REPEATED
-            elif not is_stable:
-                entry.skipped = UNSTABLE
+            is_in_all = counts[point] == len(recordings)
+            known = decisions.Recurrence(
+                is_copy=is_copy,
+                is_early=point.occurrence <= occurrences,
+                is_last=is_in_all and following not in counts,
+                is_stable=counts[point] >= min(2, len(recordings)),
+            )
+            is_optional = decisions.may_be_absent(call, is_in_all_recordings=is_in_all)
+            entry = CallEntry(call, decisions.in_test(call, known), is_optional=is_optional)
             if point not in entries or _thrift(entry) <= _thrift(entries[point]):
                 entries[point] = entry
     return list(entries.values())
@@ -68,42 +52,18 @@ def select_startup_calls(startups: Sequence[Recording], occurrences: int) -> lis
     for calls in later_startups or startups:
         for call, is_copy in _with_copies(calls):
             point = call.point
-            is_stable = counts[point] == len(startups)
-            is_early = point.occurrence <= occurrences
-            entry = CallEntry(call, is_optional=not is_stable)
+            known = decisions.Recurrence(
+                is_copy=is_copy,
+                is_early=point.occurrence <= occurrences,
+                is_stable=counts[point] == len(startups),
+            )
+            treatment = decisions.in_startup(call, known)
+            entry = CallEntry(call, treatment, is_optional=not known.is_stable)
             entries[point] = entry
             if call.before and counts[call.before] < len(startups):
                 # A varying number of failed tries has preceded it.
                 entry.call = replace(call, before=point._replace(side=BEFORE, outcome=""))
-            if call.is_idle and (point.occurrence > 1 or not is_stable):
-                entry.skipped = IDLE
-            elif call.needs_fault:
-                entry.is_reduced = is_copy and not is_early
-            elif not is_early:
-                entry.skipped = REPEATED
-            elif not is_stable:
-                entry.skipped = VARYING_STARTUP
     return list(entries.values())
-
-
-def _limit_idle(entry: CallEntry, *, is_copy: bool, is_early: bool, is_stable: bool) -> None:
-    """Reduce or skip the faults at a call that looks idle. Its first occurrence gets all of them.
-
-    The test may have caused such a call, especially during an action.
-    """
-    call = entry.call
-    if call.point.occurrence == 1:
-        return
-    is_blocking = call.has_reply and not call.outcome and call.protocol not in UNPARSED
-    if call.may_write and not is_blocking:
-        if call.is_in_action:
-            entry.is_reduced = not is_early
-        elif is_copy:
-            entry.skipped = IDLE
-        else:
-            entry.is_reduced = True
-    elif not (call.is_in_action and is_early and is_stable):
-        entry.skipped = IDLE
 
 
 def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
@@ -130,6 +90,6 @@ def _with_copies(calls: Recording) -> Iterator[tuple[Observed, bool]]:
         yield call, is_known and is_copy
 
 
-def _thrift(entry: CallEntry) -> tuple[bool, bool, bool]:
+def _thrift(entry: CallEntry) -> tuple[Extent, bool]:
     """Return a key that is smaller for the entry with more faults, and then for one not idle."""
-    return bool(entry.skipped), entry.is_reduced, entry.call.is_idle
+    return entry.treatment.extent, entry.call.is_idle

@@ -15,8 +15,9 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.planning.depths import FULL
-from splitbrain.campaigns.sweep.planning.ledger import REPEATED, CallEntry
+from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
@@ -26,11 +27,6 @@ from splitbrain.results.text import and_list, plural, visible
 
 _LABEL_WIDTH: Final = 10
 _EXAMPLES_MAX: Final = 3
-_SAMPLED: Final = {
-    False: "resembling earlier or idle ones",
-    True: "seen only in parallel attempts",
-}
-"""Why a call has got fewer faults, by ``CallEntry.is_parallel``."""
 
 
 @dataclass
@@ -280,13 +276,11 @@ def _limits(
                 "unparsed",
                 f"{links} used {name}, so each exchange of bytes counted as a call",
             )
-    for is_parallel, kind in _SAMPLED.items():
-        reduced = [
-            entry for entry in covered if entry.is_reduced and entry.is_parallel == is_parallel
-        ]
-        if reduced:
-            calls = f"{plural(len(reduced), 'call')} ({_links(reduced)})"
-            yield "sampled", f"{calls}, {kind}, got two faults at most"
+    for treatment in Treatment:
+        entries = [entry for entry in covered if entry.treatment is treatment]
+        if entries and treatment.is_sampled:
+            calls = f"{plural(len(entries), 'call')} ({_links(entries)})"
+            yield "sampled", f"{calls}, {treatment.text}, got two faults at most"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
     if findings.has_active_programs:
@@ -327,12 +321,13 @@ def _omissions(
 def _skipped_calls(plan: SweepPlan) -> Iterator[str]:
     by_reason = defaultdict(list)
     for entry in plan.ledger.entries:
-        if entry.skipped:
-            by_reason[entry.skipped].append(entry)
+        treatment = entry.treatment
+        if not treatment.gets_faults:
+            advice = f"; {treatment.advice}" if treatment.advice else ""
+            by_reason[treatment.text + advice].append(entry)
     for reason, entries in by_reason.items():
         calls = plural(sum(entry.count for entry in entries), "call")
-        advice = "; raise occurrences to include them" if reason == REPEATED else ""
-        yield f"{calls} ({_links(entries)}) {reason}{advice}"
+        yield f"{calls} ({_links(entries)}) {reason}"
     if plan.ledger.plumbing:
         exchanges = plural(plan.ledger.plumbing, "exchange")
         yield f"{exchanges} without any effect, such as logins and pings"

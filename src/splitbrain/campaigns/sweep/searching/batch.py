@@ -12,6 +12,7 @@ from typing import Final, NamedTuple
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule
+from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 
@@ -86,7 +87,7 @@ class AttemptBatch:
         if needs_load:  # it gets no last try alone
             tries_max += 1
         for entry in targets:
-            if entry.is_rare:  # its faults share the tries
+            if decisions.is_rare(entry):  # its faults share the tries
                 self._misses[entry] += 1
                 self._tries[schedule] = max(self._tries[schedule], self._misses[entry])
         if self._tries[schedule] < tries_max:

@@ -21,9 +21,8 @@ from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, Swee
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
-from splitbrain.campaigns.sweep.planning import gaps
+from splitbrain.campaigns.sweep.planning import decisions, gaps
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
-from splitbrain.campaigns.sweep.planning.ledger import AFTER_TEST, IDLE
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
 
@@ -334,9 +333,7 @@ class HabitRecorder:
         if recordings and self._trials.first_calls is not None:
             plan.add_first_calls(self._trials.first_calls.surplus())
         unswept = [(call, plan.scope_reason(call)) for call in first.traffic.all_calls]
-        unswept += [
-            (call, IDLE if call.is_idle else AFTER_TEST) for call in first.trailing_calls
-        ]
+        unswept += [(call, decisions.after_test(call)) for call in first.trailing_calls]
         plan.ledger.tally((call, reason) for call, reason in unswept if reason)
         if first.is_from_snapshot:
             plan.account(NO_FAULTS, start.calls)

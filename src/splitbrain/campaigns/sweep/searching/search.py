@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, Observed
 from splitbrain.campaigns.sweep.planning import gaps
-from splitbrain.campaigns.sweep.planning.ledger import FIRST_ATTEMPT
+from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch, SuspectSchedule
 from splitbrain.campaigns.sweep.searching.recording import HabitRecorder
@@ -175,4 +175,6 @@ class SweepSearch:
         surplus = [
             call for call in trials.first_calls.surplus() if not ledger.rows_at(call.point)
         ]
-        ledger.tally((call, FIRST_ATTEMPT) for call in surplus if not plan.scope_reason(call))
+        ledger.tally(
+            (call, Treatment.FIRST_ATTEMPT) for call in surplus if not plan.scope_reason(call)
+        )

@@ -22,7 +22,7 @@ from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
 from splitbrain.campaigns.sweep.observing.traffic import Habits
-from splitbrain.campaigns.sweep.planning import gaps
+from splitbrain.campaigns.sweep.planning import decisions, gaps
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.verdict import Finished, SweepFindings
@@ -237,7 +237,7 @@ class SweepTrials:
         schedule = request.schedule
         if result == "missed":
             targets = self.plan.ledger.targets_of(schedule)
-            if any(entry.is_rare for entry in targets):
+            if any(decisions.is_rare(entry) for entry in targets):
                 return _TRIES_AT_RARE_WRITE - 1
             is_idle = bool(targets) and all(entry.call.is_idle for entry in targets)
             return 1 if is_idle or len(schedule.steps) > 1 else _TRIES - 1

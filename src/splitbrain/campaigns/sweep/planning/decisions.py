@@ -1,0 +1,262 @@
+"""The table that decides what a sweep does with a call. It does no I/O, and has no state.
+
+Each section covers one stage of a sweep, and its first matching rule applies. Other modules collect
+the facts and act on the result. A new case is a rule here, and its reason a row in ``treatments``.
+
+A call that may write gets faults, unless it is byte for byte an idle call that has already got them.
+Resembling other calls can only reduce the number of its faults, because resemblance is a guess: the
+last write of a loop, or the poll that removes a job, looks like the others. Calls that only read can
+be skipped if they repeat or vary, which keeps loops and polls from multiplying the attempts.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import msgspec
+
+from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
+from splitbrain.campaigns.sweep.planning.ledger import CallEntry
+from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
+
+EARLY_OCCURRENCES: Final = 2
+"""Later occurrences of a call count as repetitions."""
+
+
+# --- any call -----------------------------------------------------------------------------------
+
+
+def out_of_scope(
+    call: Observed, *, is_protected: bool, sweeps_startup: bool, has_applicable_fault: bool
+) -> Treatment | None:
+    """Return why the settings or the test leave a call without faults. It precedes other rules."""
+    if call.is_excluded:
+        return Treatment.EXCLUDED
+    if call.is_observer:
+        return Treatment.OBSERVER
+    if is_protected:
+        return Treatment.PROTECTED
+    if call.before is None and call.after is None:
+        return Treatment.IDLE if call.is_idle else Treatment.PRELUDE
+    if call.is_startup and not sweeps_startup:
+        return Treatment.NO_STARTUP
+    if not has_applicable_fault:
+        return Treatment.NO_FAULT
+    return None
+
+
+# --- a call in a recording ----------------------------------------------------------------------
+
+
+class Recurrence(msgspec.Struct, frozen=True, kw_only=True):
+    """How a call compares with the others in the recordings.
+
+    Attributes:
+        is_copy: whether an earlier call is known to have been the very same.
+        is_early: whether it is within the setting ``occurrences``.
+        is_last: whether it is the last of its kind in every recording.
+        is_stable: whether enough recordings have it: two for the test, and all for the startup.
+    """
+
+    is_copy: bool
+    is_early: bool
+    is_last: bool = False
+    is_stable: bool
+
+
+def in_startup(call: Observed, known: Recurrence) -> Treatment:
+    if call.is_idle and (call.point.occurrence > 1 or not known.is_stable):
+        return Treatment.IDLE
+    if call.needs_fault:
+        return Treatment.LOOKALIKE if known.is_copy and not known.is_early else Treatment.SWEPT
+    if not known.is_early:
+        return Treatment.REPEATED
+    if not known.is_stable:
+        return Treatment.VARYING_STARTUP
+    return Treatment.SWEPT
+
+
+def in_test(call: Observed, known: Recurrence) -> Treatment:
+    is_repetition = not (known.is_early or known.is_last)
+    if call.is_idle:
+        return _idle_in_test(call, known)
+    if call.is_possible_write:
+        return Treatment.LOOKALIKE if known.is_copy and is_repetition else Treatment.SWEPT
+    if is_repetition:
+        return Treatment.REPEATED
+    if not known.is_stable:
+        return Treatment.UNSTABLE
+    return Treatment.SWEPT
+
+
+def _idle_in_test(call: Observed, known: Recurrence) -> Treatment:
+    """The test may have caused a call that looks idle, especially during an action."""
+    is_blocking = call.has_reply and not call.outcome and call.protocol not in UNPARSED
+    may_write = call.may_write and not is_blocking
+    if call.point.occurrence == 1:
+        return Treatment.SWEPT
+    if may_write and call.is_in_action:
+        return Treatment.SWEPT if known.is_early else Treatment.LOOKALIKE
+    if may_write and not known.is_copy:
+        return Treatment.LOOKALIKE
+    if call.is_in_action and known.is_early and known.is_stable:
+        return Treatment.SWEPT
+    return Treatment.IDLE
+
+
+def after_test(call: Observed) -> Treatment:
+    return Treatment.IDLE if call.is_idle else Treatment.AFTER_TEST
+
+
+def may_be_absent(call: Observed, *, is_in_all_recordings: bool) -> bool:
+    """Whether a fault may miss a call of the test."""
+    is_unparsed_push = call.protocol in UNPARSED and not call.before  # or a slow reply's end
+    return call.is_idle or is_unparsed_push or not is_in_all_recordings
+
+
+# --- a call for which the plan has no faults yet ------------------------------------------------
+
+
+class Novelty(msgspec.Struct, frozen=True, kw_only=True):
+    """What the recordings have in common with a call.
+
+    Attributes:
+        has_recorded_name, has_recorded_kind, has_recorded_point: whether a call of the test has
+            the same one.
+        has_startup_kind: whether a call of the startup has the same kind.
+        is_new_request: whether it may write something new, although its name was recorded.
+        skipped_as: why the recorded call at its point gets no faults, if there is such a call.
+    """
+
+    has_recorded_name: bool
+    has_recorded_kind: bool
+    has_recorded_point: bool
+    has_startup_kind: bool
+    is_new_request: bool
+    skipped_as: Treatment | None
+
+    @property
+    def is_usual(self) -> bool:
+        return self.has_recorded_kind or self.has_startup_kind
+
+
+def covers(entry: CallEntry, call: Observed) -> bool:
+    """The entry of a recovery does not cover the same call when no fault precedes it."""
+    return call.follows_fault or not entry.origin.follows_fault
+
+
+def unplanned(
+    call: Observed, known: Novelty, *, is_other_order: bool, is_parallel: bool
+) -> Treatment:
+    """Decide about first faults at a call that no entry covers."""
+    if call.is_idle:
+        return Treatment.IDLE
+    if call.follows_fault:
+        return Treatment.AFTER_FAULT
+    if is_other_order and known.has_recorded_kind:
+        return Treatment.OTHER_ORDER
+    if call.is_startup:
+        return known.skipped_as or Treatment.VARYING_STARTUP
+    if is_other_order:
+        return Treatment.SWEPT
+    if not call.needs_fault:
+        return known.skipped_as or Treatment.UNSTABLE
+    if is_parallel:  # load makes timers fire, and all faults at their calls would add more load
+        return Treatment.PARALLEL_ONLY
+    return Treatment.SWEPT
+
+
+def after_fault(call: Observed, known: Novelty) -> CallOrigin | None:
+    """Return the origin of a call that follows a fault, or None if it gets no further fault."""
+    if call.is_startup and (known.has_startup_kind or call.after is None):
+        return None
+    if known.is_new_request:
+        return CallOrigin.RECOVERY
+    if known.has_recorded_point:
+        return None
+    if call.point.occurrence > (EARLY_OCCURRENCES if call.has_effect else 1):
+        return None
+    if not known.has_recorded_name:
+        return CallOrigin.RECOVERY if is_recovery_code(call, known) else CallOrigin.RETRY
+    if call.has_effect or (call.needs_fault and not known.is_usual):
+        return CallOrigin.RETRY
+    return None
+
+
+def is_recovery_code(call: Observed, known: Novelty) -> bool:
+    """Whether a call that follows a fault shows a path that the recordings have not taken."""
+    return known.is_new_request or (not known.is_usual and call.point.occurrence == 1)
+
+
+# --- a call that its faults have missed ---------------------------------------------------------
+
+
+class Resemblance(msgspec.Struct, frozen=True, kw_only=True):
+    """How a call compares with all that the sweep has seen.
+
+    Attributes:
+        is_idle: whether it matches an idle call, including those that were learned after it.
+        has_idle_kind: whether an idle call has its kind, with any values.
+        has_struck_twin: whether a fault has struck another call with the same words.
+    """
+
+    is_idle: bool
+    has_idle_kind: bool
+    has_struck_twin: bool
+
+
+def is_rare(entry: CallEntry) -> bool:
+    """Whether a call gets more tries, because it requires a fault but is not in every attempt."""
+    return entry.is_optional and entry.is_open and _gap_at_stake(entry) is not None
+
+
+def is_abandoned(entry: CallEntry) -> bool:
+    """Whether the other faults at a call are withdrawn, once one has missed it in all its tries."""
+    if entry.origin.follows_fault and _gap_at_stake(entry) is None:
+        return False
+    return entry.is_optional and entry.is_open
+
+
+def missed(entry: CallEntry, known: Resemblance, depth: int) -> Treatment:
+    """Decide about a call that is still open when the plan is complete up to a depth."""
+    gap = _gap_at_stake(entry)
+    if entry.depth > depth:
+        return Treatment.BEYOND_DEPTH
+    if entry.call.is_idle or known.is_idle:
+        return Treatment.IDLE
+    if gap is None:
+        return entry.origin.excuse
+    if entry.is_parallel:
+        return Treatment.UNDER_LOAD
+    if known.has_struck_twin and (known.has_idle_kind or entry.origin.follows_fault):
+        return entry.origin.excuse  # the number of heartbeats and of recovery steps varies
+    return gap
+
+
+def _gap_at_stake(entry: CallEntry) -> Treatment | None:
+    """Return the gap that a call may leave, or None if it requires no fault."""
+    return entry.origin.gap if entry.call.needs_fault and not entry.call.is_idle else None
+
+
+# --- traffic outside the proxy ------------------------------------------------------------------
+
+
+def bypassing(
+    *,
+    is_excluded: bool,
+    is_protected: bool,
+    is_to_service: bool,
+    is_idle: bool,
+    is_in_test: bool,
+) -> Treatment:
+    if is_excluded:
+        return Treatment.EXCLUDED
+    if is_protected:
+        return Treatment.PROTECTED
+    if is_to_service:  # only the user can excuse it
+        return Treatment.BYPASS
+    if is_idle:
+        return Treatment.IDLE_BYPASS
+    if not is_in_test:
+        return Treatment.EARLY_BYPASS
+    return Treatment.BYPASS
