@@ -32,6 +32,7 @@ from markupsafe import Markup, escape
 
 from splitbrain.results.bands import Application, target_label
 from splitbrain.results.report.frame import Interval
+from splitbrain.results.report.order_line import LabelArea, route
 from splitbrain.results.report.size_limits import NAME_MAX, abbreviate, fits
 from splitbrain.results.report.strips import fault_names, nice_step
 from splitbrain.results.text import key_text, plural, shorten, value_text, visible
@@ -208,6 +209,14 @@ class _Emphasis(NamedTuple):
     full_labels: set[int]
 
 
+class _Drawing(NamedTuple):
+    """A label or a row, with the areas of its text and the height that it adds to the diagram."""
+
+    svg: str = ""
+    label_areas: Sequence[LabelArea] = ()
+    height: int = 0
+
+
 def draw(
     evidence: Sequence[Interval],
     neighbours: Sequence[Interval],
@@ -262,23 +271,23 @@ def draw(
     rows, dot_ys, y = [], {}, top
     for process in processes[:_ROWS_MAX]:
         line = [i for i in intervals if i.begin.process == process]
-        row, height = _process(layout, line, y, emphasis, title_max)
-        rows += row
+        row = _process(layout, line, y, emphasis, title_max)
+        rows.append(row)
         # Dots are on the upper edge of the bars, where they cover no label.
         dot_ys.update({i.begin.index: y + 3.5 for i in line})
-        y += height
+        y += row.height
     bottom = y + (LANE if points else 0) + 4
     layout = layout._replace(bottom=bottom)
     elements = [
         f'<svg class="picture" viewBox="0 0 {WIDTH} {bottom + 26}" role="img" {_SVG_LABEL}>',
         *_axis(layout, unit),
         *_faults(layout, faults, lanes, fault_names(bands), showed_ns),
-        *rows,
+        *(row.svg for row in rows),
     ]
     if points:
-        elements += _order_line(layout, points, dot_ys) + _value_lane(
-            layout, points, failing_call
-        )
+        label_areas = [area for row in rows for area in row.label_areas]
+        elements += _order_line(layout, points, dot_ys, label_areas)
+        elements += _value_lane(layout, points, failing_call)
     return Markup("".join([*elements, "</svg>"]))  # noqa: S704  # all text was escaped
 
 
@@ -291,11 +300,12 @@ def _row_label(label: str, y: float) -> str:
 
 def _process(
     layout: _Layout, line: Sequence[Interval], y: int, emphasis: _Emphasis, title_max: int
-) -> tuple[list[str], int]:
-    """Draw the row of one process, and return its elements and its height."""
+) -> _Drawing:
+    """Draw the row of one process."""
     node = next((i.node for i in line if i.node), None)
     row_label = f"process {line[0].begin.process}" + (f" \u00b7 {node}" if node else "")
     elements, left, height = [_row_label(row_label, y + 19)], float(GUTTER), ROW
+    label_areas: list[LabelArea] = []
     for interval, next_interval in itertools.zip_longest(line, line[1:]):
         index = interval.begin.index
         text = tooltip = bar_text(interval, title_max)
@@ -303,10 +313,11 @@ def _process(
         x, width = _extent(layout, interval, right, is_evidence=index in emphasis.evidence)
         if index in emphasis.full_labels:
             text = full_label(interval)
-            label, extra_height = _full_label(text, (x, width, right), y, y + height)
-            height += extra_height
+            label = _full_label(text, (x, width, right), y, y + height)
         else:
             label = _short_label(text, x, width, y, (left, right))
+        height += label.height
+        label_areas += label.label_areas
         # A label after this bar leaves less room for a label before the next one.
         left = min(right, x + width + _cells(text) * _CELL_PX + 12)
         kind = "own" if index in emphasis.evidence else "other"
@@ -317,9 +328,10 @@ def _process(
         elements.append(
             f'<a href="#op={index}" class="bar {interval.outcome} {kind}" aria-label="{name}">'
             f"<title>{name}</title>"
-            f'<rect x="{x:.1f}" y="{y + 5}" width="{width:.1f}" height="{BAR}" rx="3"/>{label}</a>'
+            f'<rect x="{x:.1f}" y="{y + 5}" width="{width:.1f}" height="{BAR}" rx="3"/>'
+            f"{label.svg}</a>"
         )
-    return elements, height
+    return _Drawing("".join(elements), label_areas, height)
 
 
 def _extent(
@@ -333,14 +345,11 @@ def _extent(
     return x, max(3.0, stop - x)
 
 
-def _full_label(
-    text: str, bar: tuple[float, float, float], y: int, below: int
-) -> tuple[str, int]:
+def _full_label(text: str, bar: tuple[float, float, float], y: int, below: int) -> _Drawing:
     """Draw a label inside or after its bar if it fits, or else from ``below`` down.
 
-    ``bar`` holds the bar's position and width, and the position of the next bar.  Return the label
-    and the height that it adds to the row.  Each line has a ``textLength``, so that it stays inside
-    the diagram whichever font the browser uses.
+    ``bar`` holds the bar's position and width, and the position of the next bar. Each line has a
+    ``textLength``, so that it stays inside the diagram whichever font the browser uses.
     """
     x, width, right = bar
     lines = _wrap(text)
@@ -357,12 +366,13 @@ def _full_label(
         f'textLength="{length:.1f}" lengthAdjust="spacingAndGlyphs">{escape(line)}</text>'
         for number, (line, length) in enumerate(zip(lines, lengths, strict=True))
     )
-    return f'<g class="label">{"".join(texts)}</g>', height
+    area = _label_area(left, max(lengths), baseline, len(lines))
+    return _Drawing(f'<g class="label">{"".join(texts)}</g>', [area], height)
 
 
 def _short_label(
     text: str, x: float, width: float, y: int, free_range: tuple[float, float]
-) -> str:
+) -> _Drawing:
     """Draw a label inside, after or before its bar, truncated to the room that is available."""
     length = len(text) * _CHAR_PX + 8
     space_before, space_after = x - free_range[0], free_range[1] - x - width
@@ -374,29 +384,41 @@ def _short_label(
         text_x, space_px, anchor = x - 5, space_before, ' text-anchor="end"'
     characters = int((space_px - 8) / _CHAR_PX)
     if characters < min(len(text), 6):
-        return ""
-    short_text = escape(shorten(text, characters))
-    return f'<text x="{text_x:.1f}" y="{y + 19.5:.1f}"{anchor}>{short_text}</text>'
+        return _Drawing()
+    text, baseline = shorten(text, characters), y + 19.5
+    text_px = _cells(text) * _CELL_PX  # a generous estimate, because the font is proportional
+    area = _label_area(text_x - text_px if anchor else text_x, text_px, baseline)
+    return _Drawing(
+        f'<text x="{text_x:.1f}" y="{baseline:.1f}"{anchor}>{escape(text)}</text>', [area]
+    )
+
+
+def _label_area(left: float, width: float, baseline: float, lines: int = 1) -> LabelArea:
+    last_baseline = baseline + (lines - 1) * _LABEL_LINE
+    return LabelArea(left - 3, left + width + 3, top=baseline - 12, bottom=last_baseline + 4)
 
 
 def _order_line(
-    layout: _Layout, points: Sequence[Point], dot_ys: Mapping[int, float]
+    layout: _Layout,
+    points: Sequence[Point],
+    dot_ys: Mapping[int, float],
+    label_areas: Sequence[LabelArea],
 ) -> list[str]:
     """Draw the order as a line with a dot at each visible linearization point."""
     drawn_points = [
-        (point, f"{layout.x(point.time_ns):.1f}", f"{dot_ys[point.op]:.1f}")
+        (point, layout.x(point.time_ns), dot_ys[point.op])
         for point in points
         if point.op in dot_ys and layout.start_ns <= point.time_ns <= layout.stop_ns
     ]
-    path = "L".join(f"{x} {y}" for _, x, y in drawn_points)
-    return [
-        *([f'<path class="path" d="M{path}"/>'] if len(drawn_points) > 1 else []),
-        *(
-            f'<circle class="point" cx="{x}" cy="{y}" r="3.5">'
-            f"<title>{number}. #{point.op}, then {escape(visible(point.state))}</title></circle>"
-            for number, (point, x, y) in enumerate(drawn_points, start=1)
-        ),
+    dots = [
+        f'<circle class="point" cx="{x:.1f}" cy="{y:.1f}" r="3.5">'
+        f"<title>{number}. #{point.op}, then {escape(visible(point.state))}</title></circle>"
+        for number, (point, x, y) in enumerate(drawn_points, start=1)
     ]
+    if len(dots) < 2:
+        return dots
+    path = route([(x, y) for _, x, y in drawn_points], label_areas)
+    return [f'<path class="path" d="{path}"/>', *dots]
 
 
 def _value_lane(
