@@ -125,6 +125,8 @@ class StoredResult(Result, frozen=True, kw_only=True):
         server: the name and version of the tested servers, such as ``MariaDB 10.11.6``.
         figures: measurements of the main phase, by name, such as ``throughput`` (successful
             operations per second) and the latencies ``p50-ms`` and ``p99-ms``.
+        typed_text: true in files that splitbrain 0.3 or later wrote. Earlier versions stored
+            headlines, advice and hints only within sentences.
     """
 
     sites: Mapping[str, Site] = {}
@@ -134,6 +136,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
     details: tuple[str, ...] = ()
     server: str = ""
     figures: Mapping[str, float] = {}
+    typed_text: bool = False
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:

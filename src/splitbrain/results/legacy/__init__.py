@@ -1,0 +1,27 @@
+"""The adapter for a ``result.json`` that splitbrain 0.2 or earlier wrote.
+
+Those versions stored explanations only as sentences.  This package recovers the typed fields from
+them, and is the only code that parses a checker's text.  Its patterns describe files that already
+exist, so they are literals that must not follow later changes of wording.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from splitbrain.checkers.verdict import Result
+from splitbrain.results.legacy.anomalies import upgrade_anomaly
+from splitbrain.results.stored_result import StoredResult, with_fields
+
+
+def upgraded(result: StoredResult) -> StoredResult:
+    """Return a result that was read from a file, with the fields that its version did not store."""
+    return result if result.typed_text else with_fields(_upgrade(result), typed_text=True)
+
+
+def _upgrade(result: Result) -> Result:
+    return msgspec.structs.replace(
+        result,
+        anomalies=tuple(map(upgrade_anomaly, result.anomalies)),
+        checkers={name: _upgrade(part) for name, part in result.checkers.items()},
+    )

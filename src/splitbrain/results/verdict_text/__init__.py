@@ -1,0 +1,47 @@
+"""Format a verdict as a headline, evidence and totals, for the terminal, reports, JUnit and pytest.
+
+    INVALID: lost write on key 5
+      3.070 s  process 6 wrote 103, and the write was acknowledged
+      4.136 s  process 0 read 85; no read ever returned 103
+      fault    n2 was partitioned from the other nodes when it was the leader
+      kinds    lost write: 4; the writes were acknowledged
+               stale read: 2; the writes were acknowledged
+    6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
+
+The headline and the evidence describe the most harmful kind of anomaly, and ``kinds`` lists them all.
+A fault is labeled ``cause`` only if the same run without that fault had no anomaly.  Any other fault
+that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
+was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.  A run
+with fault sequences also shows the steps of the play that led to the anomaly.
+
+The text is a pure function of the result, the history and the events, and never changes the verdict.
+"""
+
+from splitbrain.results.verdict_text.advice import advice_for
+from splitbrain.results.verdict_text.composition import (
+    anomaly_text,
+    headline,
+    verdict_sentence,
+    verdict_text,
+)
+from splitbrain.results.verdict_text.faults import AFTERMATH_NS, circumstances
+from splitbrain.results.verdict_text.lines import EXPLANATION_MAX, LINE_MAX, VerdictText
+from splitbrain.results.verdict_text.unknown import REASONS, meaning_of
+from splitbrain.results.verdict_text.witnesses import with_witness_text, witness_lines
+
+__all__ = [
+    "AFTERMATH_NS",
+    "EXPLANATION_MAX",
+    "LINE_MAX",
+    "REASONS",
+    "VerdictText",
+    "advice_for",
+    "anomaly_text",
+    "circumstances",
+    "headline",
+    "meaning_of",
+    "verdict_sentence",
+    "verdict_text",
+    "with_witness_text",
+    "witness_lines",
+]

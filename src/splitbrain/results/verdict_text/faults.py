@@ -1,0 +1,146 @@
+"""The faults and the fault sequence that surround an anomaly."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Final
+
+import msgspec
+
+from splitbrain.checkers.runs.plays import PlayRecord
+from splitbrain.checkers.verdict import Anomaly
+from splitbrain.history.op import Op
+from splitbrain.results.anomalies import failing_operation, pick
+from splitbrain.results.bands import Application, describe
+from splitbrain.results.plays import faults_in, suspect_of
+from splitbrain.results.text import (
+    key_text,
+    plural,
+    span,
+)
+from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided, name_list
+
+FAULTS_MAX: Final = 3
+"""The maximum number of causes, and of other active faults, that are listed."""
+AFTERMATH_NS = 5_000_000_000
+"""If no fault was active, the verdict names one that ended at most this long before the anomaly."""
+
+
+def circumstances(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    nodes: Sequence[str] = (),
+    *,
+    aftermath_ns: int = -1,
+) -> str:
+    """Describe in one line the faults that caused an anomaly or were active when it occurred.
+
+    If there were none, describe the last fault that ended at most ``aftermath_ns`` earlier.
+    """
+    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    return "; ".join(f"{label}: {text}" for label, text in lines)
+
+
+def context_lines(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    plays: Sequence[PlayRecord],
+    nodes: Sequence[str],
+    aftermath_ns: int,
+) -> list[Line]:
+    """Describe the faults around an anomaly, and the play that led to it."""
+    suspect = suspect_of(anomaly, history, plays, bands)
+    if suspect is None:
+        return _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    own_bands = faults_in(suspect.play, plays, bands)
+    bands = [band for band in bands if band in own_bands or (band.tried and band.tried.clean)]
+    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    position = f" (play {suspect.number} of {len(plays)})" if len(plays) > 1 else ""
+    lines.append(("sequence", f"{suspect.play.sequence}{position}"))
+    steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in suspect.steps]
+    lines += elided(steps, STEPS_MAX)
+    if names := list(dict.fromkeys(play.sequence for play in suspect.alternatives)):
+        later = f"{plural(len(suspect.alternatives), 'later play')} ({name_list(names)})"
+        lines.append(("note", f"{later} could also have lost the data"))
+    return lines
+
+
+def _fault_lines(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    nodes: Sequence[str],
+    aftermath_ns: int = -1,
+) -> list[Line]:
+    operation = failing_operation(anomaly, pick(history, anomaly.ops)) if bands else None
+    if operation is None:
+        return []
+    first_ns, last_ns = (op.time_ns for op in operation)
+
+    def fault_text(band: Application) -> str:
+        # If the injection never completed, its targets are still roles such as ``leader``.
+        targets = tuple(
+            target for target in band.targets if target in nodes or "/" in target or not nodes
+        )
+        text = describe(msgspec.structs.replace(band, targets=targets), nodes)
+        text += band.leader_clause if targets == band.targets else ""
+        gap_ns = first_ns - band.until_ns(last_ns)
+        if gap_ns > 0 and band.fault == "clock-jump":  # the clock stays wrong
+            text += f" ({span(gap_ns)} before the anomaly)"
+        elif gap_ns > 0 and band.fault in ("clock-strobe", "clock-drift"):
+            text += f" (its end reset the clock {span(gap_ns)} before the anomaly)"
+        elif gap_ns > 0:
+            text += f" (the fault ended {span(gap_ns)} before the anomaly)"
+        return "; ".join([text, *_discarded_data(band)])
+
+    bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
+    causes = [band for band in bands if band.caused(last_ns)]
+    others = [
+        band
+        for band in bands
+        if band.start_ns <= last_ns
+        and band.until_ns(last_ns) >= first_ns
+        and band not in causes
+    ]
+    if not causes and not others:
+        recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
+        others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
+        # Jumps accumulate, so a large one still matters after a later, smaller one.
+        jumps = [band for band in recent if band.fault == "clock-jump"]
+        others += sorted(jumps, key=_jump_ms)[-1:]
+    # A service may lose work long after it has acknowledged the client's operation.
+    at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
+    return [
+        (label, text)
+        for label, group in (("cause", causes), ("fault", others))
+        for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
+    ] + event_lines(others or at_calls)
+
+
+def _jump_ms(band: Application) -> float:
+    delta_ms = band.parameters.get("delta_ms")
+    return abs(delta_ms) if isinstance(delta_ms, int | float) else 0
+
+
+def event_lines(bands: Sequence[Application]) -> list[Line]:
+    """Name the events that triggered faults on real nodes."""
+    texts = dict.fromkeys(
+        f"the {band.fault} fault struck when {band.event}" for band in bands if band.event
+    )
+    return [("event", text) for text in list(texts)[:FAULTS_MAX]]
+
+
+_DISCARDED: Final = re.compile(r"\blost unsynced changes to .*\d bytes?")
+"""The part of a power loss's proof of effect that describes the discarded data."""
+
+
+def _discarded_data(band: Application) -> list[str]:
+    """Describe the unsynced data that each node lost in a power loss."""
+    return [
+        f"{key_text(proof.get('target'))} {match[0]}"
+        for proof in band.proof
+        if band.fault == "power" and (match := _DISCARDED.search(str(proof.get("observed"))))
+    ]

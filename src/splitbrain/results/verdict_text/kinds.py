@@ -1,0 +1,113 @@
+"""The kinds of anomaly in an invalid verdict, with their counts, keys and write outcomes."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from splitbrain.checkers.kind_descriptions import title_of
+from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.results.anomaly_kinds import (
+    AnomalyKind,
+    unclassified_count,
+    write_outcome_of,
+)
+from splitbrain.results.text import (
+    and_list,
+    count,
+    plural,
+    shorten,
+    value_text,
+)
+from splitbrain.results.verdict_text.evidence import split_object
+from splitbrain.results.verdict_text.lines import (
+    HEADLINE_MAX,
+    KEY_MAX,
+    NAMES_MAX,
+    Line,
+    labeled,
+    name_list,
+    short_key,
+)
+
+KINDS_MAX: Final = 12
+"""The maximum number of lines for the kinds of anomaly.  The last one names all remaining kinds."""
+
+
+def keys_of(anomalies: Iterable[Anomaly]) -> dict[str, Any]:
+    return {value_text(a.key): a.key for a in anomalies if a.key is not None}
+
+
+def lists_all(result: Result, anomalies: Sequence[Anomaly]) -> bool:
+    return not unclassified_count(result) and not any(each.omitted for each in anomalies)
+
+
+_WRITE_TEXTS: Final = {
+    "acknowledged": ("the write was acknowledged", "the writes were acknowledged"),
+    "failed": ("the write failed", "the writes failed"),
+    "unknown": (
+        "the outcome of the write is unknown",
+        "the outcomes of the writes are unknown",
+    ),
+}
+"""How to state each outcome for one write, and for several."""
+_MIXED_WRITE_TEXTS: Final = {
+    "acknowledged": "were acknowledged",
+    "failed": "failed",
+    "unknown": "have an unknown outcome",
+}
+_STATED_OUTCOMES: Final = {
+    "acknowledged": re.compile(r"\bwas acknowledged"),
+    "failed": re.compile(r"\b(but|;) the \w+ failed"),
+    "unknown": re.compile(r"\boutcome is unknown"),
+}
+"""The phrases with which a checker's own evidence states each outcome."""
+
+
+def write_lines(anomaly: Anomaly) -> list[Line]:
+    """State the outcome of the write in question, unless the evidence already does."""
+    outcome = write_outcome_of(anomaly)
+    if outcome not in _WRITE_TEXTS:
+        return []
+    is_stated = any(_STATED_OUTCOMES[outcome].search(step.text) for step in anomaly.steps)
+    return [] if is_stated else [("write", _WRITE_TEXTS[outcome][0])]
+
+
+def kinds_lines(kinds: Sequence[AnomalyKind], unclassified: int) -> list[Line]:
+    """List each kind with its count, the outcomes of its writes, and its other names."""
+    listed = kinds if len(kinds) <= KINDS_MAX else kinds[: KINDS_MAX - 1]
+    texts = [_kind_text(kind) for kind in listed]
+    if rest := kinds[len(listed) :]:
+        names = ", ".join(
+            f"{shorten(kind.title, KEY_MAX)}: {count(kind.count)}" for kind in rest
+        )
+        texts.append(f"{plural(len(rest), 'more kind')} ({names})")
+    if unclassified:
+        texts.append(
+            f"{count(unclassified)} more, which a checker counted but did not classify"
+        )
+    return labeled("kinds", texts, len(texts))
+
+
+def _kind_text(kind: AnomalyKind) -> str:
+    clauses = [f"{shorten(kind.title, HEADLINE_MAX)}: {count(kind.count)}"]
+    if len(kind.writes) == 1:
+        clauses.append(_WRITE_TEXTS[kind.writes[0]][kind.count > 1])
+    elif kind.writes:
+        first, *others = (_MIXED_WRITE_TEXTS[outcome] for outcome in kind.writes)
+        clauses.append(and_list([f"some writes {first}", *(f"some {text}" for text in others)]))
+    if names := [f"{title_of(name)}: {count(kind.count_of(name))}" for name in kind.names[1:]]:
+        clauses.append(f"also reported as {name_list(names)}")
+    return "; ".join(clauses)
+
+
+def other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]:
+    names = [short_key(key) for key in keys_of(anomalies).values()][1:]
+    if anomalies[0].key is None or not names:
+        return []
+    has_more = not lists_all(result, anomalies) and len(names) > NAMES_MAX
+    noun = split_object(anomalies[0])[0]
+    if len(names) > 1:
+        noun += "s"
+    return [("also", f"anomalies on {noun} {name_list(names, has_more=has_more)}")]

@@ -1,0 +1,154 @@
+"""The limits of a verdict's headline and lines, and functions that keep text within them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.results.text import (
+    and_list,
+    count,
+    key_text,
+    shorten,
+    value_text,
+    visible,
+)
+
+HEADLINE_WORDS_MAX: Final = 14
+"""The first line has at most 15 words, and one of them is the verdict."""
+HEADLINE_MAX: Final = 120
+"""The maximum number of characters in a headline."""
+LINE_MAX: Final = 300
+"""The maximum number of characters in a line of evidence."""
+LINES_MAX: Final = 8
+"""The maximum number of lines for the events of an anomaly, or for a free-form text."""
+STEPS_MAX: Final = 16
+"""The maximum number of lines for the steps of a fault sequence."""
+EXPLANATION_MAX: Final = 400
+"""The maximum number of characters of an explanation that is quoted on a single line."""
+KEY_MAX: Final = 40
+"""The maximum number of characters of a key."""
+NAMES_MAX: Final = 10
+"""The maximum number of keys in a list of keys."""
+Line = tuple[str, str]
+"""A line of evidence: its label and its text."""
+
+
+class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
+    """A verdict as it is shown to a reader.  ``str()`` returns all of its lines.
+
+    Attributes:
+        verdict: valid, invalid or unknown.
+        headline: what was found.  It has at most 15 words, including the verdict.
+        evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
+        totals: the closing line, with the numbers of anomalies and operations.  It may be empty.
+    """
+
+    verdict: str
+    headline: str
+    evidence: tuple[tuple[str, str], ...] = ()
+    totals: str = ""
+
+    @property
+    def sentence(self) -> str:
+        """The first line, such as ``INVALID: lost write on key 5``."""
+        return f"{self.verdict.upper()}: {self.headline}"
+
+    @property
+    def details(self) -> tuple[str, ...]:
+        """The lines below the first one, indented and aligned."""
+        return (*evidence_lines(self.evidence), *filter(None, [self.totals]))
+
+    def __str__(self) -> str:
+        return "\n".join((self.sentence, *self.details))
+
+
+def evidence_lines(evidence: Sequence[tuple[str, str]]) -> list[str]:
+    """Format labels and texts as indented lines with two aligned columns."""
+    width = max((len(label) for label, _ in evidence), default=0)
+    time_width = max((len(label) for label, _ in evidence if label[:1].isdigit()), default=0)
+    return [
+        f"  {label.rjust(time_width) if label[:1].isdigit() else label:{width}}  {text}"
+        for label, text in evidence
+    ]
+
+
+_CLAUSE_END: Final = re.compile(r'"[^"]*"|\([^()]*\)|([.;]\s+)')
+"""The end of a clause (group 1), or quoted or parenthesized text, which is never split."""
+_TEXT_MAX: Final = 20_000
+"""Longer texts are cut before they are split into clauses."""
+
+
+def one_line(text: str) -> str:
+    return visible(" ".join(text.split()))
+
+
+def fits_headline(text: str) -> bool:
+    return 0 < len(text.split()) <= HEADLINE_WORDS_MAX and len(text) <= HEADLINE_MAX
+
+
+def clauses_of(text: str) -> list[str]:
+    """Split a text into sentences and clauses, without their closing punctuation.
+
+    >>> clauses_of('read "a. b" failed; it was retried. The retry failed.')
+    ['read "a. b" failed', 'it was retried', 'the retry failed']
+    """
+    text = one_line(shorten(text, _TEXT_MAX))
+    clauses, start = [], 0
+    for match in _CLAUSE_END.finditer(text):
+        if match[1] and not text.endswith(("..", "e.g", "i.e"), 0, match.start()):
+            clauses.append(text[start : match.start()])
+            start = match.end()
+    clauses.append(text[start:] if text.endswith("...") else text[start:].rstrip("."))
+    # Lines start in lower case.  Only common words are changed, because others may be names.
+    return [_SENTENCE_START.sub(lambda word: word[0].lower(), c) for c in clauses if c]
+
+
+_SENTENCE_START: Final = re.compile(
+    r"^(A|An|The|This|That|It|Its|If|No|Each|Every|All|Use|Check|Process|Either) "
+)
+
+
+def take_headline(clauses: Sequence[str], fallback: str) -> tuple[str, list[str]]:
+    """Use the first clause as the headline if it fits.  Return the headline and the other clauses."""
+    if clauses and fits_headline(clauses[0]):
+        return clauses[0], list(clauses[1:])
+    return fallback, list(clauses)
+
+
+def labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Line]:
+    """Return a group of lines of which only the first has the label."""
+    lines = [("" if number else label, text) for number, text in enumerate(texts)]
+    return elided(lines, limit)
+
+
+def elided(lines: Sequence[Line], limit: int) -> list[Line]:
+    """Drop lines from the middle, because the last ones usually hold the contradiction."""
+    if len(lines) <= limit:
+        return list(lines)
+    head = (limit - 1) // 2
+    tail = limit - 1 - head
+    gap = ("", f"... {count(len(lines) - head - tail)} more lines ...")
+    return [*lines[:head], gap, *lines[-tail:]]
+
+
+def printable(lines: Iterable[Line]) -> tuple[Line, ...]:
+    """Make each text a single line of bounded length without control characters."""
+    return tuple(
+        (label, shorten(one_line(text[:_TEXT_MAX]), LINE_MAX)) for label, text in lines if text
+    )
+
+
+def short_key(key: Any) -> str:
+    text = key_text(key)
+    return shorten(text if text.split() == [text] else value_text(key), KEY_MAX)
+
+
+def name_list(names: Sequence[str], *, has_more: bool = False) -> str:
+    shown, unlisted = list(names[:NAMES_MAX]), len(names) - NAMES_MAX
+    if has_more or unlisted > 0:
+        shown.append("others" if has_more else f"{count(unlisted)} more")
+    return and_list(shown)
