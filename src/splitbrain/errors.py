@@ -39,7 +39,7 @@ import traceback
 from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, Self
 
 # --- errors that end a command ------------------------------------------------------------------
 
@@ -54,9 +54,36 @@ _PLUGIN_TABLES = {
 
 
 class SplitbrainError(Exception):
-    """Base class of the errors that are reported to the user as one line."""
+    """Base class of the errors that are reported to the user as one line.
+
+    Args:
+        setting: the setting that causes the error, as a drill file spells it, such as ``time-limit``.
+        option: the option that causes the error. A drill reports the line of either one.
+    """
 
     exit_code = 4
+    setting = ""
+    option = ""
+    _predicate = ""
+
+    def __init__(self, *args: object, setting: str = "", option: str = "") -> None:
+        super().__init__(*args)
+        # A plugin's subclass may have its own attributes with these names.
+        if setting:
+            self.setting = setting
+        if option:
+            self.option = option
+
+    @classmethod
+    def about(cls, subject: str, predicate: str) -> Self:
+        """Create an error whose message can also be listed without its subject."""
+        error = cls(f"{subject} {predicate}")
+        error._predicate = predicate
+        return error
+
+    def without_subject(self) -> str:
+        """Return the message for a list that already names what it is ``about``."""
+        return self._predicate or str(self)
 
     @property
     def with_notes(self) -> str:

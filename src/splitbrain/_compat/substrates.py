@@ -26,7 +26,7 @@ def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
         return msgspec.convert(value, bool, strict=False)
     except msgspec.ValidationError as error:
         raise RequestError(
-            f"invalid value {value!r} for option {name}: expected true or false"
+            f"invalid value {value!r} for option {name}: expected true or false", option=name
         ) from error
 
 

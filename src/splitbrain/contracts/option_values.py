@@ -36,4 +36,4 @@ def milliseconds_by_node(name: str, text: str, nodes: Collection[str]) -> dict[s
 
 def invalid_value(name: str, value: object, problem: str) -> RequestError:
     text = str(value).lower() if isinstance(value, bool) else str(value) or "''"
-    return RequestError(f"invalid value {text} for option {name}: {problem}")
+    return RequestError(f"invalid value {text} for option {name}: {problem}", option=name)

@@ -334,21 +334,24 @@ def check_numbers(spec: TestSpec) -> None:
                 setting.convert(value)
             except ValueError as error:
                 raise RequestError(
-                    f"invalid value {value:g} for {setting.flag}: {error}"
+                    f"invalid value {value:g} for {setting.flag}: {error}",
+                    setting=setting.flag.removeprefix("--"),
                 ) from error
     if spec.concurrency < 1:
         raise RequestError(
-            f"invalid value {spec.concurrency} for --concurrency: expected at least 1"
+            f"invalid value {spec.concurrency} for --concurrency: expected at least 1",
+            setting="concurrency",
         )
     workers = 1 + max((operation.worker for operation in spec.operations), default=0)
     if workers > spec.concurrency:
         raise RequestError(
             f"--concurrency {spec.concurrency} is too low, because the --operations script "
             f"needs {workers} workers (numbered 0 to {workers - 1}); raise --concurrency to "
-            f"{workers}"
+            f"{workers}",
+            setting="concurrency",
         )
     if not spec.nodes:
-        raise RequestError("invalid value 0 for --nodes: expected at least 1")
+        raise RequestError("invalid value 0 for --nodes: expected at least 1", setting="nodes")
     if len(set(spec.nodes)) != len(spec.nodes):
         raise RequestError(
             f"duplicate node name in {', '.join(spec.nodes)}; each node needs a different name"

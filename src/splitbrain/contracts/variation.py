@@ -113,7 +113,8 @@ class Variations(msgspec.Struct, frozen=True, kw_only=True):
             if not text.isprintable() or text.endswith("\\"):
                 raise RequestError(
                     f"invalid value {text!r} for option {key}: expected one line of printable "
-                    "text that does not end with a backslash"
+                    "text that does not end with a backslash",
+                    option=key,
                 )
         return {names[key]: text for key, text in texts.items()}
 
@@ -125,7 +126,8 @@ class Variations(msgspec.Struct, frozen=True, kw_only=True):
         if not text.isdecimal() or int(text) not in _MILLISECONDS:
             raise RequestError(
                 f"invalid value {text} for option {self.namespace}.{setting}: expected "
-                f"{_MILLISECONDS[0]} to {_MILLISECONDS[-1]} milliseconds"
+                f"{_MILLISECONDS[0]} to {_MILLISECONDS[-1]} milliseconds",
+                option=f"{self.namespace}.{setting}",
             )
         return int(text)
 
@@ -188,7 +190,8 @@ def reject_unused_settings(variations: Variations, spec: TestSpec) -> None:
         if _has_existing_servers(spec):
             raise RequestError(
                 f"option {variations.namespace}.{name} configures the servers that splitbrain "
-                "starts, so it cannot be used with existing servers. Remove the option"
+                "starts, so it cannot be used with existing servers. Remove the option",
+                option=f"{variations.namespace}.{name}",
             )
 
 

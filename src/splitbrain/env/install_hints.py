@@ -93,6 +93,20 @@ def install_hint(requirement: str) -> str:
     return HINT_PREFIX + _command(requirements)
 
 
+def with_default_hint(message: str, command: str) -> str:
+    """Append an installation command, unless the message already has an ``install_hint``.
+
+    Plugins put that hint into their own messages, so only the text shows whether there is one.
+
+    >>> hint = install_hint("kazoo")
+    >>> with_default_hint(hint, "apt install zookeeper") == hint
+    True
+    """
+    if HINT_PREFIX in message:
+        return message
+    return f"{message.rstrip('.')}. {HINT_PREFIX}{command}"
+
+
 def _expand_extras(requirement: str) -> list[str]:
     """Return the packages of splitbrain's extras, or none if its metadata does not list them."""
     import importlib.metadata  # slow to import

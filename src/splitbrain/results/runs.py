@@ -430,10 +430,11 @@ def read_spec(path: Path) -> TestSpec:
     try:
         raw = decode_record(data, dict[str, Any])
         if int(raw.get("format", FORMAT)) > FORMAT:
-            raise NewerStore(
-                f"{path.parent} was written by a newer version of splitbrain (format "
+            raise NewerStore.about(
+                f"{path.parent} was",
+                f"written by a newer version of splitbrain (format "
                 f"{raw['format']}; this version reads up to format {FORMAT}). Upgrade "
-                "splitbrain to read it"
+                "splitbrain to read it",
             )
         return decode_record(data, TestSpec)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:

@@ -129,9 +129,9 @@ def read_sweep(directory: Path) -> SweepRecord:
     try:
         data = path.read_bytes()
         if decode_record(data, _Format).format > SweepRecord(name="").format:
-            raise NewerStore(
-                f"{directory} was written by a newer version of splitbrain. Upgrade splitbrain "
-                "to read it"
+            raise NewerStore.about(
+                f"{directory} was",
+                "written by a newer version of splitbrain. Upgrade splitbrain to read it",
             )
         return decode_record(data, SweepRecord)
     except OSError as error:

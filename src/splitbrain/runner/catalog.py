@@ -400,7 +400,8 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     if reserved_names:
         raise RequestError(
             f"workload {spec.workload!r} has a checker named {reserved_names[0]!r}, but that "
-            "name is reserved for a built-in checker; rename your checker"
+            "name is reserved for a built-in checker; rename your checker",
+            setting="workload",
         )
     if spec.workload in catalog.plugin_workloads and not _may_inherit_witness_keys(workload):
         workload = msgspec.structs.replace(workload, witness_keys=None)
@@ -498,7 +499,8 @@ def reject_foreign_options(
             continue
         raise RequestError(
             f"option {name} belongs to the system {name.partition('.')[0]}, so it has no effect "
-            f"on {system.name}. Remove the option, or set it only for that system"
+            f"on {system.name}. Remove the option, or set it only for that system",
+            option=name,
         )
 
 

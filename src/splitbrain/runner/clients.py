@@ -34,7 +34,8 @@ def prepare(
     has_retries = DriverOptions.of(spec).driver_retries
     if has_retries and workload.vocabulary not in system.driver.retries:
         raise RequestError(
-            f"option driver-retries has no effect {_why_no_retries(spec, system)}"
+            f"option driver-retries has no effect {_why_no_retries(spec, system)}",
+            option="driver-retries",
         )
     named = (
         faults.nemeses.get(name) or faults.injectors.get(name) for name in spec.fault_names

@@ -312,7 +312,7 @@ def reject_unsupported_faults(
         and is_random
         and (why := why_unused_shapes(spec, services_of(system, spec), shapes))
     ):
-        raise RequestError(f"option shapes has no effect, because {why}")
+        raise RequestError(f"option shapes has no effect, because {why}", option="shapes")
 
 
 def wants_one_way(spec: TestSpec) -> bool:
@@ -336,10 +336,12 @@ def reject_unsupported_targets(
                 why = missing[Fault.ONE_WAY]
                 raise Unsupported(
                     f"option {name}={word} needs one-way partitions, which are not supported "
-                    f"on {spec.substrate}: {why}"
+                    f"on {spec.substrate}: {why}",
+                    option=name,
                 )
             if len(spec.nodes) < MIN_NODES.get(word, 1):
                 raise Unsupported(
                     f"option {name}={word} needs at least {MIN_NODES[word]} nodes, but this "
-                    f"test has {len(spec.nodes)}. Increase --nodes or remove {word}"
+                    f"test has {len(spec.nodes)}. Increase --nodes or remove {word}",
+                    option=name,
                 )

@@ -159,7 +159,8 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if has_own_clocks and ClockOptions.of(spec).clock_method:
         raise RequestError(
             f"option clock-method does not apply to {spec.system} on {spec.substrate}, whose "
-            "nodes change their own clocks; remove the option"
+            "nodes change their own clocks; remove the option",
+            option="clock-method",
         )
     uses_clocks = not CLOCK_FAULTS.isdisjoint(named_kinds)
     available, reasons = abilities_of(spec, system, substrate, catalog, clocks=uses_clocks)
@@ -298,7 +299,8 @@ def _require_operations(
         alternatives = ", ".join(_workloads_for(spec, system, catalog)) or "a custom workload"
         raise Unsupported(
             f"{spec.system} does not support the workload {spec.workload!r}, which needs "
-            f"{missing[0]!r} operations; choose {alternatives}"
+            f"{missing[0]!r} operations; choose {alternatives}",
+            setting="workload",
         )
     reject_missing_methods(system, workload)
 
@@ -319,7 +321,8 @@ def _check_options(spec: TestSpec, catalog: Catalog) -> None:
     if sim_only and not spec.is_simulated:
         raise Unsupported(
             f"option {sim_only[0]} configures simulated links or clocks, so it is not "
-            f"supported on {spec.substrate}; remove the option or use --on sim"
+            f"supported on {spec.substrate}; remove the option or use --on sim",
+            option=sim_only[0],
         )
 
 
@@ -337,29 +340,35 @@ def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
     if len(spec.nodes) < 3 or system.server.sharded or services_of(system, spec):
         raise RequestError(
             "option failover-seconds requires one leader among at least three nodes, and does "
-            "not apply to stacks or sharded systems; remove the option"
+            "not apply to stacks or sharded systems; remove the option",
+            option="failover-seconds",
         )
 
 
 def _check_pods(spec: TestSpec) -> None:
     """Reject the options for pods on other substrates, and pods without suitable endpoints."""
     if RunOptions.of(spec).election_seconds and not spec.has_endpoints:
-        raise RequestError("option election-seconds requires --endpoints; remove the option")
+        raise RequestError(
+            "option election-seconds requires --endpoints; remove the option",
+            option="election-seconds",
+        )
     if not spec.traits.has_pods:
         for name in KubernetesOptions.declarations():
             if name in spec.builtin_options:
-                raise RequestError(f"option {name} requires --on kubernetes")
+                raise RequestError(f"option {name} requires --on kubernetes", option=name)
         return
     KubernetesOptions.of(spec).validate()
     if not spec.has_endpoints:
         raise RequestError(
             "--on kubernetes tests a database that already runs. Add --system, and --endpoints "
-            "with its address in the namespace, such as postgresql://USER@SERVICE/DB"
+            "with its address in the namespace, such as postgresql://USER@SERVICE/DB",
+            setting="on",
         )
     if (count := len(Endpoint.addresses(spec))) > len(spec.nodes):
         raise RequestError(
             f"--endpoints has {count} addresses, but the number of pods is only "
-            f"{len(spec.nodes)}. Select all pods, or remove some addresses"
+            f"{len(spec.nodes)}. Select all pods, or remove some addresses",
+            setting="endpoints",
         )
 
 
@@ -374,7 +383,8 @@ def _check_topology(spec: TestSpec) -> None:
     if not spec.topology:
         if TestbedOptions.given(spec).site_delay_ms is not None:
             raise RequestError(
-                "option site-delay-ms requires --topology 3dc, which creates the sites"
+                "option site-delay-ms requires --topology 3dc, which creates the sites",
+                option="site-delay-ms",
             )
         return
     if spec.topology not in TOPOLOGIES:
@@ -388,7 +398,8 @@ def _check_topology(spec: TestSpec) -> None:
         raise RequestError(
             f"--topology {spec.topology} needs at least one node per site, but the test has "
             f"only {len(spec.nodes)}; raise --nodes to {len(TOPOLOGIES[spec.topology])} or "
-            "more"
+            "more",
+            setting="topology",
         )
 
 
@@ -403,7 +414,8 @@ def _with_level(spec: TestSpec, system: SystemUnderTest, given: ConsistencyOptio
     if isolation is not None and isolation not in system.driver.isolation_levels:
         raise RequestError(
             f"option isolation={isolation} is invalid, because {spec.system} supports "
-            f"{', '.join(system.driver.isolation_levels) or 'no isolation levels'}"
+            f"{', '.join(system.driver.isolation_levels) or 'no isolation levels'}",
+            option="isolation",
         )
     level = ""
     vocabulary = "objects" if spec.workload == "listing" else spec.workload
@@ -448,12 +460,14 @@ def _reject_unused_options(
     if given.level is not None and workload.vocabulary != "txn":
         raise RequestError(
             f"--level applies only to transactions, but the {spec.workload} workload has "
-            "none; remove --level"
+            "none; remove --level",
+            setting="level",
         )
     if given.read_from == "stale" and not workload.stale:
         raise RequestError(
             f"option read-from=stale does not apply to the {spec.workload} workload, which "
-            "never reads old versions of a key; use the snapshot-reads or versioned workload"
+            "never reads old versions of a key; use the snapshot-reads or versioned workload",
+            option="read-from",
         )
 
 
@@ -529,7 +543,8 @@ def _reject_unsupported(
         if injector and injector.kind and injector.kind not in available:
             reason = reasons[injector.kind]
             raise Unsupported(
-                f"scheduled fault {fault.f!r} is not supported on {spec.substrate}: {reason}"
+                f"scheduled fault {fault.f!r} is not supported on {spec.substrate}: {reason}",
+                setting="faults",
             )
 
 

@@ -140,7 +140,8 @@ def find_schedule(name: str | Sequence[Any], system: SystemUnderTest) -> Schedul
             f"invalid value {name!r} for --faults: there is no such file, and {system.name} "
             "has no bundled schedule with that name (bundled schedules: "
             f"{', '.join(similar_names) or 'none'}). For the names of faults, see "
-            "'splitbrain list faults'"
+            "'splitbrain list faults'",
+            setting="faults",
         ) from error
 
 
@@ -212,22 +213,23 @@ def _sort_by_time(entries: Iterable[Entry]) -> tuple[Entry, ...]:
     return tuple(sorted(entries, key=lambda entry: entry.fault.time_ns))
 
 
+def _values_in(path: Path) -> Iterator[tuple[int | None, Any]]:
+    """Yield each JSON value of a file with its line number, if it has one."""
+    data = read_utf8(path)
+    try:
+        with reject_deep_nesting(path):
+            yield from limit_depth(entries(data, path), path)
+    except MalformedFile as error:
+        problem = f"not a scheduled fault: {error.problem}"
+        raise MalformedFile(path, error.line or 1, problem) from error
+
+
 def _read_file(path: Path) -> Schedule:
     faults = []
     has_lines = True
-    try:
-        with reject_deep_nesting(path):
-            values = limit_depth(entries(read_utf8(path), path), path)
-            for number, (line, value) in enumerate(values, start=1):
-                has_lines = line is not None
-                faults.append(
-                    Entry(fault=_fault(value, path, line, number), position=line or number)
-                )
-    except MalformedFile as error:
-        if error.problem.startswith(("not a scheduled", "cannot")):
-            raise
-        problem = f"not a scheduled fault: {error.problem}"
-        raise MalformedFile(path, error.line or 1, problem) from error
+    for number, (line, value) in enumerate(_values_in(path), start=1):
+        has_lines = line is not None
+        faults.append(Entry(fault=_fault(value, path, line, number), position=line or number))
     if not faults:
         raise MalformedFile(path, None, "the file contains no scheduled faults")
     is_saved = path.name == "faults.jsonl" and is_run(path.parent)
@@ -433,7 +435,8 @@ def _unsupported(
         parts.append(f"{', '.join(named)}: {why}")
     return Unsupported(
         f"scheduled faults in {schedule.name} are not supported on {spec.substrate}: "
-        f"{'; '.join(parts)}. To skip them, add --skip-unsupported"
+        f"{'; '.join(parts)}. To skip them, add --skip-unsupported",
+        setting="faults",
     )
 
 

@@ -156,13 +156,15 @@ def with_sequences(
     )
     for name in names:
         if name != "all" and (reason := support.why_impossible(name)):
-            raise Unsupported(f"cannot play the sequence {name}: {reason}")
+            raise Unsupported(f"cannot play the sequence {name}: {reason}", setting="sequences")
     if "all" in names:
         reasons = {name: support.why_not(name) for name in catalog.sequences}
         names = [name for name, reason in reasons.items() if not reason]
         if not names:
             name, reason = next(iter(reasons.items()))
-            raise Unsupported(f"no sequence applies to this test. For {name}, {reason}")
+            raise Unsupported(
+                f"no sequence applies to this test. For {name}, {reason}", setting="sequences"
+            )
         spec = replace(
             spec, options=RotationOptions.named(required_faults="none") | dict(spec.options)
         )

@@ -122,7 +122,9 @@ def program_of(
         if sequence.requests and (why := why_impossible(REQUESTS[0])):
             reasons.append(f"it waits for requests, but {why}")
         if reasons:
-            raise Unsupported(f"cannot play the sequence {name}: {reasons[0]}")
+            raise Unsupported(
+                f"cannot play the sequence {name}: {reasons[0]}", setting="sequences"
+            )
     roles = () if faults.system.missing(spec, system) else faults.system.roles
     return SequenceProgram(
         sequences=sequences,

@@ -65,7 +65,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
             raise RequestError(
                 f"--system {values['system']} cannot be used with both --client-program and "
                 "--endpoints, because the client program connects to the endpoints itself; "
-                "remove --system"
+                "remove --system",
+                setting="system",
             )
         values["system"] = "client-program"
     given_options = options_of(values["options"])
@@ -84,7 +85,9 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     # With --endpoints, each address counts as one node.
     node_count = len(addresses_in(RunOptions.of(options).endpoints or "")) or values["nodes"]
     if node_count < 1:
-        raise RequestError(f"invalid value {node_count} for --nodes: expected at least 1")
+        raise RequestError(
+            f"invalid value {node_count} for --nodes: expected at least 1", setting="nodes"
+        )
     nodes = existing_nodes or tuple(f"n{number + 1}" for number in range(node_count))
     spec = TestSpec(
         workload=values["workload"],
@@ -128,7 +131,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         if values["skip_unsupported"]:
             raise RequestError(
                 "--skip-unsupported applies only to a fault schedule; add --faults FILE, or "
-                "remove --skip-unsupported"
+                "remove --skip-unsupported",
+                setting="skip-unsupported",
             )
         reject_idle_triggers(spec)
         return spec
@@ -212,7 +216,9 @@ def _with_faults(
     if not values["sequences"]:
         for name in SequenceOptions.declarations():
             if name in spec.builtin_options:
-                raise RequestError(f"option {name} requires --sequence; remove the option")
+                raise RequestError(
+                    f"option {name} requires --sequence; remove the option", option=name
+                )
     faults = faults_of(values["nemesis"])
     if sequences := split_list(",".join(values["sequences"])):
         spec = with_sequences(spec, sequences, faults, catalog)
@@ -230,7 +236,8 @@ def _with_faults(
         if name not in spec.nemesis:
             raise RequestError(
                 f"option required-faults lists the fault {name}, which is not enabled; add "
-                f"{name} to --nemesis"
+                f"{name} to --nemesis",
+                option="required-faults",
             )
     return spec
 
@@ -272,14 +279,19 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
     """
     options: dict[str, str | bool] = {}
     if values["compose"] == "":  # for example, from a shell variable that is not set
-        raise RequestError("--compose is empty. Pass the name of a running project, or omit it")
+        raise RequestError(
+            "--compose is empty. Pass the name of a running project, or omit it",
+            setting="compose",
+        )
     if values["compose"]:
         options["compose"] = values["compose"]
     if values["containers"]:
         options["containers"] = ",".join(values["containers"])
     hosts, file, is_owner = values["hosts"], values["hosts_file"], values["own"]
     if (hosts or file or is_owner) and "hosts" not in traits_of(values["on"]).node_settings:
-        raise RequestError("--node, --hosts and --yes-i-own-these-hosts require --on ssh")
+        raise RequestError(
+            "--node, --hosts and --yes-i-own-these-hosts require --on ssh", setting="node"
+        )
     if hosts or file:
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
@@ -291,12 +303,14 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         default = " (the default system)" if values["system"] == DEFAULTS["system"] else ""
         raise RequestError(
             f"--endpoints is not supported for {values['system']}{default}; use --system "
-            f"{' or '.join(supporting_systems)}"
+            f"{' or '.join(supporting_systems)}",
+            setting="endpoints",
         )
     if values["topology"]:
         raise RequestError(
             "--topology cannot be used with --endpoints, because splitbrain cannot change "
-            "the layout of an existing cluster; remove one of them"
+            "the layout of an existing cluster; remove one of them",
+            setting="topology",
         )
     # No network faults are injected into an existing cluster, so proxies are not needed.
     return {**options, "endpoints": str(values["endpoints"]), "proxies": False}
@@ -306,7 +320,9 @@ def _pod_options(values: Mapping[str, Any]) -> dict[str, str]:
     """Return the options that select pods, or raise RequestError if they cannot apply."""
     flags = {name: values[name] for name in _POD_SETTINGS if values[name] is not None}
     if flags and not traits_of(values["on"]).has_pods:
-        raise RequestError(f"--{next(iter(flags))} requires --on kubernetes")
+        raise RequestError(
+            f"--{next(iter(flags))} requires --on kubernetes", setting=next(iter(flags))
+        )
     return KubernetesOptions.named(**flags)
 
 
@@ -334,7 +350,8 @@ def _existing_nodes(
     has_containers = docker.compose is not None or docker.containers is not None
     if has_containers and "containers" not in node_settings:
         raise RequestError(
-            f"--compose and --container require --on docker, not --on {values['on']}"
+            f"--compose and --container require --on docker, not --on {values['on']}",
+            setting="compose",
         )
     if not node_settings:
         return ()
@@ -348,7 +365,8 @@ def _existing_nodes(
         noun = substrate.nodes_noun
         raise RequestError(
             f"--nodes {values['nodes']} does not match the number of {noun} ({len(names)}). "
-            f"Remove --nodes, because the number of {noun} determines the number of nodes"
+            f"Remove --nodes, because the number of {noun} determines the number of nodes",
+            setting="nodes",
         )
     return names
 
@@ -365,8 +383,8 @@ def with_checks(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
     return msgspec.structs.replace(spec, options=options)
 
 
-def faults_of(text: str) -> tuple[str, ...]:
-    """Split the value of ``--nemesis`` into fault names.
+def faults_of(text: str, source: str = "--nemesis") -> tuple[str, ...]:
+    """Split the value of ``--nemesis`` into fault names. An error names the ``source``.
 
     >>> faults_of("partition, kill"), faults_of("none")
     (('partition', 'kill'), ())
@@ -376,7 +394,8 @@ def faults_of(text: str) -> tuple[str, ...]:
         return names
     if len(names) > 1:
         raise RequestError(
-            f"invalid value {text!r} for --nemesis: 'none' cannot be combined with other faults"
+            f"invalid value {text!r} for {source}: 'none' cannot be combined with other faults",
+            setting="nemesis",
         )
     return ()
 
@@ -438,7 +457,8 @@ def concurrency_of(value: int | str, nodes: int) -> int:
     if not (number.isascii() and number.isdigit()) or not 0 < int(number[:7]) <= 100_000:
         raise RequestError(
             f"invalid value {text!r} for --concurrency: expected an integer from 1 to "
-            "100000, or a multiple of the node count such as 2n"
+            "100000, or a multiple of the node count such as 2n",
+            setting="concurrency",
         )
     return int(number) * (nodes if text.endswith("n") else 1)
 

@@ -191,7 +191,8 @@ def reject_idle_triggers(spec: TestSpec) -> None:
     if not spec.nemesis and (any(map(is_event, points)) if spec.is_simulated else points):
         raise RequestError(
             "option at sets the events that random faults wait for, but the test has no "
-            "faults. Add some, as in --nemesis kill"
+            "faults. Add some, as in --nemesis kill",
+            option="at",
         )
 
 
@@ -210,7 +211,7 @@ def trigger_options(
     options, support = TriggerOptions.of(spec), TriggerSupport(spec, system, substrate, reasons)
     if options.at is not None and not options.points:
         raise RequestError(
-            "option at is empty. Choose a name from splitbrain list trigger-points"
+            "option at is empty. Choose a name from splitbrain list trigger-points", option="at"
         )
     if options.share and RotationOptions.of(spec).rotation == "chains":
         raise RequestError(
@@ -222,7 +223,7 @@ def trigger_options(
     for fault in spec.schedule:
         if "at" in fault.parameters and fault.f.startswith("start-"):
             for problem in support.problems(fault.parameters):
-                raise RequestError(f"scheduled fault {fault.f}: {problem}")
+                raise RequestError(f"scheduled fault {fault.f}: {problem}", setting="faults")
             points = names_of(fault.parameters["at"])
             requested += points
             waits += ((fault.f.removeprefix("start-"), point) for point in points)

@@ -26,7 +26,7 @@ def binaries_of(spec: TestSpec, system: SystemUnderTest) -> Binaries | None:
         return None
     name = "binaries" if options.binaries else "upgrade-binaries"
     if reason := why_no_binaries(spec, system):
-        raise Unsupported(f"option {name} {reason}")
+        raise Unsupported(f"option {name} {reason}", option=name)
     binaries = Binaries(
         directory=_absolute(spec, "binaries", options.binaries),
         upgrade_directory=_absolute(spec, "upgrade-binaries", options.upgrade_binaries),
@@ -39,12 +39,14 @@ def binaries_of(spec: TestSpec, system: SystemUnderTest) -> Binaries | None:
     if is_local and installed and upgraded and os.path.samefile(installed, upgraded):
         raise RequestError(
             f"option upgrade-binaries: the nodes already run {installed}. Select an older "
-            "one with --option binaries=DIRECTORY"
+            "one with --option binaries=DIRECTORY",
+            option="upgrade-binaries",
         )
     if binaries.directory == binaries.upgrade_directory:
         raise RequestError(
             f"options binaries and upgrade-binaries are both {binaries.directory}. Choose the "
-            "directories of two different versions"
+            "directories of two different versions",
+            option="binaries",
         )
     return binaries
 
@@ -77,12 +79,14 @@ def _absolute(spec: TestSpec, name: str, directory: str) -> str:
     if ":" in directory:
         raise RequestError(
             f"invalid value {directory} for option {name}: expected one directory, without a "
-            "colon in its path"
+            "colon in its path",
+            option=name,
         )
     if directory and not os.path.isabs(directory):
         raise RequestError(
             f"invalid value {directory} for option {name}: expected an absolute path, because "
-            f"with --on {spec.substrate} the directory is on the nodes"
+            f"with --on {spec.substrate} the directory is on the nodes",
+            option=name,
         )
     return directory and os.path.normpath(directory)
 

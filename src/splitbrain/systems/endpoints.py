@@ -94,7 +94,8 @@ class Endpoint(msgspec.Struct, frozen=True, kw_only=True):
         """Return the error for a password in an address, which it calls ``noun`` and never quotes."""
         return RequestError(
             f"{noun} in --endpoints contains a password, which would be saved with the run. "
-            f"Remove the password, and {remedy}. Write any other @ after a colon as %40."
+            f"Remove the password, and {remedy}. Write any other @ after a colon as %40.",
+            setting="endpoints",
         )
 
     def tls_context(self) -> ssl.SSLContext:

@@ -92,7 +92,8 @@ def _validate_endpoints(
         raise Unsupported(
             f"the workload {spec.workload!r} would change existing data, because its requests have "
             "no key that could take the run's prefix. Define create_namespace and drop_namespace "
-            f"in the Deployment of {system.name}; see docs/reference/systems.md"
+            f"in the Deployment of {system.name}; see docs/reference/systems.md",
+            setting="workload",
         )
     client = client_factory(system, "txn")
     is_interactive = inspect.isclass(client) and {"whole", "transact_rows"}.isdisjoint(
@@ -224,7 +225,8 @@ def reject_missing_methods(system: SystemUnderTest, workload: Workload) -> None:
             raise RequestError(
                 f"workload {workload.name!r} calls the client method "
                 f"{' or '.join(alternatives)}, which {describe_origin(client)} does not "
-                "define. See docs/guides/add-a-database.md."
+                "define. See docs/guides/add-a-database.md.",
+                setting="workload",
             )
 
 
@@ -303,7 +305,8 @@ def reject_faults(spec: TestSpec) -> None:
         raise RequestError(
             f"--endpoints cannot be combined with --on {spec.substrate}, because splitbrain "
             "starts no nodes for an existing cluster and only runs clients on this machine. "
-            f"Use --on {substrates_with(lambda traits: traits.takes_endpoints)}."
+            f"Use --on {substrates_with(lambda traits: traits.takes_endpoints)}.",
+            setting="endpoints",
         )
     faults = [name for name in spec.fault_names if name not in spec.client_faults]
     if faults and not spec.controls_servers:

@@ -186,7 +186,8 @@ def sliding_keys(draw: DrawOp, options: KeyWindow) -> SlidingKeys:
     if least > most:
         raise RequestError(
             f"option ops-per-key-min={least} is greater than ops-per-key-max={most}. Lower "
-            "the minimum or raise the maximum"
+            "the minimum or raise the maximum",
+            option="ops-per-key-min",
         )
     return SlidingKeys(
         draw=draw, width=options.keys, least=least, most=most, skew=options.key_skew

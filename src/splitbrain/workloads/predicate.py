@@ -228,12 +228,14 @@ def predicate(spec: TestSpec) -> Workload:
     options, guarantee = PredicateOptions.of(spec), Guarantee.of(spec)
     if not options.predicate_conditions:
         raise RequestError(
-            "option predicate-conditions is empty; list equality, range or modulo"
+            "option predicate-conditions is empty; list equality, range or modulo",
+            option="predicate-conditions",
         )
     if options.txn_mode != "optimistic":
         raise RequestError(
             f"option txn-mode={options.txn_mode} does not apply to the predicate workload, "
-            "whose selects never request locks. Remove the option"
+            "whose selects never request locks. Remove the option",
+            option="txn-mode",
         )
 
     async def act(session: Transactions, op: Op, foot: Footprint) -> Any:

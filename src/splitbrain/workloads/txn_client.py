@@ -293,10 +293,11 @@ class Guarantee(msgspec.Struct, frozen=True):
     def reject_lost_updates(self, workload: str) -> None:
         """Raise RequestError if the level allows lost updates, which the workload cannot tolerate."""
         if self.allows_lost_updates:
-            raise RequestError(
-                f"the {workload} workload cannot run at isolation level {self.level}, because "
+            raise RequestError.about(
+                f"the {workload} workload",
+                f"cannot run at isolation level {self.level}, because "
                 "that level allows lost updates. Use --option isolation=serializable, or "
-                "another isolation level or locking mode that prevents lost updates"
+                "another isolation level or locking mode that prevents lost updates",
             )
 
 
@@ -320,9 +321,9 @@ def _promised_level(options: TxnWorkloadOptions) -> str:
 def require_timestamps(name: str, spec: TestSpec) -> None:
     """Raise Unsupported if the system does not report the timestamps that a workload needs."""
     if not spec.timestamps:
-        raise Unsupported(
-            f"the {name} workload requires transaction timestamps, which {spec.system} does "
-            "not report"
+        raise Unsupported.about(
+            f"the {name} workload",
+            f"requires transaction timestamps, which {spec.system} does not report",
         )
 
 

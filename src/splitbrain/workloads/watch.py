@@ -169,7 +169,8 @@ def watch(spec: TestSpec) -> Workload:
     if watchers >= spec.concurrency:
         raise RequestError(
             f"--concurrency {spec.concurrency} leaves no worker to write, because {watchers} "
-            f"must watch. Raise --concurrency to {watchers + 1} or more"
+            f"must watch. Raise --concurrency to {watchers + 1} or more",
+            setting="concurrency",
         )
     # The level is not meant for watches unless the system supports them.
     checker = WatchChecker((spec.vocabulary == "watch" and spec.level) or "ordered")

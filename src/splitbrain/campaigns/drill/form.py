@@ -282,9 +282,9 @@ def _read_alternative(value: Any) -> Any:
     if not all(isinstance(word, str) and word for word in words):
         return value
     try:
-        return list(dict.fromkeys(faults_of(",".join(words))))
+        return list(dict.fromkeys(faults_of(",".join(words), source="a list of faults")))
     except RequestError as error:
-        raise ValueError(str(error).replace(" for --nemesis", "", 1)) from error
+        raise ValueError(str(error)) from error
 
 
 class _Reader:

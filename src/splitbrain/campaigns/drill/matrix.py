@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import itertools
 import os
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
@@ -34,7 +33,7 @@ from splitbrain.contracts.option import STANDARD_NAMES, split_list
 from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import traits_of
-from splitbrain.env.install_hints import HINT_PREFIX
+from splitbrain.env.install_hints import with_default_hint
 from splitbrain.errors import (
     MalformedFile,
     NotInstalled,
@@ -224,8 +223,8 @@ def _expand(
         except SplitbrainError as error:
             problems.append(_problem(form, error))
             continue
-        if missing and form.install and HINT_PREFIX not in missing:
-            missing = f"{missing.rstrip('.')}. {HINT_PREFIX}{form.install}"
+        if missing and form.install:
+            missing = with_default_hint(missing, form.install)
         yield Scenario(
             name=_name(form, workload, on, nemesis, sequences),
             line=form.line,
@@ -311,34 +310,30 @@ _KEY_OF_KIND: Mapping[str, str] = {
 """Maps the kind of an unknown name to the key that contains the name."""
 
 
-_NAMED_OPTION = re.compile(r"(?:invalid value .*? for )?options? ([\w-]+)")
-_NAMED_FLAG = re.compile(r"(invalid value .*? for )?--([\w-]+)")
-
-
-def _problem(form: ScenarioForm, error: SplitbrainError, key: str = "") -> Problem:
+def _problem(form: ScenarioForm, error: SplitbrainError, default_key: str = "") -> Problem:
     """Convert an error into a ``Problem`` that points to the line of the offending key."""
+    key = _offending_key(form, error) or default_key
     text = _one_line(error)
-    if isinstance(error, UnknownName):
-        key = _KEY_OF_KIND.get(error.kind, "")
-        if f"options.{error.name}" in form.key_lines:
-            key = f"options.{error.name}"
-    elif match := _NAMED_OPTION.match(text):
-        # The message has the option's standard name, but the file may use its older name.
-        names = [match[1], *(old for old, new in STANDARD_NAMES.items() if new == match[1])]
-        keys = (f"options.{name}" for name in names)
-        key = next((candidate for candidate in keys if candidate in form.key_lines), "options")
-    elif isinstance(error, MalformedFile):
-        key = "faults"
-    elif isinstance(error, Unsupported):
-        key = "faults" if text.startswith("scheduled") else "nemesis"
-        key = "sequences" if " sequence " in text else key
-    elif match := _NAMED_FLAG.match(text):  # in a drill file, a flag is written as a key
-        key = match[2]
-        text = f"{match[1] or ''}{key}{text[match.end() :]}"
-    elif " in --endpoints " in text:
-        key, text = "endpoints", text.replace("--endpoints", "endpoints")
-    line = form.key_lines.get(key, form.key_lines.get(key.split(".")[0], form.line))
+    if error.setting:  # in a drill file, a flag is written as a key
+        text = text.replace(f"--{key}", key, 1)
+    line = form.key_lines.get(key, form.line)
     return Problem(line=line, scenario=form.name, text=text, exit_code=error.exit_code)
+
+
+def _offending_key(form: ScenarioForm, error: SplitbrainError) -> str:
+    if isinstance(error, UnknownName):
+        key = f"options.{error.name}"
+        return key if key in form.key_lines else _KEY_OF_KIND.get(error.kind, "")
+    if error.option:
+        # The error has the option's standard name, but the file may use an older one.
+        old_names = [old for old, new in STANDARD_NAMES.items() if new == error.option]
+        keys = (f"options.{name}" for name in (error.option, *old_names))
+        return next((key for key in keys if key in form.key_lines), "options")
+    if error.setting:
+        return str(error.setting)
+    if isinstance(error, MalformedFile):
+        return "faults"
+    return "nemesis" if isinstance(error, Unsupported) else ""
 
 
 def _one_line(error: SplitbrainError) -> str:

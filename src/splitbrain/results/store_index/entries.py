@@ -187,7 +187,7 @@ def _run_fields(files: _Files) -> dict[str, Any]:
     except MalformedFile as error:
         raise _Unreadable(f"spec.json: {error.problem}") from error
     except NewerStore as error:
-        raise _Unreadable(str(error).removeprefix(f"{directory} was ")) from error
+        raise _Unreadable(error.without_subject()) from error
     names = os.listdir(directory)
     job = read_ci_job(directory) if CI_FILE in names and files.has(CI_FILE) else None
     fields = {
@@ -367,7 +367,7 @@ def _sweep_fields(files: _Files) -> dict[str, Any]:
     except MalformedFile as error:
         raise _Unreadable(f"{SWEEP_FILE}: {error.problem}") from error
     except NewerStore as error:
-        raise _Unreadable(str(error).removeprefix(f"{files.directory} was ")) from error
+        raise _Unreadable(error.without_subject()) from error
     return {
         "name": record.name,
         "verdict": record.verdict or "",

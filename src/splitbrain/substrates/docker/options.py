@@ -61,15 +61,19 @@ class DockerOptions(PortOptions, owner="docker"):
         if 0 < self.cpus < 0.01:
             raise RequestError(
                 f"invalid value {self.cpus!r} for option cpus: expected at least 0.01 cores, "
-                "or 0 for no limit"
+                "or 0 for no limit",
+                option="cpus",
             )
         if self.compose and self.containers:
-            raise RequestError("--compose and --container cannot be used together")
+            raise RequestError(
+                "--compose and --container cannot be used together", setting="compose"
+            )
         if not self.attached:
             if self.port:
                 raise RequestError(
                     f"--option port={self.port} applies only to existing containers. Remove "
-                    "the option, or select existing containers with --compose or --container"
+                    "the option, or select existing containers with --compose or --container",
+                    option="port",
                 )
             return
         for name in ("image", "memory", "cpus", "publish", "keep_data"):
@@ -77,7 +81,8 @@ class DockerOptions(PortOptions, owner="docker"):
                 raise RequestError(
                     f"--option {name.replace('_', '-')} applies only to containers that "
                     "splitbrain creates, so it cannot be used with --compose or --container. "
-                    "Remove the option"
+                    "Remove the option",
+                    option=name.replace("_", "-"),
                 )
 
 
@@ -104,7 +109,8 @@ def reject_compose_path(project: str | None) -> None:
     raise RequestError(
         f"--compose takes the name of a running Compose project, but {project!r} is a {kind}. "
         "Start the project, find its name with 'docker compose ls', and pass --on docker "
-        "--compose NAME. To test a private copy of the project, use 'splitbrain sweep --compose FILE'"
+        "--compose NAME. To test a private copy of the project, use 'splitbrain sweep --compose FILE'",
+        setting="compose",
     )
 
 
@@ -124,6 +130,7 @@ def memory_bytes(text: str) -> int:
     if size < _MEMORY_BYTES_MIN:
         raise RequestError(
             f"invalid value {text!r} for option memory: expected a size of at least 6m, such "
-            "as 256m"
+            "as 256m",
+            option="memory",
         )
     return size

@@ -90,12 +90,14 @@ class KubernetesOptions(Options):
         """Raise RequestError unless the options select pods explicitly."""
         if not self.namespace:
             raise RequestError(
-                "--on kubernetes requires the pods' namespace. Add --namespace NAME"
+                "--on kubernetes requires the pods' namespace. Add --namespace NAME",
+                setting="on",
             )
         if bool(self.selector.strip()) == bool(self.statefulset):
             raise RequestError(
                 "--on kubernetes requires either --selector LABELS, such as app=postgres, or "
-                "--statefulset NAME"
+                "--statefulset NAME",
+                setting="on",
             )
         names = {
             "--namespace": self.namespace,
@@ -106,7 +108,8 @@ class KubernetesOptions(Options):
             if name and not _NAME.fullmatch(name):
                 raise RequestError(
                     f"invalid value {name!r} for {flag}: expected lowercase letters, digits "
-                    "and hyphens"
+                    "and hyphens",
+                    setting=flag.removeprefix("--"),
                 )
         if self.helper_namespace == self.namespace:
             raise RequestError(
@@ -124,7 +127,8 @@ class KubernetesOptions(Options):
             raise RequestError(
                 "--on kubernetes injects faults into running pods, so it requires the name of "
                 "the cluster's context. Add --context NAME (see 'kubectl config get-contexts'), "
-                f"or --context {IN_CLUSTER} inside a pod"
+                f"or --context {IN_CLUSTER} inside a pod",
+                setting="on",
             )
 
 

@@ -72,14 +72,16 @@ def select(options: KubernetesOptions) -> Selection:
         if options.container and options.container not in names:
             raise RequestError(
                 f"invalid value {options.container!r} for option kubernetes.container: the "
-                f"containers of {pod.name} are {', '.join(names)}"
+                f"containers of {pod.name} are {', '.join(names)}",
+                option="kubernetes.container",
             )
         containers = pod.containers_named(options.container)
         volumes = sorted({mount.volume for each in containers for mount in each.mounts})
         if options.data_volume and options.data_volume not in volumes:
             raise RequestError(
                 f"invalid value {options.data_volume!r} for option kubernetes.data-volume: "
-                f"expected a writable volume of {pod.name} ({', '.join(volumes) or 'it has none'})"
+                f"expected a writable volume of {pod.name} ({', '.join(volumes) or 'it has none'})",
+                option="kubernetes.data-volume",
             )
     return selection
 

@@ -79,13 +79,15 @@ class LocalOptions(RealOptions, owner="local"):
             raise RequestError(
                 f"--topology {spec.topology} needs proxies to add latency between data "
                 "centers, but the proxies are disabled. Remove --topology or the option "
-                "proxies=false"
+                "proxies=false",
+                setting="topology",
             )
         if self.port_base and not 1024 <= self.port_base <= 65536 - len(spec.nodes):
             raise RequestError(
                 f"invalid value {self.port_base} for option port-base: expected a port from "
                 f"1024 to {65536 - len(spec.nodes)}, to leave room for {len(spec.nodes)} "
-                "nodes"
+                "nodes",
+                option="port-base",
             )
 
 

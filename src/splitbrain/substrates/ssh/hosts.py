@@ -220,14 +220,16 @@ def _read(file: str) -> tuple[Entry, ...]:
     try:
         lines = read_text(file).replace("\xa0", " ").split("\n")
     except MalformedFile as error:
-        raise RequestError(f"--hosts {error}") from error
+        raise RequestError(f"--hosts {error}", setting="hosts") from error
     entries = [
         msgspec.structs.replace(parse_entry(line, f"{file}:{number}"), own=True)
         for number, line in enumerate(lines, 1)
         if line.split("#")[0].strip()
     ]
     if not entries:
-        raise RequestError(f"--hosts {file} lists no hosts: {_SYNTAX}, one host per line")
+        raise RequestError(
+            f"--hosts {file} lists no hosts: {_SYNTAX}, one host per line", setting="hosts"
+        )
     return tuple(entries)
 
 
@@ -251,11 +253,13 @@ class SshOptions(PortOptions, owner="ssh"):
             raise RequestError(
                 f"invalid value {remote_dir!r} for option remote-dir: expected an absolute "
                 "path of at most 60 bytes. The path must be short because Unix sockets are "
-                "created under it"
+                "created under it",
+                option="remote-dir",
             )
         if self.port == 0:
             raise RequestError(
-                "invalid value 0 for option port: expected a port from 1 to 65535"
+                "invalid value 0 for option port: expected a port from 1 to 65535",
+                option="port",
             )
 
     def hosts_of(self, nodes: Sequence[str]) -> tuple[Entry, ...]:
@@ -268,7 +272,8 @@ class SshOptions(PortOptions, owner="ssh"):
         if not self.hosts.strip():
             raise RequestError(
                 "--on ssh requires hosts, but none were given. Give each one with --node "
-                "HOST, or list them in a file and pass --hosts FILE"
+                "HOST, or list them in a file and pass --hosts FILE",
+                setting="on",
             )
         hosts = split_hosts(self.hosts)
         reject_unconfirmed(hosts)

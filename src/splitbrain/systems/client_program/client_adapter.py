@@ -92,7 +92,8 @@ class AnyServers(SystemUnderTest):
         if not (spec.has_endpoints and has_client_program(spec)):
             raise RequestError(
                 "--endpoints ADDRESS or --client-program COMMAND is missing. To test existing "
-                "servers with your own client program, pass both"
+                "servers with your own client program, pass both",
+                setting="endpoints",
             )
 
 
@@ -151,7 +152,8 @@ def validate_program(spec: TestSpec) -> None:
             f"a client program cannot run the workload {spec.workload!r}. The program "
             "receives each transaction as one request, but this workload's writes depend "
             "on reads in the same transaction. Supported transactional workloads: "
-            f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+            f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}",
+            setting="workload",
         )
 
 
@@ -165,7 +167,9 @@ def argv_of(spec: TestSpec) -> list[str]:
     try:
         argv = shlex.split(command)
     except ValueError as error:
-        raise RequestError(f"--client-program {command!r}: {error}") from None
+        raise RequestError(
+            f"--client-program {command!r}: {error}", setting="client-program"
+        ) from None
     if not argv or shutil.which(argv[0]) is None:
         problem = (
             "does not exist" if argv and not os.path.exists(argv[0]) else "is not executable"

@@ -60,7 +60,8 @@ def reject_value(name: str, value: str | None, system: str, supported: Sequence[
         *others, last = supported
         values = f"values {', '.join(others)} and {last}" if others else f"value {last}"
         raise RequestError(
-            f"invalid value {value} for option {name}: {system} supports only the {values}"
+            f"invalid value {value} for option {name}: {system} supports only the {values}",
+            option=name,
         )
 
 

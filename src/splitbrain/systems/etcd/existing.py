@@ -70,7 +70,8 @@ def _credentials(endpoint: Endpoint) -> grpc.ChannelCredentials:
         raise RequestError(
             f"--endpoints {endpoint.address}: the URL sets certfile or keyfile, but not "
             "cafile. Set cafile to the certificate of the CA that signed the members' "
-            "certificates"
+            "certificates",
+            setting="endpoints",
         )
     return grpc.ssl_channel_credentials()
 

@@ -14,5 +14,6 @@ def reject_impossible_upgrade(spec: TestSpec) -> None:
             raise Unsupported(
                 f"option upgrade-binaries: etcd does not support a rolling upgrade from "
                 f"{dotted(old)} to {dotted(new)}. Choose a release of {dotted(old[:2])} or "
-                f"{old[0]}.{old[1] + 1}"
+                f"{old[0]}.{old[1] + 1}",
+                option="upgrade-binaries",
             )

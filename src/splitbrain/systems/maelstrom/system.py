@@ -108,7 +108,8 @@ class MaelstromSystem(SelfManaged):
                 f"Maelstrom nodes cannot run the workload {spec.workload!r}. Maelstrom sends "
                 "each transaction as one request, but this workload's writes depend on reads "
                 "in the same transaction. Supported transactional workloads: "
-                f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}"
+                f"{', '.join(sorted(_WHOLE_TRANSACTIONS))}",
+                setting="workload",
             )
         if spec.workload == "kv":
             raise Unsupported(
@@ -304,7 +305,8 @@ def program_of(spec: TestSpec) -> list[str]:
     if not argv:
         raise RequestError(
             "--system maelstrom requires the command that starts a node. Specify it with "
-            "--option program='./my-node --flag'."
+            "--option program='./my-node --flag'.",
+            setting="system",
         )
     return [os.path.abspath(argv[0]) if "/" in argv[0] else argv[0], *argv[1:]]
 

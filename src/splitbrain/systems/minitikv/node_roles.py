@@ -69,14 +69,16 @@ def check_roles(spec: TestSpec) -> None:
         raise RequestError(
             f"--option pd=apart reserves {len(MEMBERS)} nodes for the placement driver, but "
             f"the cluster has only {len(spec.nodes)} nodes, so none is left to store data. "
-            f"Use at least {len(MEMBERS) + 1} nodes."
+            f"Use at least {len(MEMBERS) + 1} nodes.",
+            option="pd",
         )
     spares = spares_of(spec)
     if spares and not has_pd(spec):
         raise Unsupported(
             f"--option spares={len(spares)} requires a placement driver, but the workload "
             f"{spec.workload!r} runs without one by default. To start one, add --option "
-            "pd=beside."
+            "pd=beside.",
+            option="spares",
         )
 
 
@@ -100,7 +102,8 @@ def spares_of(spec: TestSpec) -> tuple[str, ...]:
     if not 0 <= count < len(stores):
         raise RequestError(
             f"invalid value {count!r} for option spares: expected fewer than the number of "
-            f"stores ({len(stores)})"
+            f"stores ({len(stores)})",
+            option="spares",
         )
     return stores[len(stores) - count :]
 

@@ -248,7 +248,8 @@ def check_client_options(spec: TestSpec, op_timeout_s: float) -> None:
             raise RequestError(
                 f"--option {name} does not apply to the workload {spec.workload}. This "
                 "workload does not use transactions, so it leaves no old versions to "
-                "garbage-collect"
+                "garbage-collect",
+                option=name,
             )
         if conflict := _conflict(name, spec, op_timeout_s):
             raise RequestError(f"cannot use option {name}={value}: {conflict}")
@@ -261,7 +262,8 @@ def check_outside(spec: TestSpec) -> None:
     if ConsistencyOptions.of(spec).read_from == "stale":
         raise RequestError(
             "option read-from=stale needs transaction timestamps, which outside=true hides. "
-            "Remove one of the options"
+            "Remove one of the options",
+            option="read-from",
         )
     if spec.workload == "append" and Guarantee.of(spec).allows_lost_updates:
         raise RequestError(

@@ -206,7 +206,8 @@ class MinitikvSystem(SelfManaged, Instrumented):
             raise RequestError(
                 f"invalid value {mode} for option read-from: expected one of "
                 f"{', '.join(modes)}, because the workload {spec.workload} uses "
-                f"{_KINDS[spec.vocabulary]}"
+                f"{_KINDS[spec.vocabulary]}",
+                option="read-from",
             )
         check_client_options(spec, op_timeout_of(self, spec))
         check_outside(spec)

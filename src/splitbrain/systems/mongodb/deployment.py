@@ -54,7 +54,8 @@ class MongoDBDeployment(Deployment, SavedStates):
         if self._routes and Settings.of(spec).read_preference != "primary":
             raise Unsupported(
                 "option read-from cannot be used if clients reach the nodes through proxies or "
-                "published ports, because they then connect only to the primary"
+                "published ports, because they then connect only to the primary",
+                option="read-from",
             )
         await start(testbed.nodes)
 

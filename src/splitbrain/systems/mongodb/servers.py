@@ -113,7 +113,8 @@ def reject_unusable_servers(spec: TestSpec) -> None:
             raise Unsupported(
                 f"option upgrade-binaries: cannot upgrade MongoDB from {dotted(old)} to "
                 f"{dotted(new)}. Choose a release of {dotted(old[:2])}, or, without sharding, "
-                "of the next release series"
+                "of the next release series",
+                option="upgrade-binaries",
             )
     for name in ("mongod", "mongos") if is_sharded else ("mongod",):
         selected = Installation(spec).selected("mongod")

@@ -106,7 +106,8 @@ def reject_invalid_settings(spec: TestSpec) -> None:
     if settings.write_concern not in ("majority", *range(1, most + 1)):
         raise RequestError(
             f"invalid value {options.write_concern} for option write-concern: expected "
-            f"majority, or a number of members from 1 to {most}"
+            f"majority, or a number of members from 1 to {most}",
+            option="write-concern",
         )
     reject_value("read-from", read_from, "MongoDB", tuple(_READ_PREFERENCES))
     if spec.vocabulary == "txn":
@@ -121,27 +122,34 @@ def reject_invalid_settings(spec: TestSpec) -> None:
         if spec.vocabulary == "txn" or settings.read_concern == "linearizable":
             raise RequestError(
                 f"option read-from={read_from} cannot be used, because MongoDB serves "
-                "transactions and linearizable reads only on the primary. Remove the option"
+                "transactions and linearizable reads only on the primary. Remove the option",
+                option="read-from",
             )
         if read_from == "follower" and len(spec.nodes) == 1 and not spec.has_endpoints:
-            raise RequestError("option read-from=follower needs a secondary. Increase --nodes")
+            raise RequestError(
+                "option read-from=follower needs a secondary. Increase --nodes",
+                option="read-from",
+            )
         if (router := _router(spec)) and not options.shards:
             raise Unsupported(
                 f"option read-from={read_from} cannot be combined with {router}, "
-                "because clients then connect only to the primary. Remove one of them"
+                "because clients then connect only to the primary. Remove one of them",
+                option="read-from",
             )
     if spec.has_endpoints:
         if options.shards:
             raise RequestError(
                 "option shards applies only to a cluster that splitbrain starts. To test an "
-                "existing sharded cluster, pass its mongos routers to --endpoints"
+                "existing sharded cluster, pass its mongos routers to --endpoints",
+                option="shards",
             )
         urls = Endpoint.addresses(spec, "a URL", f"set {PASSWORD} instead")
         databases = {unquote(_parse_url(spec, url)["database"] or DATABASE) for url in urls}
         if len(databases) > 1:
             raise RequestError(
                 f"the URLs in --endpoints use different databases: {', '.join(sorted(databases))}. "
-                "Name the same database in every URL"
+                "Name the same database in every URL",
+                setting="endpoints",
             )
     elif len(spec.nodes) > 7:
         raise RequestError(
@@ -174,7 +182,8 @@ def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
     for name in sorted(query.keys() & _URL_OPTIONS.keys()):
         raise RequestError(
             f"the URL in --endpoints sets {name}, which the test controls. Remove it, and use "
-            f"--option {_URL_OPTIONS[name]}=... instead"
+            f"--option {_URL_OPTIONS[name]}=... instead",
+            setting="endpoints",
         )
     enabled = {name for name, value in query.items() if value == "true"}
     implies_tls = "+srv" in parts["scheme"] or any(

@@ -43,7 +43,8 @@ def servers_of(spec: TestSpec) -> Mapping[str, MysqlServer]:
     if len({endpoint.path for endpoint in endpoints}) > 1:
         raise RequestError(
             "the URLs in --endpoints name different databases. All servers must use the "
-            "same database."
+            "same database.",
+            setting="endpoints",
         )
     return {endpoint.address: _server(endpoint) for endpoint in endpoints}
 
@@ -61,7 +62,8 @@ def _server(endpoint: Endpoint) -> MysqlServer:
         if name not in ("tls", *_FILES) or (name == "tls" and value not in _TLS):
             raise RequestError(
                 f"unknown URL option {name}={value} in --endpoints {endpoint.address}: "
-                f"expected tls=on, tls=off, {', '.join(_FILES)}"
+                f"expected tls=on, tls=off, {', '.join(_FILES)}",
+                setting="endpoints",
             )
     verified = options.get("tls") == "on" or any(name in options for name in _FILES)
     return MysqlServer(

@@ -161,7 +161,8 @@ def require_snapshot_isolation_support(server: str) -> None:
         version = subprocess.run([server, "--version"], capture_output=True, text=True).stdout
         raise Unsupported(
             "option innodb-snapshot-isolation requires MariaDB 10.6.18 or later, but this "
-            f"machine has {' '.join(version.split())}"
+            f"machine has {' '.join(version.split())}",
+            option="innodb-snapshot-isolation",
         )
 
 
@@ -333,7 +334,8 @@ class MySqlSystem(SqlDatabase):
                 f"invalid value {read_from} for option read-from: mysql supports 'leader' "
                 "(read from the primary) and 'eventual' (read from replicas). With "
                 "replication=galera, only 'leader' is allowed, because Galera has no "
-                "separate replicas."
+                "separate replicas.",
+                option="read-from",
             )
         server = Installation(spec).find("mariadbd")
         snapshots = MySqlOptions.of(spec).innodb_snapshot_isolation

@@ -127,17 +127,22 @@ class PatroniSystem(PostgresSystem):
             if name in spec.builtin_options:
                 raise RequestError(
                     f"option {name} does not apply to Patroni, which manages replication and "
-                    "failovers itself. Remove it, and use patroni.mode to select the replication"
+                    "failovers itself. Remove it, and use patroni.mode to select the replication",
+                    option=name,
                 )
         super().validate(spec)
         reject_server_options(spec, PatroniOptions.declarations())
         if PatroniOptions.given(spec).strict and not PatroniOptions.of(spec).is_synchronous:
             raise RequestError(
                 "option patroni.strict has no effect with patroni.mode=asynchronous. Remove one "
-                "of the two options"
+                "of the two options",
+                option="patroni.strict",
             )
         if Installation(spec).upgrade_directory:
-            raise Unsupported("option upgrade-binaries is not supported for Patroni. Remove it")
+            raise Unsupported(
+                "option upgrade-binaries is not supported for Patroni. Remove it",
+                option="upgrade-binaries",
+            )
         if len(spec.nodes) == 1 and not spec.has_endpoints:
             if spec.uses_local_programs:
                 _check_installation(spec)  # ``doctor`` validates a single node

@@ -37,7 +37,8 @@ def servers_of(spec: TestSpec) -> tuple[Endpoint, ...]:
         if not (endpoint.path or "0").isdecimal():
             raise RequestError(
                 f"invalid database {endpoint.path!r} in --endpoints "
-                f"{endpoint.address}/{endpoint.path}: expected a database number, such as 0"
+                f"{endpoint.address}/{endpoint.path}: expected a database number, such as 0",
+                setting="endpoints",
             )
         if endpoint.scheme == "rediss":
             endpoint.tls_context()

@@ -168,7 +168,8 @@ class RedisSystem(SystemUnderTest):
             if reads_own_node(spec):
                 raise RequestError(
                     "option read-from=eventual cannot be used with --endpoints, because clients "
-                    "read only from the primaries of existing Redis servers. Remove the option"
+                    "read only from the primaries of existing Redis servers. Remove the option",
+                    option="read-from",
                 )
             reject_server_options(spec, RedisOptions.declarations())
             return
@@ -183,7 +184,8 @@ class RedisSystem(SystemUnderTest):
             raise RequestError(
                 f"option min-replicas-to-write={min_replicas} would reject every write, "
                 f"because only {len(spec.nodes) - 1} of the {len(spec.nodes)} nodes are "
-                "replicas. Increase --nodes."
+                "replicas. Increase --nodes.",
+                option="min-replicas-to-write",
             )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
@@ -241,7 +243,8 @@ def reject_impossible_upgrade(
         return
     raise Unsupported(
         f"option upgrade-binaries: cannot upgrade {old_product} {dotted(old_number)} to "
-        f"{new_product} {dotted(new_number)}, because {reason}. Choose other versions"
+        f"{new_product} {dotted(new_number)}, because {reason}. Choose other versions",
+        option="upgrade-binaries",
     )
 
 

@@ -115,7 +115,8 @@ class RedisClusterSystem(RedisSystem):
         if spec.has_endpoints and ClusterOptions.given(spec).primaries is not None:
             raise RequestError(
                 "option primaries cannot be used with --endpoints, because the existing cluster "
-                "already has its shards. Remove the option"
+                "already has its shards. Remove the option",
+                option="primaries",
             )
         super().validate(spec)
 
@@ -137,7 +138,8 @@ class RedisClusterSystem(RedisSystem):
             if len(spec.nodes) < needed:
                 raise RequestError(
                     f"option {setting} needs at least {needed} nodes, but this test has "
-                    f"{len(spec.nodes)}. Increase --nodes, or decrease the option primaries"
+                    f"{len(spec.nodes)}. Increase --nodes, or decrease the option primaries",
+                    option=setting.partition("=")[0],
                 )
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:

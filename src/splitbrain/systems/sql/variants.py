@@ -72,7 +72,8 @@ def variant_of(spec: TestSpec, dialect: Dialect) -> Variant:
             if value in obstacles:
                 raise Unsupported(
                     f"option {name}={value} is not supported, because {obstacles[value]}. "
-                    f"Choose another value; see {_GUIDE}"
+                    f"Choose another value; see {_GUIDE}",
+                    option=name,
                 )
         return tuple(dict.fromkeys(values))
 
@@ -80,7 +81,8 @@ def variant_of(spec: TestSpec, dialect: Dialect) -> Variant:
         raise Unsupported(
             f"option sql-tables={options.sql_tables} is not supported, because the dialect of "
             f"{dialect.system} cannot be applied to further tables. Its statements must call "
-            "the table KV, and make must use KV only in CREATE TABLE and ALTER TABLE"
+            "the table KV, and make must use KV only in CREATE TABLE and ALTER TABLE",
+            option="sql-tables",
         )
     return Variant(
         tables=options.sql_tables,
@@ -171,12 +173,14 @@ def check_variant(spec: TestSpec, dialect_of: Callable[[TestSpec], Dialect] | No
     if dialect_of is None or not sends_sql(spec):
         raise Unsupported(
             f"option {given[0]} applies only to the key-value tables of splitbrain's SQL client, "
-            f"which this test of {spec.system} does not use; remove the option"
+            f"which this test of {spec.system} does not use; remove the option",
+            option=given[0],
         )
     for name in given:
         if not _applies(name, spec):
             raise Unsupported(
                 f"option {name} does not apply to the {spec.workload} workload, which has its "
-                "own table and statements. Remove the option"
+                "own table and statements. Remove the option",
+                option=name,
             )
     variant_of(spec, dialect_of(spec))

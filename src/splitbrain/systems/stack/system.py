@@ -289,7 +289,9 @@ class StackSystem(ServiceSystem):
         enabled_options = {name for name, value in spec.options.items() if value}
         for option in _UNSUPPORTED_OPTIONS:
             if option in enabled_options:
-                raise Unsupported(f"option {option} is not supported in a stack. Remove it")
+                raise Unsupported(
+                    f"option {option} is not supported in a stack. Remove it", option=option
+                )
         for file in self._stack.services[service.name].files.values():
             if isinstance(file, Path) and not Path(self._stack.directory, file).is_file():
                 raise RequestError(f"{file} in files is not a file")

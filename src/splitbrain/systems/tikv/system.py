@@ -46,7 +46,8 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
     if not addresses:
         raise RequestError(
             "--system tikv requires the addresses of the cluster's placement driver (PD), "
-            "but none were given. Add --endpoints HOST:PORT,..."
+            "but none were given. Add --endpoints HOST:PORT,...",
+            setting="system",
         )
     return addresses
 

@@ -49,9 +49,10 @@ def is_linearizable(spec: TestSpec) -> bool:
     """
     guarantee = ConsistencyOptions.given(spec).promise or spec.level
     if guarantee in ("bounded-staleness", "eventual"):
-        raise Unsupported(
-            f"the {spec.workload} workload cannot check the guarantee {guarantee}. Use --option "
-            "guarantee=linearizable or guarantee=read-after-write"
+        raise Unsupported.about(
+            f"the {spec.workload} workload",
+            f"cannot check the guarantee {guarantee}. Use --option "
+            "guarantee=linearizable or guarantee=read-after-write",
         )
     return guarantee != READ_AFTER_WRITE
 

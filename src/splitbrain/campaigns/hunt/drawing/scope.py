@@ -141,7 +141,7 @@ class HuntScope:
                 if not reason:
                     self._plain_spec(name)
             except (RequestError, Unsupported) as error:
-                reason = str(error)
+                reason = error.without_subject()  # so that workloads can share it
             if not reason or name in WORKLOADS or name not in builtin().workloads:
                 reasons[name] = reason or UNNAMED_WORKLOAD
         return reasons
@@ -196,8 +196,8 @@ class HuntScope:
                 del self.plain["kafka"], weights["kafka"]
             if self.plain:
                 break
-        else:  # an error that names its workload hides the cause
-            raise errors[min(errors, key=lambda name: repr(name) in str(errors[name]))]
+        else:  # an error about one workload hides the cause
+            raise min(errors.values(), key=lambda error: error.setting == "workload")
         queue = self.plain.get("queue")
         if len(self.plain) > 1 and queue and queue.vocabulary == "txn":
             del self.plain["queue"]  # a queue made of transactions takes long to drain

@@ -36,11 +36,6 @@ def untried(
     left_out = target.left_out()
     for kind, (applicable, tried) in applicable_and_tried.items():
         reasons = dict.fromkeys(applicable, NOT_REACHED) | left_out[kind]
-        # Without its own name, a reason can be shared by several workloads.
-        left_out[kind] = {
-            name: text.removeprefix(f"the {name} workload ")
-            for name, text in reasons.items()
-            if name not in tried
-        }
+        left_out[kind] = {name: text for name, text in reasons.items() if name not in tried}
     left_out["workloads"] |= skipped
     return left_out

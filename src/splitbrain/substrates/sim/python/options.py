@@ -68,5 +68,7 @@ def stall_selection(options: PythonOptions) -> tuple[str, ...]:
                 "FILE:FUNCTION+LINES, such as store.py:Store.put+3"
             )
     if options.sim_version == 1:
-        raise RequestError("option sim-stalls requires sim-version=2 or higher")
+        raise RequestError(
+            "option sim-stalls requires sim-version=2 or higher", option="sim-stalls"
+        )
     return names

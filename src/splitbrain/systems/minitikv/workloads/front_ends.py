@@ -77,7 +77,10 @@ def mongodb_front_end(spec: TestSpec) -> Workload:
 def _through_front_end(name: str, spec: TestSpec) -> Workload:
     options, txn_options = FrontEndOptions.of(spec), TxnWorkloadOptions.of(spec)
     if name == MONGODB and options.front_end_workload == "predicate":
-        raise RequestError(f"option front-end-workload=predicate requires the {MYSQL} workload")
+        raise RequestError(
+            f"option front-end-workload=predicate requires the {MYSQL} workload",
+            option="front-end-workload",
+        )
     is_serializable = name == MYSQL and txn_options.isolation == "serializable"
     level = "strong-serializable" if is_serializable else "strong-snapshot-isolation"
     inner_spec = replace(spec, level=spec.level or level, timestamps=False)
@@ -123,9 +126,9 @@ def check_installed(spec: TestSpec) -> None:
         return
     for package in ("bson", "pymysql", "regex", "sqlglot"):
         if importlib.util.find_spec(package) is None:
-            raise NotInstalled(
-                f"the {spec.workload} workload requires the Python package {package}. "
-                + install_hint("splitbrain[sql]")
+            raise NotInstalled.about(
+                f"the {spec.workload} workload",
+                f"requires the Python package {package}. " + install_hint("splitbrain[sql]"),
             )
 
 

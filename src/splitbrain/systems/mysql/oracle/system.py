@@ -338,7 +338,8 @@ def _reject_unused_options(spec: TestSpec) -> None:
     replication = replication_of(spec)
     if replication and given.log_bin == "off":
         raise RequestError(
-            "option log-bin=off prevents replication. Remove it, or use --nodes 1"
+            "option log-bin=off prevents replication. Remove it, or use --nodes 1",
+            option="log-bin",
         )
     for name, value, kinds in (
         ("replication", given.replication, (given.replication,)),
@@ -355,9 +356,11 @@ def _reject_unused_options(spec: TestSpec) -> None:
         if value is not None and replication not in kinds:
             raise RequestError(
                 f"option {name}={value} applies only if splitbrain starts at least 2 nodes with "
-                f"replication={' or '.join(map(str, kinds))}. Remove the option"
+                f"replication={' or '.join(map(str, kinds))}. Remove the option",
+                option=name,
             )
     if replication == _GROUP and len(spec.nodes) > _MAX_MEMBERS:
         raise RequestError(
-            f"invalid value {len(spec.nodes)} for --nodes: a group has at most {_MAX_MEMBERS} members"
+            f"invalid value {len(spec.nodes)} for --nodes: a group has at most {_MAX_MEMBERS} members",
+            setting="nodes",
         )
