@@ -112,12 +112,10 @@ def _replay_simulated(original: StoredRun, catalog: Catalog) -> ReplayResult:
         return ReplayResult(outcome="same", events=len(stored), partial=partial)
     second_repetition = run(original.spec, catalog, store=None).history
     if _first_difference(repeated, second_repetition, whole=True) is not None:
-        why = (
-            "two replays also differ from each other, so the test is not deterministic. A "
-            "plugin may be reading the wall clock or iterating over a set"
-        )
+        causes = "A plugin may be reading the wall clock or iterating over a set"
         if capabilities_of(catalogs.make_system(original.spec, catalog)).has_program:
-            why = f"{why.partition('. ')[0]}. {NONDETERMINISM_CAUSES}"
+            causes = NONDETERMINISM_CAUSES
+        why = f"two replays also differ from each other, so the test is not deterministic. {causes}"
     else:
         index = _first_difference(stored, repeated, whole=not partial, encode=_without_messages)
         if index is None:

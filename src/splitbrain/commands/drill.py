@@ -369,7 +369,7 @@ def print_table(outcome: DrillResult) -> None:
 
 def summary(outcome: DrillResult) -> str:
     """Return the closing lines, with counts, file paths and the command that repeats the drill."""
-    from splitbrain.campaigns.drill.verdicts import ANOTHER_SHARD
+    from splitbrain.results.drill.cases import is_in_shard
 
     record = outcome.record
     counts = ", ".join(
@@ -384,7 +384,7 @@ def summary(outcome: DrillResult) -> str:
     if outcome.pruned is not None:
         lines.append(f"pruned   {pruned_text(outcome.pruned)}")
     undecided_count = sum(record.counts()[status] for status in ("unknown", "skipped")) - sum(
-        scenario.missing or scenario.why == ANOTHER_SHARD for scenario in record.scenarios
+        scenario.missing or not is_in_shard(scenario) for scenario in record.scenarios
     )
     if undecided_count and not outcome.exit_code:
         lines.append(

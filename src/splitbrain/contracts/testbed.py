@@ -38,6 +38,9 @@ EventSink = Callable[[Mapping[str, Any]], None]
 UNCAUGHT = "uncaught-exception"
 """The event kind that a simulation records when a callback or a background task raises."""
 
+OOM_KILLED = "out of memory"
+"""The value of ``Observation.ended`` for a node that exceeded its memory limit."""
+
 
 class NodeState(msgspec.Struct, frozen=True, kw_only=True):
     """The state of a node, as recorded by the substrate.
@@ -100,7 +103,7 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         base_wall_ns: the observer's wall clock when the node's clocks were read.
         throttled_ns: how long this incarnation has been throttled for exceeding its CPU quota.
         used_ns: the CPU time that this incarnation has used.
-        ended: why an absent node exited, if an external source reports it: ``out of memory``.
+        ended: why an absent node exited, if an external source reports it: ``OOM_KILLED``.
         processes: the number of processes on the node, or 0 if they are not counted.
         lost: the data discarded in a power loss, or None if the disk does not track it.
     """

@@ -112,6 +112,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         crashes: the number of nodes that exited on their own.
         interrupted: whether the main phase was stopped early.
         step: the current fault sequence and its latest step, or "".
+        playing: the sequence that has taken that step, or "" between two plays.
         checked_s: the time up to which a long history has been checked, if that has begun.
         has_anomaly: whether that check has found one.
     """
@@ -126,6 +127,7 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     crashes: int
     interrupted: bool = False
     step: str = ""
+    playing: str = ""
     checked_s: float | None = None
     has_anomaly: bool = False
 
@@ -294,7 +296,7 @@ class _Driver:
         )
         self._fault_results: dict[int, asyncio.Future[Op]] = {}
         """The completions that the director awaits, by the index of the invocation."""
-        self._step = ""
+        self._playing = self._step = ""
 
     # --- the phases ---------------------------------------------------------------------------
 
@@ -658,7 +660,8 @@ class _Driver:
         except Exception as exc:  # noqa: BLE001  # aborts the test
             self._fail(exc)
         finally:
-            self._gate.is_closed, self._step = True, ""
+            self._gate.is_closed = True
+            self._playing = self._step = ""
             self.set_load(None)
 
     def set_load(self, load: ClientLoad | None) -> None:
@@ -675,6 +678,7 @@ class _Driver:
 
     def record_step(self, value: Mapping[str, Any]) -> None:
         self._step = ": ".join(filter(None, (value["sequence"], value.get("text"))))
+        self._playing = value["sequence"] if value.get("text") else ""
         self._record_event(SEQUENCE_STEP, value)
         self._recorder.flush()  # the step's first operation may crash a native driver
 
@@ -928,6 +932,7 @@ class _Driver:
             crashes=len(self._crashes),
             interrupted=self._is_interrupted,
             step=self._step,
+            playing=self._playing,
         )
 
     def _record_crashes(self, crashes: Iterable[NodeCrash]) -> None:

@@ -193,9 +193,8 @@ class Roles:
             role = "value=" if self._has_events else f"input={f}:"
             if self._has_events and len(sources) > 1:
                 role += "cas:"
-            problem = f'this {f} has no value, but it has the field "{sources[0]}"'
-            if calls[0].invoke.value:
-                problem = problem.replace("no value", "no [old, new] pair", 1)
+            missing = "[old, new] pair" if calls[0].invoke.value else "value"
+            problem = f'this {f} has no {missing}, but it has the field "{sources[0]}"'
             unused = [path for path in sources if path in paths]
             yield Reading(calls[0].invoke, problem, unused, [role + "+".join(sources)])
 

@@ -51,8 +51,12 @@ class RoutineFault(FaultInjector):
     routines: ClassVar[Mapping[str, Routine]] = {}
 
     @classmethod
+    def undeclared_methods(cls) -> list[str]:
+        return [name for name in cls.methods if name not in cls.routines]
+
+    @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        if undeclared := [name for name in cls.methods if name not in cls.routines]:
+        if undeclared := cls.undeclared_methods():
             noun = "operations" if len(undeclared) > 1 else "operation"
             return (
                 f"is not supported for {spec.system}, which does not declare the "

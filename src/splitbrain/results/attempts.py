@@ -6,7 +6,6 @@ Besides its history, an attempt has an event of the kind ``call`` for each call 
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
@@ -14,7 +13,7 @@ from typing import Any, Final
 from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
-from splitbrain.results.text import and_list, plural, shorten, visible
+from splitbrain.results.text import and_list, plural, shorten, visible, with_verdict
 
 WORKLOAD: Final = "sweep attempt"
 """The workload in the spec of an attempt. No plugin can use a name with a space."""
@@ -48,7 +47,6 @@ _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
 _WIDTH: Final = 200
 _SIGNATURE_WIDTH_MAX: Final = 50
-_CALL_LINE: Final = re.compile(r"  (([A-Z]: )?\S+ -> \S+  |and [\d,]+ more calls?$)")
 
 
 def call_result(call: Event) -> str:
@@ -66,7 +64,7 @@ def attempt_text(
     """Return the headline of an attempt's verdict, and the lines of its evidence."""
     calls = [event for event in events if event.get("kind") == CALL]
     first_line, _, _ = result.summary.partition("\n")
-    headline = f"{result.verdict.upper()}: {first_line}"
+    headline = with_verdict(first_line, result.verdict)
     headline = visible(shorten(headline, _WIDTH))
     if result.verdict in (VALID, INVALID):
         headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"
@@ -82,7 +80,7 @@ def attempt_text(
     for anomaly in result.anomalies:
         failure = history[anomaly.ops[0]]
         lines += (failure.error or "").splitlines()[:_LINES_MAX]
-    return headline, tuple(f"  {visible(shorten(line, _WIDTH))}" for line in lines)
+    return headline, _evidence(lines)
 
 
 def faults_text(faults: Sequence[str]) -> str:
@@ -139,9 +137,13 @@ def _effective_ns(call: Event) -> int:
     return int(call["replied_ns"])
 
 
-def is_call_line(line: str) -> bool:
-    """Whether a line of a verdict's evidence belongs to its list of calls."""
-    return _CALL_LINE.match(line) is not None
+def call_evidence(calls: Sequence[Event]) -> tuple[str, ...]:
+    """Return the lines of an attempt's evidence that list its calls."""
+    return _evidence(_call_lines(_notable(calls)))
+
+
+def _evidence(lines: Sequence[str]) -> tuple[str, ...]:
+    return tuple(f"  {visible(shorten(line, _WIDTH))}" for line in lines)
 
 
 def _call_lines(calls: Sequence[Event]) -> list[str]:

@@ -8,15 +8,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
 from splitbrain.checkers.runs import outside_files
+from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput
-from splitbrain.results.text import and_list, plural
+from splitbrain.results.text import and_list, plural, without_verdict
 
 _WIDTH = 100
 _LABEL_WIDTH = 11
 _CRASH_POINTS_MAX = 12
 
+# These identify the reasons in stored hunts and in JSON output. To reword one, add it to _LABELS.
 OVERLOADED = "failed on an overloaded machine"
 PREFIXED = "failed on a shared cluster, and was repeated on a new one"
 BROKE_ONCE = "an error that did not recur"
@@ -25,6 +27,10 @@ WORKER_LOST = "its worker was lost"
 CLIENT_CRASHED = "a native library in the client crashed"
 MISPLACED_DATA = "the data was not in the data directory"
 BYPASSED = "the nodes bypassed a partition through a Unix socket"
+_LABELS = {
+    # Such a run is counted before its repetition, which may fail again or never take place.
+    BROKE_ONCE: "an error that overload may have caused",
+}
 _REASONS = {
     **UNKNOWN_REASONS,
     "no-effect": UnknownReason(
@@ -39,7 +45,7 @@ _REASONS = {
         "client maps keys with different prefixes to one key",
     ),
     BROKE_ONCE: UnknownReason(
-        "unless it is reported above",
+        "it becomes a finding only if the run is repeated alone and fails again",
         "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
     ),
     CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),
@@ -58,7 +64,8 @@ def undecided_text(reason: str) -> tuple[str, str]:
     ('the program used too much CPU time', 'lower --rate, or raise --option sim-watchdog-s')
     """
     known = _REASONS.get(reason, _OTHER_REASON)
-    text = f"{reason} ({known.meaning})" if known.meaning else reason
+    label = _LABELS.get(reason, reason)
+    text = f"{label} ({known.meaning})" if known.meaning else label
     return text, known.advice.replace("`", "")
 
 
@@ -76,7 +83,7 @@ def finding_lines(groups: Sequence[Sequence[Finding]]) -> Iterator[str]:
     for number, (finding, *others) in enumerate(groups, 1):
         workloads = dict.fromkeys(other.cause.workload for other in others)
         also = f" (also in {', '.join(workloads)})" if workloads else ""
-        headline = finding.sentence.removeprefix("INVALID: ").partition("\n")[0]
+        headline = without_verdict(finding.sentence, INVALID).partition("\n")[0]
         yield from _rows(f"finding {number}", [f"{finding.title}{also}: {headline}"])
         if finding.directory:
             yield f"{'  report':{_LABEL_WIDTH}}{finding.directory}/report.html"

@@ -25,7 +25,7 @@ from splitbrain.results.sweeps import (
     SweepRecord,
     attempt_directory,
 )
-from splitbrain.results.text import plural, visible
+from splitbrain.results.text import plural, visible, with_verdict, without_verdict
 
 NOT_RUN: Final = "not run"
 BEYOND: Final = "beyond depth"
@@ -151,11 +151,11 @@ def sweep_result(record: SweepRecord, directory: Path) -> StoredResult:
     if record.verdict is None:
         state = "is still running" if is_at_work(directory) else "did not finish"
         made = plural(len(record.attempts), "attempt")
-        sentence = f"UNKNOWN: the sweep {state} ({made} so far)"
+        sentence = with_verdict(f"the sweep {state} ({made} so far)", UNKNOWN)
         reason = "unfinished"
     return StoredResult(
         verdict=record.verdict or UNKNOWN,
-        summary=sentence.partition(": ")[2],
+        summary=without_verdict(sentence, record.verdict or UNKNOWN),
         reason=reason,
         anomalies=_anomalies(record, directory),
         sentence=visible(sentence),
@@ -186,7 +186,7 @@ def attempt_result(run: StoredRun) -> StoredResult:
             verdict=UNKNOWN,
             summary=summary,
             reason="unfinished",
-            sentence=f"UNKNOWN: {summary}",
+            sentence=with_verdict(summary, UNKNOWN),
         )
     try:
         result = AttemptChecker().check(history, {}, Budget())

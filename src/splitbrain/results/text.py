@@ -127,13 +127,18 @@ def span(duration_ns: float) -> str:
     return f"{minutes} min {seconds} s"
 
 
+def with_verdict(headline: str, verdict: str) -> str:
+    """Return the first line of a verdict. Records store it as ``sentence``, so its form is frozen."""
+    return f"{verdict.upper()}: {headline}"
+
+
 def without_verdict(sentence: str, verdict: str) -> str:
     """Remove the verdict word from the first line of a verdict, for pages that show it apart.
 
     >>> without_verdict("INVALID: stale read on key 17", "invalid")
     'stale read on key 17'
     """
-    return sentence.removeprefix(f"{verdict.upper()}: ")
+    return sentence.removeprefix(with_verdict("", verdict))
 
 
 def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:

@@ -15,8 +15,11 @@ from splitbrain.campaigns.sweep.calls import (
     RaceChoice,
 )
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
+from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.gaps import unswept_gap, unswept_writes
+from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.treatments import CallOrigin
 from splitbrain.campaigns.sweep.planning.verdict import SweepFindings, conclude
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.budget import Budget
@@ -81,6 +84,18 @@ def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call(
         AttemptSchedule.parse(schedule.texts).steps[0].point for schedule in plan.remaining
     }
     assert points == {acknowledgment.before, write.before, write.after, other.after}
+
+
+@pytest.mark.parametrize("origin", CallOrigin)
+def test_a_missed_call_gets_a_reason_and_is_a_gap_only_after_more_tries(origin):
+    unique = decisions.Resemblance(is_idle=False, has_idle_kind=False, has_struck_twin=False)
+    for signature in ("SELECT", "COMMIT"):
+        entry = CallEntry(call(signature), origin=origin, is_optional=True)
+        treatment = decisions.missed(entry, unique, entry.depth)
+        is_required = signature == "COMMIT" and origin in (CallOrigin.TEST, CallOrigin.RECOVERY)
+
+        assert not treatment.gets_faults
+        assert treatment.is_gap == decisions.is_rare(entry) == is_required
 
 
 def test_calls_that_the_recordings_lack_get_faults():

@@ -26,13 +26,16 @@ from splitbrain.results.drill.record import (
     DrillRecord,
     RunRecord,
     ScenarioRecord,
+    SkipCause,
     Status,
+    skip_cause,
+    why_text,
 )
 from splitbrain.runner.checking.evaluation import worst_exit
 
-ANOTHER_SHARD = "another shard"
-DEADLINE = "deadline"
-INTERRUPTED = "interrupted"
+ANOTHER_SHARD = SkipCause.ANOTHER_SHARD.value
+DEADLINE = SkipCause.DEADLINE.value
+INTERRUPTED = SkipCause.INTERRUPTED.value
 
 _FIGURES = ("recovery_s", "outage_s", "availability")
 _AT_LEAST = frozenset({"availability"})
@@ -74,17 +77,14 @@ def scenario_status(
 
 
 def skipped_why(runs: Sequence[RunRecord], skipped_counts: Mapping[str, int]) -> str:
-    """Describe how many seeds were skipped and why.
-
-    The exit code depends on the first word.
-    """
+    """Describe how many seeds were skipped and why."""
     if not skipped_counts:
         return ""
     skipped = sum(skipped_counts.values())
     reason = INTERRUPTED if skipped_counts.get(INTERRUPTED) else next(iter(skipped_counts))
     if reason == ANOTHER_SHARD:
         return ANOTHER_SHARD
-    return f"{reason}: {skipped} of {len(runs) + skipped} seeds were not run"
+    return why_text(reason, f"{skipped} of {len(runs) + skipped} seeds were not run")
 
 
 def exit_code(record: DrillRecord) -> int:
@@ -95,7 +95,8 @@ def exit_code(record: DrillRecord) -> int:
 
 def _exit_code(scenario: ScenarioRecord, unknown_fails: bool) -> int:
     unfinished = any(run.reason == "unfinished" for run in scenario.runs)
-    interrupted = unfinished or scenario.why.startswith(INTERRUPTED)
+    cause = skip_cause(scenario.why)
+    interrupted = unfinished or cause is SkipCause.INTERRUPTED
     undecided = 3 if unknown_fails or interrupted else 0
     if scenario.status == "failed":
         return 1
@@ -106,7 +107,7 @@ def _exit_code(scenario: ScenarioRecord, unknown_fails: bool) -> int:
         return undecided
     if scenario.status == "passed":
         return 3 if interrupted else 0
-    return 0 if scenario.missing or scenario.why == ANOTHER_SHARD else undecided
+    return 0 if scenario.missing or cause is SkipCause.ANOTHER_SHARD else undecided
 
 
 def figures_of(result: Result) -> dict[str, float]:

@@ -12,9 +12,11 @@ from typing import Any
 import msgspec
 
 from splitbrain.campaigns.shrink.spec import faults_of
+from splitbrain.checkers.verdict import INVALID, UNKNOWN
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.results.text import without_verdict
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.request import ARGUMENTS
 from splitbrain.runner.schedule import schedule_of_rows
@@ -63,6 +65,7 @@ def python_test(
             an unknown verdict.
     """
     name = file_name(kind).removesuffix(".py")
+    docstring = _docstring(without_verdict(verdict, INVALID if is_invalid else UNKNOWN))
     is_simulated = spec.is_simulated
     settings = settings_of(spec, system, catalog)
     arguments = list(
@@ -71,10 +74,10 @@ def python_test(
     if is_simulated:
         lines = ["import pytest", "", "", "@pytest.mark.splitbrain("]
         lines += [f"    {line}" for line in arguments]
-        lines += [")", f"def {name}(splitbrain):", *_docstring(verdict)]
+        lines += [")", f"def {name}(splitbrain):", *docstring]
         lines += ["    assert not splitbrain.invalid, str(splitbrain)", ""]
         return "\n".join(lines)
-    lines = [f"def {name}(splitbrain_run):", *_docstring(verdict)]
+    lines = [f"def {name}(splitbrain_run):", *docstring]
     if tried:
         lines += [f"    # The anomaly occurred in {failed} of {tried} runs."]
     lines += [f"    for _ in range({runs_needed(failed, tried or _UNMEASURED_RUNS)}):"]
@@ -102,7 +105,6 @@ def runs_needed(failed: int, tried: int) -> int:
 def _docstring(verdict: str) -> list[str]:
     """Format a verdict as a docstring, with its headline as the summary and its details below."""
     headline, *details = verdict.splitlines() or [""]
-    headline = headline.partition(": ")[2] or headline
     headline = f"{headline[:1].upper()}{headline[1:].removesuffix('.')}."
     lines = textwrap.wrap(headline, _WIDTH - 10, break_long_words=False)
     if len(lines) == 1 and not details:

@@ -130,6 +130,11 @@ def _by_node(ends: Sequence[Op]) -> dict[str, int]:
     return dict(sorted(Counter(op.node or "?" for op in ends).items()))
 
 
+def start_line(number: int, program: str) -> str:
+    """Return the log line that marks a node's start. Histories quote it, so its form is frozen."""
+    return f"{_START_MARKER}{number} of {program}"
+
+
 def lines_since_start(log: Sequence[str]) -> Sequence[str]:
     """Return the log lines written since the node last started.
 

@@ -60,6 +60,16 @@ class PlayRecord(msgspec.Struct, frozen=True, kw_only=True):
     problem: str = ""
 
 
+def with_particulars(problem: str, particulars: object) -> str:
+    """Append what differs between plays with one problem. Histories store it, so its form is frozen."""
+    return f"{problem} ({particulars})"
+
+
+def without_particulars(problem: str) -> str:
+    """The inverse of ``with_particulars``."""
+    return problem.partition(" (")[0]
+
+
 def plays(history: History, bands: Sequence[Band] | None = None) -> tuple[PlayRecord, ...]:
     """Return the plays of a history in order. ``bands`` defaults to its fault intervals."""
     groups: list[list[Op]] = []
@@ -124,7 +134,7 @@ def _unconfirmed(need: str, faults: Sequence[Band]) -> str:
     )
     why = band.error or next(filter(None, details), "")
     problem = f"its {band.fault} fault had no confirmed effect"
-    return f"{problem} ({why})" if why else problem
+    return with_particulars(problem, why) if why else problem
 
 
 def _has_struck(band: Band) -> bool:

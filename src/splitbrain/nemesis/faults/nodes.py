@@ -9,13 +9,12 @@ from collections.abc import Sequence
 from functools import partial
 
 from splitbrain.checkers.bands import IDLENESS
+from splitbrain.checkers.runs.lost_data import discarded_text
 from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.contracts.fault import Fault, Injection, Proof
-from splitbrain.contracts.testbed import LostData, Node, Observation
+from splitbrain.contracts.testbed import OOM_KILLED, LostData, Node, Observation
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
 from splitbrain.nemesis.ledger import Harm
-
-_NAMES_MAX = 3
 
 
 class Kill(FaultInjector):
@@ -144,7 +143,7 @@ class OutOfMemory(Kill):
         await node.starve()
 
     def _is_effective(self, observation: Observation) -> bool:
-        return observation.process == "absent" and observation.ended == "out of memory"
+        return observation.process == "absent" and observation.ended == OOM_KILLED
 
 
 class Pause(Kill):
@@ -178,10 +177,7 @@ def _lost_text(lost: LostData) -> str:
     """
     if not lost.files:
         return "lost nothing: " + ("all data was synced" if lost.rest else EMPTY_DISK)
-    files = "1 file" if len(lost.files) == 1 else f"{len(lost.files)} files"
-    names = ", ".join(lost.files[:_NAMES_MAX])
-    more = " ..." if len(lost.files) > _NAMES_MAX else ""
-    return f"lost unsynced changes to {files} ({names}{more}), {lost.size:,} bytes"
+    return discarded_text(lost.files, lost.size)
 
 
 NEMESES = {fault.name: fault for fault in (Kill, PowerLoss, Pause, OutOfMemory)}

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import reaches_no_majority
+from splitbrain.checkers.runs.plays import with_particulars
 from splitbrain.contracts.director import Controls
 from splitbrain.contracts.fault import Cut, Fault, Injection
 from splitbrain.history.op import NEMESIS, Op
@@ -160,7 +161,9 @@ class SequenceFaults:
             events: list[asyncio.Future[Any]] = [fault.struck, fault.completion]
             await asyncio.wait(events, return_when=asyncio.FIRST_COMPLETED)
             if fault.completion.done() and (error := fault.completion.result().error):
-                raise PlayAbandoned(f"its {fault.injection.fault} fault failed ({error})")
+                raise PlayAbandoned(
+                    with_particulars(f"its {fault.injection.fault} fault failed", error)
+                )
 
     async def stop(self, faults: Iterable[Started]) -> None:
         """Stop the faults together. Those that end on their own are awaited."""

@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, TypeVar
 import msgspec
 
 from splitbrain.checkers.result_text import counted
-from splitbrain.checkers.runs.plays import NO_NEW_CALL
+from splitbrain.checkers.runs.plays import NO_NEW_CALL, with_particulars
 from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
 from splitbrain.contracts.substrate_capabilities import HasPods, provides
@@ -282,7 +282,7 @@ class Play:
             load, lambda: load.acknowledged_writes >= count, limit_s
         ):
             counts = f"{load.acknowledged_writes} of {count} within {limit_s:.0f} s"
-            raise PlayAbandoned(f"too few writes were acknowledged ({counts})")
+            raise PlayAbandoned(with_particulars("too few writes were acknowledged", counts))
         self._record(text=f"the system acknowledged {counted(count, 'write')}")
 
     async def reads(self, *via: Nodes, count: int = 10) -> None:
@@ -510,7 +510,9 @@ class Play:
             elif point := await self._crash_at_call(node, step, at):
                 return point
         if at and at not in self._crash_points:
-            raise PlayAbandoned(f"a node did not reach its crash point ({node}, {at})")
+            raise PlayAbandoned(
+                with_particulars("a node did not reach its crash point", f"{node}, {at}")
+            )
         await self.crash(node)
         return ""
 
@@ -715,7 +717,9 @@ class Play:
         return " and ".join(filter(None, (self._text(direct), shared)))
 
     def _timeout(self, text: str, detail: str = "") -> PlayAbandoned:
-        return PlayAbandoned(f"{text} ({detail}within {self._stage.limit_s:.0f} s)")
+        return PlayAbandoned(
+            with_particulars(text, f"{detail}within {self._stage.limit_s:.0f} s")
+        )
 
     def _mistake(self, text: str) -> HarnessError:
         return HarnessError(f"the sequence {self._sequence.script.__name__} {text}")

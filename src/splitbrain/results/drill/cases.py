@@ -31,7 +31,9 @@ from splitbrain.results.drill.record import (
     DrillRecord,
     RunRecord,
     ScenarioRecord,
+    SkipCause,
     Status,
+    skip_cause,
 )
 from splitbrain.results.text import and_list, count, plural, span
 
@@ -43,8 +45,6 @@ FIGURES: Mapping[str, str] = {
     "availability": "fraction of seconds with a successful operation",
 }
 """The figures of a run and their descriptions, in display order."""
-ANOTHER_SHARD = "another shard"
-"""The skip reason of a scenario that belongs to another shard."""
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
@@ -70,7 +70,8 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_in_shard(scenario: ScenarioRecord) -> bool:
-    return scenario.status != "skipped" or scenario.why != ANOTHER_SHARD
+    is_elsewhere = skip_cause(scenario.why) is SkipCause.ANOTHER_SHARD
+    return scenario.status != "skipped" or not is_elsewhere
 
 
 def run_status(run: RunRecord, scenario: ScenarioRecord) -> Status:

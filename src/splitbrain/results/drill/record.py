@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Mapping
+from enum import StrEnum
 from typing import Literal
 
 import msgspec
@@ -37,6 +38,25 @@ STATUSES: tuple[Status, ...] = (
     skipped  not run; ``ScenarioRecord.why`` has the reason
     passed   everything was as expected
 """
+
+
+class SkipCause(StrEnum):
+    """Why seeds were not run. Stored drills and experiments have it as ``CAUSE[: DETAIL]``."""
+
+    ANOTHER_SHARD = "another shard"
+    DEADLINE = "deadline"
+    INTERRUPTED = "interrupted"
+
+
+def why_text(cause: str, detail: str) -> str:
+    """Return the ``why`` of a scenario. Its form is frozen, but the detail may be reworded."""
+    return f"{cause}: {detail}"
+
+
+def skip_cause(why: str) -> SkipCause | None:
+    """Return the cause in the ``why`` of a scenario, if it has one."""
+    code, _, _ = why.partition(": ")
+    return next((cause for cause in SkipCause if cause == code), None)
 
 
 class RunRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

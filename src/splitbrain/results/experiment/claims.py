@@ -173,8 +173,7 @@ def _conclusion(record: ExperimentRecord, outcome: str, reason: str) -> str:
         "holds if": f"**The claim holds only in some cases.** It holds if {_escape(reason)}.",
         "refuted": "**The claim is refuted.**",
     }[outcome]
-    # Each measurement starts with the quoted name of its arm.
-    found = re.split(r'; (?=")', reason) if outcome == "refuted" else judged.found
+    found = judged.unmet if outcome == "refuted" else judged.found
     sentences = [opening, *(f"The configuration {_escape(text)}." for text in found)]
     if len(record.seeds) > 1:
         sentences.append(

@@ -21,7 +21,7 @@ from typing import Annotated, Literal
 import msgspec
 from msgspec import Meta
 
-from splitbrain.results.drill.record import RunRecord, Status
+from splitbrain.results.drill.record import RunRecord, SkipCause, Status, skip_cause
 from splitbrain.results.measurements import BYTES, FIGURES, figure_of
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import CiJob
@@ -151,6 +151,7 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
         words: a description of when the claim holds, or of the measurements that refute it.
         conditions: a description of each limit, and the seeds with which it was met.
         found: a description of the measured value for each limit.
+        unmet: for a refuted claim, a description of each limit that was not met; absent before 0.3.0.
     """
 
     claim: str
@@ -158,6 +159,7 @@ class Judged(msgspec.Struct, frozen=True, kw_only=True):
     words: str
     conditions: tuple[tuple[str, tuple[int, ...]], ...]
     found: tuple[str, ...] = ()
+    unmet: tuple[str, ...] = ()
 
 
 class Spread(msgspec.Struct, frozen=True):
@@ -243,7 +245,7 @@ class ExperimentRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=
         """Whether the user stopped the experiment early."""
         reasons = {run.reason for arm in self.arms for run in arm.runs}
         return bool(reasons & {"unfinished", "Abandoned"}) or any(
-            arm.why.startswith("interrupted") for arm in self.arms
+            skip_cause(arm.why) is SkipCause.INTERRUPTED for arm in self.arms
         )
 
     @property
@@ -311,13 +313,15 @@ def evaluate_claim(claim: str, conditions: Sequence[Condition], figures: Figures
     }
     measured_texts = {limit: limit.measured_text(figures, seeds) for limit in conditions}
     outcome, words = _outcome(seeds_by_case, seeds)
+    unmet: tuple[str, ...] = ()
     if outcome == "refuted":
-        words = "; ".join(
+        unmet = tuple(
             f"{measured_texts[limit]}, but the claim requires {limit.limits}"
             + (f" (met with {met} of {len(seeds)} seeds)" if met else "")
             for limit in conditions
             if (met := len(kept_by[limit])) < len(seeds)
         )
+        words = "; ".join(unmet)
     return Judged(
         claim=claim,
         outcome=outcome,
@@ -326,6 +330,7 @@ def evaluate_claim(claim: str, conditions: Sequence[Condition], figures: Figures
             (limit.full_words, tuple(sorted(kept_by[limit]))) for limit in conditions
         ),
         found=tuple(measured_texts.values()),
+        unmet=unmet,
     )
 
 

@@ -12,6 +12,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from msgspec.structs import asdict
+
 from splitbrain.results.attempt_calls import (
     AttemptComparison,
     calls_of,
@@ -19,7 +21,7 @@ from splitbrain.results.attempt_calls import (
     has_startup,
     is_startup_struck,
 )
-from splitbrain.results.attempts import is_call_line
+from splitbrain.results.attempts import call_evidence
 from splitbrain.results.baselines import UNREADABLE, Baseline, Reader, baseline_of
 from splitbrain.results.report.template import page_assets, resource, templates_of
 from splitbrain.results.runs import StoredRun, is_at_work, read_run, write_bytes
@@ -149,6 +151,7 @@ def _attempt_context(
         "is_unchanged": baseline is not None and not comparison.marks,
         "overview": overview_of(calls, comparison),
         "diagram": diagram_of(run, calls, comparison),
+        "call_lines": call_evidence([asdict(call) for call in calls]),
         "background": background_of(calls),
         "logs": logs[:_LOGS_MAX],
     }
@@ -161,9 +164,9 @@ def _is_passed_recording(record: SweepRecord, name: str) -> bool:
     )
 
 
-def _brief_details(details: Sequence[str]) -> list[str]:
+def _brief_details(details: Sequence[str], call_lines: Sequence[str]) -> list[str]:
     """Leave room on the first screen for the overview, which also shows the calls."""
-    evidence = [line for line in details if line.startswith(" ") and not is_call_line(line)]
+    evidence = [line for line in details if line.startswith(" ") and line not in call_lines]
     totals = [line for line in details if not line.startswith(" ")]
     return evidence[:_EVIDENCE_MAX] + totals
 
@@ -174,7 +177,9 @@ def _render(result: StoredResult, **context: Any) -> str:
         resource("copy.js") + resource("commands.js"),
     )
     defaults = {"diagram": None, "logs": (), "problem": "", "table": None}
-    details = _brief_details(result.details) if "diagram" in context else list(result.details)
+    details = list(result.details)
+    if "diagram" in context:
+        details = _brief_details(details, context["call_lines"])
     template = templates_of(_HERE, (shorten, span)).get_template("sweep.html.j2")
     return template.render(
         {**defaults, **assets, **context, "result": result, "details": details}

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from typing import Final
 
 import msgspec
 
+from splitbrain.checkers.runs.lost_data import discarded_in
 from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.op import Op
@@ -133,14 +133,10 @@ def event_lines(bands: Sequence[Application]) -> list[Line]:
     return [("event", text) for text in list(texts)[:FAULTS_MAX]]
 
 
-_DISCARDED: Final = re.compile(r"\blost unsynced changes to .*\d bytes?")
-"""The part of a power loss's proof of effect that describes the discarded data."""
-
-
 def _discarded_data(band: Application) -> list[str]:
     """Describe the unsynced data that each node lost in a power loss."""
     return [
-        f"{key_text(proof.get('target'))} {match[0]}"
+        f"{key_text(proof.get('target'))} {text}"
         for proof in band.proof
-        if band.fault == "power" and (match := _DISCARDED.search(str(proof.get("observed"))))
+        if band.fault == "power" and (text := discarded_in(str(proof.get("observed"))))
     ]

@@ -181,8 +181,7 @@ class Follower:
         if self._at_violation is None:
             self._at_violation = state
         first = self._at_violation
-        sequence, _, step = state.step.partition(": ")  # there is no step between two plays
-        is_same_play = bool(step) and first.step.startswith(f"{sequence}: ")
+        is_same_play = bool(state.playing) and state.playing == first.playing
         has_time = state.time_s - first.time_s < _PLAY_PATIENCE_S
         return is_same_play and has_time
 

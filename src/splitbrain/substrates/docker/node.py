@@ -31,7 +31,7 @@ from typing import Any, Protocol
 
 import msgspec
 
-from splitbrain.contracts.testbed import ExecResult, Program, RunInfo
+from splitbrain.contracts.testbed import OOM_KILLED, ExecResult, Program, RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.clocks.client import CLOCK_AGENT_ARGV, MODULE, ProgramClocks
@@ -234,7 +234,7 @@ class ContainerHost(PacketHost):
     def on_event(self, action: str, attributes: Mapping[str, str]) -> None:
         """Handle a Docker event for this container."""
         if action == "oom" and self.instance is not None:
-            self.instance.ended_by = "out of memory"
+            self.instance.ended_by = OOM_KILLED
         if action == "die" and self.instance is not None:
             self.instance.set_ended(returncode(int(attributes.get("exitCode", "0"))))
 

@@ -10,7 +10,7 @@ from splitbrain.errors import RequestError
 from splitbrain.substrates.kubernetes.kubectl import ApiError, Kubectl, Object
 from splitbrain.substrates.kubernetes.manifests import CONTAINER, RUN_LABEL
 
-_INVALID: Final = "invalid value for option kubernetes.helper-patch"
+_OPTION: Final = "kubernetes.helper-patch"
 PATCH_ADVICE: Final = (
     "To change the pod's resources, pull secrets or tolerations, add --option "
     "kubernetes.helper-patch=PATCH"
@@ -29,7 +29,7 @@ def read_patch(value: str) -> str:
     try:
         return Path(value).expanduser().read_text(encoding="utf-8-sig")
     except (OSError, UnicodeError) as error:
-        raise RequestError(f"{_INVALID}: cannot read {value}: {error}") from None
+        raise _invalid(f"cannot read {value}: {error}") from None
 
 
 def patched(kubectl: Kubectl, pod: Object, patch: str) -> Object:
@@ -40,23 +40,27 @@ def patched(kubectl: Kubectl, pod: Object, patch: str) -> Object:
     try:
         result: dict[str, Any] = json.loads(kubectl.call_blocking(*arguments, body=pod))
     except ApiError as error:
-        raise RequestError(f"{_INVALID}: {error}") from None
+        raise _invalid(str(error)) from None
     if misplaced := result.keys() ^ pod.keys():
-        raise RequestError(
-            f"{_INVALID}: it changes the top-level field {min(misplaced)}. Write a patch of a "
+        raise _invalid(
+            f"it changes the top-level field {min(misplaced)}. Write a patch of a "
             'whole pod, such as {"spec": {"imagePullSecrets": [{"name": "registry"}]}}'
         )
     try:
         parts = _fixed_parts(result)
     except (AttributeError, TypeError):
-        raise RequestError(f"{_INVALID}: the result is not a valid pod") from None
+        raise _invalid("the result is not a valid pod") from None
     for part, value in _fixed_parts(pod).items():
         if parts[part] != value:
-            raise RequestError(f"{_INVALID}: it must not change {part}")
+            raise _invalid(f"it must not change {part}")
     # A patch replaces this list, but a helper must still tolerate the taints of its machine.
     if tolerations := pod["spec"].get("tolerations"):
         result["spec"]["tolerations"] = tolerations
     return result
+
+
+def _invalid(problem: str) -> RequestError:
+    return RequestError(f"invalid value for option {_OPTION}: {problem}", option=_OPTION)
 
 
 def _fixed_parts(pod: Object) -> dict[str, object]:

@@ -21,6 +21,7 @@ from typing import Any, TextIO
 
 import msgspec
 
+from splitbrain.checkers.runs.node_crash import start_line
 from splitbrain.contracts.testbed import (
     EventSink,
     ExecResult,
@@ -345,7 +346,7 @@ class SimNode:
         self._incarnation += 1
         self.epoch = self._incarnation
         self._status = "running"
-        self.logbook.log(self.name, f"-- start {self._incarnation} of {program.name}")
+        self.logbook.log(self.name, start_line(self._incarnation, program.name))
         # Each start gets a different monotonic clock origin, so that programs cannot rely on it.
         origin_ns = int(self._random.fraction("origin", self._incarnation) * 1e12)
         self._clock = SimClock(self._loop, self, origin_ns, self._grid_ns)

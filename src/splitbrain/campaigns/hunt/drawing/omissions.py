@@ -51,7 +51,7 @@ def left_out_faults(spec: TestSpec, used: Collection[str], catalog: Catalog) -> 
         if kinds and kinds.isdisjoint(available):
             return reasons[min(kinds)]
         missing = why_unavailable(fault, spec, system) or ""
-        if issubclass(fault, RoutineFault) and "does not declare" in missing:
+        if missing and issubclass(fault, RoutineFault) and fault.undeclared_methods():
             return f"{spec.system} declares no such operation. See docs/reference/routine-operations.md"
         if spec.sequences:
             return missing or "not used by the sequences in --sequence"

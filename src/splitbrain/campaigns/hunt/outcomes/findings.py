@@ -20,7 +20,7 @@ from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.outcomes.evidence import AnomalyEvidence
 from splitbrain.campaigns.shrink.plays import RepeatRun
 from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, NOT_RECOVERED, REPLICAS, rank
-from splitbrain.checkers.runs.plays import PlayRecord
+from splitbrain.checkers.runs.plays import PlayRecord, without_particulars
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of
@@ -276,7 +276,7 @@ def played_in(
     """Return one run's part of ``HuntTotals.sequences``."""
     tallies: dict[str, SequenceTally] = {}
     for play in plays:
-        problem = without_numbers(play.problem.partition(" (")[0])
+        problem = without_numbers(without_particulars(play.problem))
         tallies[play.sequence] = tallies.get(play.sequence, SequenceTally()) + SequenceTally(
             counted=int(not play.problem),
             problems={problem: 1} if play.problem else {},

@@ -23,7 +23,7 @@ from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.results.attempts import FAULT_NOUNS, faults_text
 from splitbrain.results.sweeps import DEPTHS, AttemptRecord
-from splitbrain.results.text import and_list, plural, visible
+from splitbrain.results.text import and_list, plural, visible, with_verdict
 
 _LABEL_WIDTH: Final = 10
 _EXAMPLES_MAX: Final = 3
@@ -111,7 +111,7 @@ def conclude(
         reasons.append(findings.obstacle)
     reasons += findings.gaps
     if not reasons:
-        return VALID, None, f"VALID: {_achievement(findings, plan)}", lines
+        return VALID, None, with_verdict(_achievement(findings, plan), VALID), lines
     (reason, explanation), *further = reasons
     others = [labeled("also", text) for _, text in further[:_EXAMPLES_MAX]]
     if len(further) > _EXAMPLES_MAX:
@@ -124,7 +124,7 @@ def conclude(
             "nor the repeat command do; snapshot=False tests only first starts"
         )
         others.append(labeled("cause", text))
-    headline = f"UNKNOWN: {visible(explanation)}"
+    headline = with_verdict(visible(explanation), UNKNOWN)
     return UNKNOWN, reason, headline, [*_evidence(findings), *others, *lines]
 
 
@@ -154,7 +154,7 @@ def _confirmation(findings: SweepFindings) -> Iterator[str]:
 
 
 def _doubt(reason: str, attempt: Finished) -> tuple[str, str]:
-    _, _, text = attempt.sentence.partition(": ")  # the headline without its verdict
+    text = attempt.record.text
     if reason == "unconfirmed":
         return reason, f"{text}, but passed when the attempt was repeated"
     if reason == "test-error":

@@ -26,6 +26,7 @@ from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.errors import NodeFailed
 from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
+from splitbrain.results.text import without_verdict
 from splitbrain.runner.run import open_journal
 
 
@@ -150,10 +151,11 @@ class Executor:
             outcome = "missed"
         else:
             outcome = "error"
+        headline = without_verdict(result.sentence, result.verdict)
         record = AttemptRecord(
             purpose=request.purpose,
             result=outcome,
-            text="" if outcome == "passed" else result.sentence.partition(": ")[2],
+            text="" if outcome == "passed" else headline,
             seconds=round(attempt.time_ns() / 1e9, 2),
         )
         checks = (op for op in attempt.ops if op.f == CHECK and op.type == "fail")
