@@ -25,7 +25,8 @@ import msgspec
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import InMemoryRecorder, drive
+from splitbrain.harness.driver import drive
+from splitbrain.harness.memory_recorder import InMemoryRecorder
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.run import run as run_test

@@ -10,7 +10,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import NullJournal, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.harness.driver import InMemoryRecorder, drive
+from splitbrain.harness.driver import drive
+from splitbrain.harness.memory_recorder import InMemoryRecorder
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run

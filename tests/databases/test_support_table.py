@@ -13,7 +13,7 @@ import splitbrain as sb
 from scripts.reference.support import COLUMNS, ROWS
 from splitbrain.contracts.fault import Fault
 from splitbrain.errors import NotInstalled
-from splitbrain.harness.driver import InMemoryRecorder
+from splitbrain.harness.memory_recorder import InMemoryRecorder
 from splitbrain.harness.setup import Setup
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve

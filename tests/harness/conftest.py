@@ -16,8 +16,9 @@ from splitbrain.contracts.test import FaultPackage, Test
 from splitbrain.contracts.testbed import NodeCrash, NodeState
 from splitbrain.contracts.workload import Workload
 from splitbrain.errors import Definite, NodeFailed
-from splitbrain.harness.driver import InMemoryRecorder, drive
+from splitbrain.harness.driver import drive
 from splitbrain.harness.generator import mix
+from splitbrain.harness.memory_recorder import InMemoryRecorder
 from splitbrain.substrates.sim.loop import SimLoop
 from tests.runs import run_info
 

@@ -12,7 +12,7 @@ import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.checkers.runs.plays import NO_NEW_CALL, plays
 from splitbrain.errors import HarnessError, RequestError, Unsupported
-from splitbrain.harness.driver import _Driver
+from splitbrain.harness.observers.invariants import Invariants
 from splitbrain.nemesis.faults.nodes import PowerLoss
 from splitbrain.runner.catalog import builtin
 from splitbrain.systems.minitikv import system as minitikv
@@ -71,7 +71,7 @@ def test_later_variants_raise_no_false_alarm(workload, nodes):
 def test_sequence_finds_its_bug_without_internal_invariants(
     monkeypatch, sequence, bug, options
 ):
-    monkeypatch.setattr(_Driver, "_record_violations", lambda _: None)
+    monkeypatch.setattr(Invariants, "poll", lambda _: None)
     monkeypatch.setattr(minitikv, "drawn_knobs", lambda _: {})
     assert play(sequence, bugs=bug, options={**options, "sequence-rounds": 3}).invalid
 

@@ -26,7 +26,7 @@ ROUTE: Final = ContextVar[Route | None]("route", default=None)
 """The route of the current worker, or None if connections are direct."""
 
 RELAY: Final = ContextVar[Route | None]("relay", default=None)
-"""The route that all connections of a run take into a Kubernetes cluster, after any proxy."""
+"""The route that all connections of a run take after any proxy. See ``RelaysClients``."""
 
 SERVER_ADDRESS: Final = re.compile(
     r"(?:^|(?<=//)|(?<=[@,]))(?P<host>\[[0-9A-Fa-f:.]+\]|[\w.-]+):(?P<port>\d{1,5})(?=$|[,/?;])"

@@ -48,7 +48,7 @@ class Controls(Protocol):
         """Record a nemesis operation, and run it concurrently with all others."""
 
     async def await_cluster(self) -> bool:
-        """On Kubernetes, wait for the pods. Return False if several keep claiming to lead."""
+        """Wait until the cluster has settled after faults. Return False if it has not."""
 
     def record_step(self, value: Mapping[str, Any]) -> None:
         """Record an event of a fault sequence. See ``checkers.runs.plays``."""

@@ -63,8 +63,8 @@ def endpoint_hosts(spec: TestSpec) -> list[str]:
 
 
 def own_endpoints(spec: TestSpec) -> dict[str, str]:
-    """Return the addresses that name a single pod, by its node."""
-    if not spec.traits.has_pods:
+    """Return the addresses that name a single node, by that node."""
+    if not spec.traits.controls_endpoints:
         return {}
     own: dict[str, str] = {}
     for address in _addresses(spec):
@@ -76,12 +76,12 @@ def own_endpoints(spec: TestSpec) -> dict[str, str]:
 
 
 def shares_endpoints(spec: TestSpec) -> bool:
-    """Whether a node's clients may be served by another pod, as they are through a Service."""
-    return spec.traits.has_pods and len(own_endpoints(spec)) < len(spec.nodes)
+    """Whether a node's clients may be served by another node, as behind a load balancer."""
+    return spec.traits.controls_endpoints and len(own_endpoints(spec)) < len(spec.nodes)
 
 
 def endpoints_by_node(spec: TestSpec) -> dict[str, str]:
-    """Give each pod the address that names it. Other nodes take the other addresses in turn."""
+    """Give each node the address that names it. Other nodes take the other addresses in turn."""
     addresses, own = _addresses(spec), own_endpoints(spec)
     if not addresses:
         return {}
@@ -91,8 +91,8 @@ def endpoints_by_node(spec: TestSpec) -> dict[str, str]:
     return {node: own.get(node) or next(turns) for node in spec.nodes}
 
 
-def pod_addresses(spec: TestSpec) -> dict[str, str]:
-    """Give each pod an address that leads only to it, even if the endpoints are Services."""
+def direct_addresses(spec: TestSpec) -> dict[str, str]:
+    """Give each node an address that leads only to it, even if the endpoints are shared."""
     derived = {node: with_host(each, node) for node, each in endpoints_by_node(spec).items()}
     return derived | own_endpoints(spec)
 

@@ -146,7 +146,7 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def controls_servers(self) -> bool:
         """Whether faults can strike the servers. With ``--endpoints``, that requires Kubernetes."""
-        return not self.has_endpoints or self.traits.has_pods
+        return not self.has_endpoints or self.traits.controls_endpoints
 
     @property
     def traits(self) -> Traits:

@@ -26,6 +26,7 @@ from typing import Any, Protocol, TypeGuard, TypeVar
 from splitbrain.contracts.fault import Cut, Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import ClockReader, NodeCrash, RunInfo, Substrate, Testbed
+from splitbrain.history.op import Op
 
 T = TypeVar("T")
 
@@ -131,6 +132,50 @@ class LimitsFaults(Protocol):
         """Return why the test cannot have the fault, or "" if it can."""
 
 
+class LimitsTests(Protocol):
+    """A substrate that has its own requirements for the options and endpoints of a test."""
+
+    @abstractmethod
+    def reject_unsuitable(self, spec: TestSpec, *, is_proxied: bool) -> None:
+        """Raise RequestError or Unsupported. ``is_proxied`` is the system's ``Driver.proxied``."""
+
+
+class LastingNodes(Protocol):
+    """The nodes that each run of a hunt inherits from the previous one.
+
+    Attributes:
+        ready_s: how long they may take to become ready between two runs.
+    """
+
+    ready_s: float
+
+    @abstractmethod
+    def covers(self, spec: TestSpec) -> bool:
+        """Whether a test uses the same nodes, and only faults that this hunt may inject."""
+
+    @abstractmethod
+    def why_not_ready(self) -> str:
+        """Return why a run cannot start now, or ""."""
+
+
+class InspectsLastingNodes(Protocol):
+    """A substrate that can inspect its nodes between runs. See ``Traits.nodes_outlive_runs``."""
+
+    @abstractmethod
+    def lasting_nodes(self, example: TestSpec, faults: Sequence[str]) -> LastingNodes:
+        """Return the nodes of a test, or raise HostError if one of the faults is not permitted."""
+
+
+class QualifiesAvailability(Protocol):
+    """A substrate whose faults depend on something that ``splitbrain doctor`` cannot examine.
+
+    Attributes:
+        availability_note: replaces the list of faults in the summary.
+    """
+
+    availability_note: str
+
+
 DoctorRow = tuple[str, str, str]
 """A feature, "yes" or "no", and a note."""
 
@@ -180,28 +225,46 @@ class DiagnosesLinks(Protocol):
         """Return the likely reason why the nodes cannot reach each other, or "" if it is unknown."""
 
 
-class HasPods(Protocol):
-    """A testbed whose nodes are pods, which Kubernetes restarts and replaces."""
+class RelaysClients(Protocol):
+    """A testbed that forwards all connections to its servers. See ``Traits.relays_clients``.
+
+    Attributes:
+        relay_advice: what the user should check if the relay cannot reach a server.
+    """
+
+    relay_advice: str
 
     @abstractmethod
     async def route(self, host: str, port: int) -> tuple[str, int]:
-        """Return the address on this machine that leads to a server in the cluster."""
+        """Return the address on this machine that leads to a server."""
+
+    @abstractmethod
+    def relay_problem(self) -> str:
+        """Describe the servers that the relay could not reach, or return ""."""
+
+
+class ReportsReadiness(Protocol):
+    """A testbed with its own health checks, which replace the system's after the start."""
 
     @abstractmethod
     def is_ready(self, node: str) -> bool:
-        """Whether Kubernetes reports the node's pod as ready."""
+        """Whether the node passes its health check."""
 
     @abstractmethod
-    async def await_pods(self, is_over: Callable[[], bool], *, is_last: bool) -> None:
-        """Give all pods time to become ready. The last call records those that are not."""
+    async def await_readiness(self, is_over: Callable[[], bool], *, is_last: bool) -> None:
+        """Give all nodes time to become ready. The last call records those that are not."""
+
+
+class WatchesNodes(Protocol):
+    """A testbed that observes what happens to its nodes apart from faults and crashes."""
 
     @abstractmethod
-    def pod_events(self) -> Sequence[tuple[str | None, Mapping[str, Any]]]:
-        """Return the node and the value of each new event; see ``checkers.runs.pod_events``."""
+    def node_events(self) -> Sequence[Op]:
+        """Return the new events for the history, which ``Traits.checkers`` account for."""
 
     @abstractmethod
     def require_connection(self) -> None:
-        """Raise HostError if the pods are no longer observed, or faults may have ended early."""
+        """Raise HostError if the nodes are no longer observed, or faults may have ended early."""
 
 
 class TracksOutsideFiles(Protocol):

@@ -18,8 +18,28 @@ from typing import Final
 import msgspec
 
 
+class Delays(msgspec.Struct, frozen=True, kw_only=True):
+    """The time that a substrate adds to what the system itself needs.
+
+    Attributes:
+        setup_s: the usual time to prepare the nodes for a run.
+        restart_s: the usual time until a node is ready after a fault.
+        slow_restart_s: that time after repeated faults, which may cause a back-off.
+        restart_limit_s: the time after which the restart of one node counts as hung.
+        readiness_s: how long a node may be ready before clients are sent to it again.
+    """
+
+    setup_s: float = 0.0
+    restart_s: float = 0.0
+    slow_restart_s: float = 0.0
+    restart_limit_s: float = 0.0
+    readiness_s: float = 0.0
+
+
 class Traits(msgspec.Struct, frozen=True, kw_only=True):
     """The fixed properties of a substrate. The defaults describe real nodes on other machines.
+
+    Each trait is one fact that a substrate could have without the others.
 
     Attributes:
         is_simulated: whether the nodes run in the simulator. Time is then virtual, the spec
@@ -35,9 +55,23 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
         selects_binaries: whether the options ``binaries`` and ``upgrade-binaries`` work.
         runs_stacks: whether the services of a ``Stack`` can be started.
         takes_endpoints: whether clients can use the existing servers in ``--endpoints``.
+        controls_endpoints: whether those servers are the nodes, so that faults can strike them.
+            An address may lead to any of the nodes, and the cluster performs its own failovers.
+        relays_clients: whether clients can reach servers only through forwarded ports on this
+            machine. The testbed then implements ``RelaysClients``.
         node_settings: the settings or options that select existing nodes. A substrate that has any
             implements ``FindsNodes``.
         attaches_to_servers: whether those existing nodes already run their servers.
+        restarts_nodes: whether a killed node restarts by itself, possibly before the fault ends
+            and before another node has become the leader.
+        has_fixed_configuration: whether a test can choose neither the number of nodes nor the
+            settings of their servers.
+        nodes_outlive_runs: whether all tests use the same existing nodes, which may also serve
+            others. Tests then take turns, and shrinking never increases their impact.
+        extra_crashes: the bundled faults that end a node only on this substrate. A system that
+            withstands kills and restarts also withstands these.
+        checkers: the bundled checkers for the events that the testbed records (``WatchesNodes``).
+        delays: the time by which estimates and timeouts are extended.
         has_pods: whether the nodes are the pods behind ``--endpoints``. Faults can then strike
             those servers, Kubernetes restarts them, and the testbed implements ``HasPods``.
     """
@@ -52,8 +86,16 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     selects_binaries: bool = False
     runs_stacks: bool = False
     takes_endpoints: bool = False
+    controls_endpoints: bool = False
+    relays_clients: bool = False
     node_settings: tuple[str, ...] = ()
     attaches_to_servers: bool = False
+    restarts_nodes: bool = False
+    has_fixed_configuration: bool = False
+    nodes_outlive_runs: bool = False
+    extra_crashes: tuple[str, ...] = ()
+    checkers: tuple[str, ...] = ()
+    delays: Delays = Delays()
     has_pods: bool = False
 
 
@@ -84,8 +126,22 @@ TRAITS: Final[Mapping[str, Traits]] = {
     "ssh": Traits(selects_binaries=True, node_settings=("hosts", "hosts_file")),
     "kubernetes": Traits(
         takes_endpoints=True,
+        controls_endpoints=True,
+        relays_clients=True,
         node_settings=("selector", "statefulset"),
         attaches_to_servers=True,
+        restarts_nodes=True,
+        has_fixed_configuration=True,
+        nodes_outlive_runs=True,
+        extra_crashes=("delete", "evict"),
+        checkers=("pods",),
+        delays=Delays(
+            setup_s=30.0,  # the helper pods must start
+            restart_s=20.0,
+            slow_restart_s=60.0,  # the kubelet's back-off, and cached DNS records
+            restart_limit_s=600.0,  # a grace period, the longest back-off, and readiness
+            readiness_s=10.0,  # the default period of a readiness probe
+        ),
         has_pods=True,
     ),
 }
@@ -105,6 +161,16 @@ def substrates_with(has_trait: Callable[[Traits], bool]) -> str:
     """
     *others, last = (name for name, traits in TRAITS.items() if has_trait(traits))
     return f"{', '.join(others)} or {last}" if others else last
+
+
+def substrate_of_option(name: str) -> str | None:
+    """Return the bundled substrate whose name qualifies an option, if there is one.
+
+    >>> substrate_of_option("kubernetes.context"), substrate_of_option("etcd.quota")
+    ('kubernetes', None)
+    """
+    namespace, dot, _ = name.partition(".")
+    return namespace if dot and namespace in TRAITS else None
 
 
 def node_settings() -> dict[str, str]:

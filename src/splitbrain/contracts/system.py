@@ -124,7 +124,8 @@ class SystemUnderTest:
 
         A system without a ``program`` promises nothing by default, except on Kubernetes.
         """
-        return FaultModel() if has_program(self) or spec.traits.has_pods else FaultModel(())
+        can_be_struck = has_program(self) or spec.traits.controls_endpoints
+        return FaultModel() if can_be_struck else FaultModel(())
 
     def consistency(self, spec: TestSpec) -> str:
         """Return the consistency model that the system guarantees with this test's options.

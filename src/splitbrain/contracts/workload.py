@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from enum import StrEnum
 from typing import Any, Final, Literal, Protocol, TypeVar
 
 import msgspec
@@ -261,6 +262,17 @@ class Client(Protocol):
         """Close the connection."""
 
 
+class ClientState(StrEnum):
+    """The values of ``Workload.client_state``.
+
+    Bundled workloads use these members, and plugins use plain strings. A member in a plugin's
+    workload was therefore inherited, and may not be true of what the plugin has changed.
+    """
+
+    STATELESS = "stateless"
+    STATEFUL = "stateful"
+
+
 class Workload(msgspec.Struct, frozen=True, kw_only=True):
     """The operations that clients perform, and the checkers that verify their history.
 
@@ -295,6 +307,10 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
             derived from one of them keeps its witness keys if it keeps its generator, client and
             checkers.
         final_wait_s: how long ``final_generator`` deliberately waits before its first operation.
+        client_state: ``stateful`` if a client may hold something between its operations, such as a
+            lock or a watch, and otherwise ``stateless``. Only stateless clients are replaced after
+            a failover. By default, clients are stateless if all ``functions`` have standard names,
+            such as ``read``. The value is not inherited from a bundled workload.
     """
 
     name: str
@@ -313,3 +329,4 @@ class Workload(msgspec.Struct, frozen=True, kw_only=True):
     final_reads: FinalReadScope = ""
     witness_keys: WitnessPlan | None = None
     final_wait_s: float = 0.0
+    client_state: str = ""

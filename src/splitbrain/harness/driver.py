@@ -9,7 +9,7 @@
 
 Each phase after setup begins with a ``phase`` event in the history. The driver runs on the caller's
 event loop and reads the time only from the testbed. Even after an error, it heals all faults, stops
-all nodes and flushes the history.
+all nodes and flushes the history. Whatever happens besides operations is recorded by its ``observers``.
 
 On real nodes, an operation's recorded interval must contain its request and its response, and little
 else. A worker therefore records the invocation just before it calls the client, and the completion
@@ -22,40 +22,23 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.bands import MARKED
 from splitbrain.checkers.first_write import CRASHES, may_write
-from splitbrain.checkers.runs.earned import (
-    AWAITED_WRITES,
-    FAILING_WRITES,
-    OVERDUE,
-    UNIX_LINKS,
-    UNIX_UNOBSERVED,
-)
-from splitbrain.checkers.runs.failovers import LEADERS
-from splitbrain.checkers.runs.invariants import BROKEN
-from splitbrain.checkers.runs.node_crash import NODE_PANIC, has_decisive_crash
+from splitbrain.checkers.runs.earned import AWAITED_WRITES, FAILING_WRITES, OVERDUE
+from splitbrain.checkers.runs.node_crash import has_decisive_crash
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP
-from splitbrain.checkers.runs.pod_events import POD_EVENT
 from splitbrain.checkers.runs.saturation import SATURATION
 from splitbrain.checkers.workloads.durability import Ledger
 from splitbrain.checkers.workloads.final_reads import FINAL_READS
 from splitbrain.contracts.director import ClientLoad, Director
 from splitbrain.contracts.generator import Generator
-from splitbrain.contracts.services import RunningComposite
 from splitbrain.contracts.spec import ScheduledFault
-from splitbrain.contracts.substrate_capabilities import (
-    HasPods,
-    ReportsPanics,
-    TracksOutsideFiles,
-    provides,
-)
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
-from splitbrain.contracts.testbed import FindsUnixLinks, NodeCrash, RunInfo
+from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, SplitbrainError
 from splitbrain.harness.context import thread_bit
@@ -69,6 +52,9 @@ from splitbrain.harness.generator.threads import clients, each_thread, nemesis, 
 from splitbrain.harness.heal import OpenFaults, heal_and_restart
 from splitbrain.harness.interpreter import Done, Interpreter, Invoke, Pseudo, WaitUntil
 from splitbrain.harness.load_gate import Gated, LoadGate
+from splitbrain.harness.observers.crashes import Crashes
+from splitbrain.harness.observers.marks import Marks
+from splitbrain.harness.observers.selection import observers_of
 from splitbrain.harness.phases import (
     Campaign,
     Until,
@@ -80,16 +66,13 @@ from splitbrain.harness.phases import (
     scheduled_faults,
     without_rate,
 )
-from splitbrain.harness.pod_failovers import PodFailovers
-from splitbrain.harness.restarts import RestartCheck
 from splitbrain.harness.saturation import SaturationMeter
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
+from splitbrain.harness.waker import Waker
 from splitbrain.harness.witness_keys import WitnessKeys
 from splitbrain.harness.workers import ClientWorker, NemesisWorker, Worker, one_line
 from splitbrain.harness.write_recovery import WriteRecovery
-from splitbrain.history.history import History
-from splitbrain.history.jsonl import decode_history, encode_op
 from splitbrain.history.op import NEMESIS, Op
 
 _WATCH_INTERVAL_S = 0.2
@@ -209,7 +192,10 @@ def _error_to_raise(failure: BaseException) -> BaseException:
 
 
 class _Driver:
-    """Runs the phases of one test, once its system is ready."""
+    """Runs the phases of one test, once its system is ready.
+
+    It implements ``Controls`` for a fault sequence, and ``ObservedRun`` for its observers.
+    """
 
     def __init__(
         self,
@@ -220,28 +206,21 @@ class _Driver:
     ) -> None:
         self.setup = setup
         self._op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
-        self._is_stopped = False
-        """Whether the run ends early, because it was interrupted or a crash has decided it."""
+        self.is_stopped = False
         self._is_interrupted = self._is_decided = self._is_cut_short = False
-        self._skips_recovery = False
+        self.skips_recovery = False
         self._nemesis_events: list[Op] = []
         self._recorder = recorder
         self._spec = setup.test.spec
         self._loop = asyncio.get_running_loop()
         self._now = setup.testbed.time_ns
         self._is_real_time = not self._spec.is_simulated
-        self._pods = setup.testbed if provides(setup.testbed, HasPods) else None
-        self._failovers = None
-        if self._pods is not None and len(self._spec.nodes) > 1:
-            self._failovers = PodFailovers(setup, self._pods)
         self._meter = SaturationMeter()
         self._completions: deque[tuple[int, Op]] = deque()
-        self._waker: asyncio.Future[None] | None = None
-        self._alarm: asyncio.TimerHandle | None = None
-        self._alarm_ns = 0
+        # Event loops round timers up, but scripts need 1 ns precision.
+        lead_ns = 0.4 if self._spec.operations else 0.0
+        self._waker = Waker(self._now, is_real_time=self._is_real_time, lead_ns=lead_ns)
         self._failure: BaseException | None = None
-        self._timer_lead_ns = 0.4 if self._spec.operations else 0.0
-        """How much earlier timers are set. Event loops round up, but scripts need 1 ns precision."""
         self._flushing = False
         self._flush_timer: asyncio.TimerHandle | None = None
         self._packages: tuple[FaultPackage, ...] = ()
@@ -265,28 +244,20 @@ class _Driver:
         ledger = Ledger if setup.test.spec.is_simulated else DiskLedger
         self._ledger = None if workload.durability is None else ledger(workload.durability)
         self._workers: dict[int, Worker] = {}
-        self._witness_keys = WitnessKeys(setup, self._workers, lambda: self._is_stopped)
+        self._witness_keys = WitnessKeys(setup, self._workers, lambda: self.is_stopped)
         self._concurrent_ops: dict[int, Op] = {}
         """The concurrent nemesis operations, by the number of the extra worker that runs each."""
         self._idle_workers: list[int] = []
+        self._outdated_threads: set[int] = set()
         self._phase = "start"
         self._ready_ns: int | None = None
-        self._heal_failed = False
-        self._has_had_faults = False
+        self.heal_failed = False
+        self.has_had_faults = False
         self._has_ended = False
         """Whether the workers were stopped. A client that ignored this must not add events."""
         self._progress = progress
-        self._read_marks = read_marks
-        self._active_marks: dict[str, Mapping[str, Any]] = {}
-        """The history value of each active fault that the user has marked, by mark name."""
-        self._mark_count = 0
-        self._crashes: set[tuple[str, int]] = set()
-        """Recorded crashes, by node and incarnation."""
         self._silent_node_logs: Mapping[str, Any] = {}
-        self._stuck_node_logs: Mapping[str, Any] = {}
         self._final_shortfall: Mapping[str, Any] = {}
-        self._recorded_violations = 0
-        """The number of invariant violations that have been recorded."""
         self._watcher: asyncio.Task[None] | None = None
         self._stopper: asyncio.Task[None] | None = None
         self._director: asyncio.Task[None] | None = None
@@ -297,6 +268,9 @@ class _Driver:
         self._fault_results: dict[int, asyncio.Future[Op]] = {}
         """The completions that the director awaits, by the index of the invocation."""
         self._playing = self._step = ""
+        self._crashes = Crashes(self, on_crash=self._stop_if_decided)
+        self._marks = Marks(self, read_marks or dict)
+        self._observers = observers_of(self, self._crashes, self._marks)
 
     # --- the phases ---------------------------------------------------------------------------
 
@@ -313,10 +287,8 @@ class _Driver:
         if stop is not None:
             self._stopper = self._loop.create_task(self._await_stop(stop))
         await self._witness_keys.write()
-        restarts = None
-        if setup.test.checks_restarts:
-            restarts = RestartCheck(setup.testbed, setup.running.accepts_clients)
-            await restarts.begin()
+        for observer in self._observers:
+            await observer.before_main()
         if self._is_real_time:
             with short_collections():
                 # This comes last, so that no other step uses up the time before the first fault.
@@ -328,52 +300,21 @@ class _Driver:
             remaining = await self._main()
         await self._heal()
         await self.await_cluster()
-        self._record_failover_limits()
-        recovered_by_ns = self._now() + round(setup.recovery_s * 1e9)
+        for observer in self._observers:
+            observer.after_heal()
         await self._final(remaining)
-        await self._await_pods(is_last=True)
-        # A fault that was not healed can keep a node out, for example by having removed it.
-        if not (self._skips_recovery or self._heal_failed):
-            await self._find_stuck_nodes(restarts, recovered_by_ns)
+        for observer in self._observers:
+            await observer.after_final()
 
     async def await_cluster(self) -> bool:
-        await self._await_pods(is_last=False)
-        if self._failovers is None or not self._has_had_faults:
-            return True
-        await self._failovers.settle(lambda: self._is_stopped)
-        return not self._failovers.rival_leaders
-
-    def _record_failover_limits(self) -> None:
-        if self._failovers is None or not self._has_had_faults:
-            return
-        for text in self._failovers.skipped_steps():
-            self._record_event(POD_EVENT, {"kind": "unselected", "text": text})
-        if leaders := self._failovers.rival_leaders:
-            text = f"{' and '.join(leaders)} each claimed to be the leader after the faults"
-            self._record_event(POD_EVENT, {"kind": "rival-leaders", "text": text})
-
-    async def _await_pods(self, *, is_last: bool) -> None:
-        if self._pods is not None:
-            await self._pods.await_pods(lambda: self._is_stopped, is_last=is_last)
-            self._pods.require_connection()
+        have_settled = [await observer.settle() for observer in self._observers]
+        return all(have_settled)
 
     async def _make_nemesis(self) -> None:
         setup = self.setup
         self._workers[NEMESIS] = await setup.make_nemesis_worker(self._finished, self._fail)
         self._packages = setup.packages
         self._nemesis_functions = setup.nemesis.functions
-
-    async def _find_stuck_nodes(self, restarts: RestartCheck | None, deadline_ns: int) -> None:
-        def is_over() -> bool:
-            return self._skips_recovery or self._now() > deadline_ns
-
-        stuck = [] if restarts is None else [*await restarts.stuck_nodes(is_over)]
-        if isinstance(stack := self.setup.running, RunningComposite):
-            stuck += await stack.crash_loops(is_over)
-        if not self._skips_recovery:
-            self._stuck_node_logs = {
-                name: await self.setup.read_log_tail(name) for name in stuck
-            }
 
     async def _main(self) -> Campaign:
         self._begin_phase("main")
@@ -410,8 +351,8 @@ class _Driver:
             write_awaited_until_ns=self._first_write_deadline_ns(now_ns),
         )
         tasks = [self._director] if self._director else []
-        if self._failovers is not None:
-            tasks.append(self._loop.create_task(self._failovers.watch(), name="failovers"))
+        for observer in self._observers:
+            tasks += map(self._loop.create_task, observer.during_main())
         # Operations that are still waiting for their effect must not delay the heal phase.
         try:
             await self._execute(campaign, await_concurrent=False)
@@ -446,19 +387,19 @@ class _Driver:
             p.final_generator for p in self._packages if p.final_generator is not None
         ]
         await self._execute(nemesis(concat(*final_generators)), interruptible=False)
-        self._record_crashes(self.setup.testbed.crashes())
+        self._crashes.poll()
         crashes, errors = await heal_and_restart(self.setup.testbed, self._now())
-        self._record_crashes(crashes)
+        self._crashes.record(crashes)
         for error in errors:
             self.setup.record_message(error)
-        self._record_crashes(self.setup.testbed.crashes())
+        self._crashes.poll()
 
     async def _final(self, main_campaign: Campaign) -> None:
         self._begin_phase("final")
         if self._is_decided:
             return
         workload = self.setup.test.workload
-        limit_s = _INTERRUPTED_RECOVERY_S if self._skips_recovery else self.setup.recovery_s
+        limit_s = _INTERRUPTED_RECOVERY_S if self.skips_recovery else self.setup.recovery_s
         concurrency = self._spec.concurrency
         # Use at least ten operations per second per worker, so that a low rate does not delay
         # recovery.
@@ -487,17 +428,17 @@ class _Driver:
                 served_rest=rests,
                 relief_from_ns=self._now() if rests and not self._spec.is_simulated else 0,
             )
-            await self._execute(recovery, interruptible=not self._is_stopped)
-            if self._is_stopped and not self._skips_recovery:
+            await self._execute(recovery, interruptible=not self.is_stopped)
+            if self.is_stopped and not self.skips_recovery:
                 await self._execute(self._interpreter.generator, interruptible=False)
             ended_recovery = self._interpreter.generator
             assert isinstance(ended_recovery, Campaign)
             ended_recovery = await self._await_write(ended_recovery)
             final_generator = ended_recovery.final_generator
             unserved_mask = ended_recovery.unserved_mask
-            if unserved_mask and self.setup.run.power and not self._is_stopped:
+            if unserved_mask and self.setup.run.power and not self.is_stopped:
                 self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
-        if self._is_stopped:
+        if self.is_stopped:
             return
         if workload.final_generator is not None:
             operations = clients(limit_rate(rate, final_generator))
@@ -510,7 +451,7 @@ class _Driver:
     async def _await_write(self, recovery: Campaign) -> Campaign:
         """Continue a successful recovery while the system rejects writes."""
         writes = self._writes
-        if recovery.unserved_mask or self._skips_recovery or writes.is_complete:
+        if recovery.unserved_mask or self.skips_recovery or writes.is_complete:
             return recovery
         writes.begin_wait()
         begin_ns = self._now()
@@ -519,13 +460,13 @@ class _Driver:
                 work=recovery.work,
                 final_generator=recovery.final_generator,
                 end_ns=self._now() + round(self.setup.recovery_s * 1e9),
-                is_over=lambda: self._skips_recovery or writes.is_complete,
+                is_over=lambda: self.skips_recovery or writes.is_complete,
             ),
             interruptible=False,
         )
         if writes.is_complete:
             self._write_wait = {AWAITED_WRITES: (begin_ns, self._now())}
-        elif writes.lasting_error and not self._skips_recovery:
+        elif writes.lasting_error and not self.skips_recovery:
             self._write_wait = {FAILING_WRITES: writes.lasting_error}
         ended = self._interpreter.generator
         assert isinstance(ended, Campaign)
@@ -548,7 +489,7 @@ class _Driver:
             end_ns = begin_ns + round((wait_s + self.setup.recovery_s) * 1e9)
             wait_s = 0.0
             await self._execute(Until(generator, end_ns))
-            if self._is_stopped or not progress.continues(begin_ns, end_ns):
+            if self.is_stopped or not progress.continues(begin_ns, end_ns):
                 return progress
             remaining = self._interpreter.generator
             assert isinstance(remaining, Until)
@@ -565,7 +506,7 @@ class _Driver:
             if not unserved_mask & thread_bit(thread)
         }
         for pause_s, reads in catch_up_rounds(self._ledger, workers, self._now):
-            if self._is_stopped:
+            if self.is_stopped:
                 return
             await asyncio.sleep(pause_s)
             await self._final_operations(clients(limit_rate(rate, reads)))
@@ -597,35 +538,27 @@ class _Driver:
         self._record_late_completions(failure)
         for op in (self._nemesis_op, *self._concurrent_ops.values()):
             self._record_fault(op, None)
-        self._record_panics(is_last=True)
+        for observer in self._observers:
+            observer.before_teardown()
         await setup.close_clients()
-        self._record_crashes(self.setup.testbed.crashes())
-        self._record_violations()
-        self._record_pod_events()
+        for observer in self._observers:
+            observer.finish()
         if failure is None:
             probes = await setup.probes()
-            self._record_event("probes", probes)
+            self.record_event("probes", probes)
             for event in setup.system_events():
                 self._recorder.event({"time_ns": self._now(), **event})
-        self._record_event("phase", self._end_marker(failure))
+        self.record_event("phase", self._end_marker(failure))
         if self._flush_timer is not None:
             self._flush_timer.cancel()
         self._recorder.flush()
 
     def _end_marker(self, failure: BaseException | None) -> dict[str, Any]:
-        setup = self.setup
         value: dict[str, Any] = {"phase": "end"}
-        logs = {"silent": self._silent_node_logs, "stuck": self._stuck_node_logs}
-        outside: dict[str, Any] = {"outside": self._outside_files()}
-        value |= {state: by_node for state, by_node in (logs | outside).items() if by_node}
-        if setup.test.checks_failovers and setup.leader_changes and self._has_had_faults:
-            value[LEADERS] = setup.leader_changes
-        if provides(setup.testbed, FindsUnixLinks):
-            unix_links = setup.testbed.unix_links()
-            if unix_links is None:
-                value[UNIX_UNOBSERVED] = True
-            elif unix_links:
-                value[UNIX_LINKS] = unix_links
+        if self._silent_node_logs:
+            value["silent"] = self._silent_node_logs
+        for observer in self._observers:
+            value |= observer.end_marker()
         value |= self._write_wait
         if self._final_shortfall:
             value[FINAL_READS] = self._final_shortfall
@@ -667,7 +600,7 @@ class _Driver:
     def set_load(self, load: ClientLoad | None) -> None:
         self._gate.set_load(load)
         self._interpreter.begin(self._interpreter.generator)  # discards a waiting operation
-        self._wake()
+        self._waker.wake()
 
     def invoke_fault(self, op: Op) -> asyncio.Future[Op]:
         op = self._interpreter.invoke_released(op, self._now())
@@ -679,7 +612,7 @@ class _Driver:
     def record_step(self, value: Mapping[str, Any]) -> None:
         self._step = ": ".join(filter(None, (value["sequence"], value.get("text"))))
         self._playing = value["sequence"] if value.get("text") else ""
-        self._record_event(SEQUENCE_STEP, value)
+        self.record_event(SEQUENCE_STEP, value)
         self._recorder.flush()  # the step's first operation may crash a native driver
 
     # --- running one generator ----------------------------------------------------------------
@@ -700,7 +633,7 @@ class _Driver:
                 self._complete(*completions.popleft())
             if self._failure is not None:
                 raise self._failure
-            if self._is_stopped and interruptible:
+            if self.is_stopped and interruptible:
                 await self._drain()
                 return
             now = self._now()
@@ -713,8 +646,8 @@ class _Driver:
                     "operations complete instantly. Limit the rate of operations, or make "
                     "the client's operations take time"
                 )
-            if self._failovers is not None:
-                self._failovers.replace_clients(interpreter, self._workers)
+            if self._outdated_threads:
+                self._replace_idle_clients()
             action = interpreter.poll(now)
             kind = type(action)
             if kind is Invoke or kind is Pseudo:
@@ -727,6 +660,18 @@ class _Driver:
                 await self._wait(None)
             else:
                 await self._wait(action.time_ns if isinstance(action, WaitUntil) else None)
+
+    def replace_client(self, thread: int) -> None:
+        self._outdated_threads.add(thread)
+
+    def _replace_idle_clients(self) -> None:
+        for thread in tuple(self._outdated_threads):
+            if self._interpreter.op_in_flight(thread) is None:
+                self._outdated_threads.remove(thread)
+                self._interpreter.replace_process(thread)
+                worker = self._workers[thread]
+                assert isinstance(worker, ClientWorker)
+                worker.is_outdated = True
 
     def _dispatch(self, action: Any, now: int) -> None:
         thread, op = action.thread, action.op
@@ -781,8 +726,8 @@ class _Driver:
     def _finish_nemesis_op(self, invocation: Op | None, event: Op) -> None:
         """Update the active faults and record the fault after a nemesis operation completes."""
         self._open_faults.observe(event)
-        self._has_had_faults = True
-        self._heal_failed |= event.f == "heal-all" and event.error is not None
+        self.has_had_faults = True
+        self.heal_failed |= event.f == "heal-all" and event.error is not None
         self._record_fault(invocation, event)
         self._open_faults.forget_one_shots(self._nemesis_functions)
 
@@ -801,45 +746,12 @@ class _Driver:
             self._complete(thread, op)
         else:
             self._completions.append((thread, op))
-        self._wake()
+        self._waker.wake()
 
     async def _wait(self, until_ns: int | None) -> None:
         if self._completions or self._failure is not None:
             return
-        waker = self._waker = self._loop.create_future()
-        timer = None
-        if until_ns is not None and self._is_real_time:
-            self._set_alarm(until_ns)
-        elif until_ns is not None:
-            timer = self._loop.call_later(self._delay_s(until_ns), self._wake)
-        try:
-            await waker
-        finally:
-            self._waker = None
-            if timer is not None:
-                timer.cancel()
-
-    def _delay_s(self, until_ns: int) -> float:
-        # Wait at least a microsecond, or an event loop that rounds down would keep waking too early.
-        return max((until_ns - self._now() - self._timer_lead_ns) / 1e9, 1e-6)
-
-    def _set_alarm(self, until_ns: int) -> None:
-        """Wake at this time or earlier. Keeping an earlier timer is cheaper than replacing it."""
-        if self._alarm is not None:
-            if self._alarm_ns <= until_ns:
-                return
-            self._alarm.cancel()
-        self._alarm_ns = until_ns
-        self._alarm = self._loop.call_later(self._delay_s(until_ns), self._on_alarm)
-
-    def _on_alarm(self) -> None:
-        self._alarm = None
-        self._wake()
-
-    def _wake(self) -> None:
-        waker = self._waker
-        if waker is not None and not waker.done():
-            waker.set_result(None)
+        await self._waker.wait(until_ns)
 
     async def _drain(self) -> None:
         """Wait briefly for the operations in flight, and then complete them as info."""
@@ -862,12 +774,17 @@ class _Driver:
         self._is_interrupted = True
         self._stop()
 
+    def _stop_if_decided(self) -> None:
+        if self.setup.test.ends_at_crash and has_decisive_crash(self._nemesis_events):
+            self._is_decided = True
+            self._stop()
+
     def _stop(self) -> None:
-        self._is_stopped = True
-        self._skips_recovery = self._is_decided or not self.setup.test.recovers_when_stopped()
+        self.is_stopped = True
+        self.skips_recovery = self._is_decided or not self.setup.test.recovers_when_stopped()
         if self._director is not None:
             self._director.cancel()
-        self._wake()
+        self._waker.wake()
 
     def _end_main_phase(self) -> None:
         self._is_cut_short = True
@@ -875,33 +792,27 @@ class _Driver:
             self._director.cancel()
         if isinstance(campaign := self._interpreter.generator, Campaign):
             self._interpreter.begin(msgspec.structs.replace(campaign, end_ns=0))
-        self._wake()
+        self._waker.wake()
 
     def _fail(self, exc: BaseException) -> None:
         """Abort the test with an error. Workers and ``_watch`` call this."""
         self._failure = self._failure or exc
-        self._wake()
+        self._waker.wake()
 
     # --- monitoring ---------------------------------------------------------------------------
 
     async def _watch(self, cut_short: asyncio.Event | None) -> None:
-        """Periodically check for crashes and overdue operations, and report progress."""
+        """Periodically poll the observers, expire overdue operations, and report progress."""
         try:
             while True:
                 await asyncio.sleep(_WATCH_INTERVAL_S)
-                self._record_panics()
-                self._record_crashes(self.setup.testbed.crashes())
-                self._record_violations()
-                if self._pods is not None:
-                    self._record_pod_events()
-                    self._pods.require_connection()
+                for observer in self._observers:
+                    observer.poll()
                 now = self._now()
                 self._record_slow_connections(now)
                 for worker in self._workers.values():
                     if worker.deadline_ns <= now:
                         worker.expire(OVERDUE)
-                if self._read_marks is not None:
-                    self._record_marks(self._read_marks())
                 self._recorder.flush()
                 if self._progress is not None:
                     self._progress(self.progress())
@@ -925,77 +836,12 @@ class _Driver:
             ok=self._op_counts["ok"],
             fail=self._op_counts["fail"],
             info=self._op_counts["info"],
-            faults=(
-                *self._open_faults.names,
-                *(fault["fault"] for fault in self._active_marks.values()),
-            ),
-            crashes=len(self._crashes),
+            faults=(*self._open_faults.names, *self._marks.active_faults),
+            crashes=self._crashes.count,
             interrupted=self._is_interrupted,
             step=self._step,
             playing=self._playing,
         )
-
-    def _record_crashes(self, crashes: Iterable[NodeCrash]) -> None:
-        for crash in crashes:
-            crash_id = (crash.node, crash.incarnation)
-            if crash_id in self._crashes:
-                continue
-            self._crashes.add(crash_id)
-            self._interpreter.record_event(crash_event(crash), self._now())
-            if self.setup.test.ends_at_crash and has_decisive_crash(self._nemesis_events):
-                self._is_decided = True
-                self._stop()
-
-    def _outside_files(self) -> Mapping[str, Any]:
-        testbed = self.setup.testbed
-        return testbed.outside_files() if provides(testbed, TracksOutsideFiles) else {}
-
-    def _record_panics(self, *, is_last: bool = False) -> None:
-        """Record the failures that programs have logged."""
-        for node in self.setup.testbed.nodes.values():
-            if not provides(node, ReportsPanics):
-                continue
-            for panic in node.panics(is_last=is_last):
-                value = {
-                    "reason": panic.reason,
-                    "log": list(panic.log),
-                    "incarnation": panic.incarnation,
-                }
-                op = Op(
-                    process=NEMESIS, type="info", f=NODE_PANIC, node=panic.node, value=value
-                )
-                self._interpreter.record_event(op, self._now())
-
-    def _record_pod_events(self) -> None:
-        if self._pods is None:
-            return
-        for node, value in self._pods.pod_events():
-            op = Op(process=NEMESIS, type="info", f=POD_EVENT, node=node, value=value)
-            self._interpreter.record_event(op, self._now())
-
-    def _record_violations(self) -> None:
-        """Record the new invariant violations of simulated nodes."""
-        violations = tuple(self.setup.run.visits.violations.values())
-        for violation in violations[self._recorded_violations :]:
-            self._recorded_violations += 1
-            self._record_event(BROKEN, violation._asdict())
-
-    def _record_marks(self, marks: Mapping[str, str]) -> None:
-        """Record the starts and stops of user-marked faults as nemesis operations."""
-        for name in [name for name in self._active_marks if name not in marks]:
-            self._record_mark("stop", self._active_marks.pop(name))
-        for name, fault in marks.items():
-            if name not in self._active_marks:
-                self._mark_count += 1
-                id_ = f"{fault}-{MARKED}-{self._mark_count}"
-                value = {"id": id_, "fault": fault, "targets": [], MARKED: True}
-                self._active_marks[name] = value
-                self._record_mark("start", value)
-
-    def _record_mark(self, verb: str, value: Mapping[str, Any]) -> None:
-        proof = {"target": "system", "effective": True, "observed": "marked by the user"}
-        self._record_event(f"{verb}-{value['fault']}", value)
-        self._record_event(f"{verb}-{value['fault']}", {**value, "proof": [proof]})
 
     # --- recording ----------------------------------------------------------------------------
 
@@ -1009,7 +855,7 @@ class _Driver:
             ) from exc
         if op.process >= 0:
             self._op_counts[op.type] += 1
-            if self.setup.test.checks_failovers:
+            if self.setup.awaits_writes:
                 self._writes.observe(op)
             if self._director is not None:
                 self._gate.observe(op)
@@ -1045,18 +891,11 @@ class _Driver:
 
     def _begin_phase(self, phase: str) -> None:
         self._phase = phase
-        self._record_event("phase", {"phase": phase})
+        self.record_event("phase", {"phase": phase})
 
-    def _record_event(self, f: str, value: Any) -> None:
-        op = Op(process=NEMESIS, type="info", f=f, value=value)
+    def record_event(self, f: str, value: Any, node: str | None = None) -> None:
+        op = Op(process=NEMESIS, type="info", f=f, node=node, value=value)
         self._interpreter.record_event(op, self._now())
-
-
-def crash_event(crash: NodeCrash) -> Op:
-    value = {"reason": crash.reason, "log": list(crash.log), "incarnation": crash.incarnation}
-    if crash.disk_error:
-        value["disk_error"] = crash.disk_error
-    return Op(process=NEMESIS, type="info", f="node-crash", node=crash.node, value=value)
 
 
 def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> ScheduledFault:
@@ -1074,40 +913,3 @@ def _scheduled_fault(invocation: Op, completion: Op, ready_ns: int | None) -> Sc
         id=str(value.get("id", "")),
         ready_ns=ready_ns,
     )
-
-
-class InMemoryRecorder:
-    """A ``Recorder`` that keeps the contents of a run directory in memory.
-
-    Operations are stored as JSON, so that checkers see the same values as they would in a stored
-    run.
-
-    >>> recorder = InMemoryRecorder()
-    >>> recorder.op(Op(index=0, time_ns=5, process=0, type="invoke", f="cas", value=(1, 2)))
-    >>> recorder.history()[0].value
-    [1, 2]
-    """
-
-    def __init__(self) -> None:
-        self.faults: list[ScheduledFault] = []
-        self.events: list[Mapping[str, Any]] = []
-        self._lines: list[bytes] = []
-
-    def op(self, op: Op) -> None:
-        self._lines.append(encode_op(op))
-
-    def fault(self, fault: ScheduledFault) -> None:
-        self.faults.append(fault)
-
-    def event(self, event: Mapping[str, Any]) -> None:
-        self.events.append(event)
-
-    def flush(self) -> None:
-        """Do nothing, since there is no file."""
-
-    def jsonl(self) -> bytes:
-        """Return the contents of history.jsonl."""
-        return b"\n".join([*self._lines, b""])
-
-    def history(self) -> History:
-        return decode_history(self.jsonl(), "history")[0]

@@ -19,7 +19,7 @@ from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.substrate_capabilities import (
     DiagnosesLinks,
-    HasPods,
+    RelaysClients,
     Settles,
     provides,
 )
@@ -52,8 +52,6 @@ FAULT_LEADERS = "fault-leaders"
 """The kind of the event with the leaders just before a fault, and its key in a completion's ``ext``."""
 
 _NEMESIS_TIMEOUT_S = 120.0
-_POD_RESTART_S = 600.0
-"""A fault may also wait for each pod's grace period, back-off and readiness."""
 _STEP_TIMEOUT_S = 15.0
 _POLL_INTERVAL_S = 0.25
 
@@ -147,6 +145,7 @@ class Setup:
         op_limit_ns: the time after which the harness cancels a client operation and records info.
         nemesis_limit_ns: the corresponding limit for nemesis operations.
         recovery_s: how long to wait for every worker to succeed after the last fault is healed.
+        awaits_writes: whether that recovery also requires writes to succeed again.
     """
 
     testbed: Testbed
@@ -163,9 +162,10 @@ class Setup:
         self._election_s = election_s_of(test.system, spec)
         op_timeout_s = longest_op_timeout_s(test.system, spec)
         self.op_limit_ns = round((3.0 * op_timeout_s + 5.0 + test.workload.wait_s) * 1e9)
-        pods_s = _POD_RESTART_S * len(spec.nodes) if spec.traits.has_pods else 0
-        self.nemesis_limit_ns = round((_NEMESIS_TIMEOUT_S + pods_s) * 1e9)
+        restarts_s = spec.traits.delays.restart_limit_s * len(spec.nodes)
+        self.nemesis_limit_ns = round((_NEMESIS_TIMEOUT_S + restarts_s) * 1e9)
         self.recovery_s = RunOptions.of(spec).recovery_seconds
+        self.awaits_writes = test.checks_failovers
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._clients: list[ClientWorker] = []
         self._client_proxy: ClientProxy | None = None
@@ -181,7 +181,7 @@ class Setup:
         test, spec = self.test, self.test.spec
         self.testbed = testbed = await test.substrate.open(self.run)
         self._testbed_open = True
-        if provides(testbed, HasPods):
+        if provides(testbed, RelaysClients):
             RELAY.set(testbed.route)  # for the run's task, and for all that it starts
         random = self.run.random.child("system")
         self.running = await test.start_system(
@@ -195,10 +195,8 @@ class Setup:
         except TimeoutError as exc:
             raise await self._not_ready_error(ready_s) from exc
         except HostError as exc:
-            if spec.traits.has_pods and (cause := await self._diagnose_links()):
-                raise HostError(
-                    f"{cause}. Check the port in --endpoints, and any NetworkPolicy"
-                ) from exc
+            if provides(testbed, RelaysClients) and (cause := testbed.relay_problem()):
+                raise HostError(f"{cause}. {testbed.relay_advice}") from exc
             raise
         await self._record_server()
         await self._record_settings()
@@ -231,6 +229,8 @@ class Setup:
             )
         awaited_event = self.running.describe_wait()
         cause = await self._diagnose_links()
+        if not cause and provides(self.testbed, RelaysClients):
+            cause = self.testbed.relay_problem()
         return CannotError(
             f"the system was not ready after {ready_s:g} s"
             f"{awaited_event and f' ({awaited_event})'}{cause and f': {cause}'}. Check the "
@@ -414,7 +414,7 @@ class Setup:
         if not self._testbed_open:
             return
         if self._nemesis_ready and not failed:
-            if not self.test.spec.traits.has_pods and (cause := await self._diagnose_links()):
+            if cause := await self._diagnose_links():
                 self._record(LINK_DIAGNOSIS, text=cause)
             await self._clean_up("nemesis teardown", self.nemesis.teardown, _NEMESIS_TIMEOUT_S)
         if self._client_proxy is not None:

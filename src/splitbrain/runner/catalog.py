@@ -394,6 +394,8 @@ def parts_of(spec: TestSpec, catalog: Catalog) -> Parts:
 
 def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     """Create the spec's workload, including the final checks that the spec requests."""
+    from splitbrain.runner.client_state import with_client_state  # imports the checkers
+
     spec = catalog.scoped(spec)
     workload: Workload = _make("workload", spec.workload, catalog.workloads, spec.load, spec)
     reserved_names = sorted(COMMON_CHECKERS & workload.checkers.keys())
@@ -403,6 +405,7 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
             "name is reserved for a built-in checker; rename your checker",
             setting="workload",
         )
+    workload = with_client_state(workload, catalog.workloads[spec.workload])
     if spec.workload in catalog.plugin_workloads and not _may_inherit_witness_keys(workload):
         workload = msgspec.structs.replace(workload, witness_keys=None)
     for check in dict.fromkeys(RunOptions.of(spec).check):

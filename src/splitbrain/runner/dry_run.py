@@ -41,7 +41,7 @@ def object_store_notes(test: Test) -> Iterator[str]:
     spec = test.spec
     if estimate := traffic_estimate(spec, test.workload):
         yield estimate
-    is_reachable = spec.has_endpoints and not spec.traits.has_pods
+    is_reachable = spec.has_endpoints and not spec.traits.relays_clients
     if isinstance(test.system, S3System) and is_reachable and find_spec("boto3"):
         yield asyncio.run(removal_forecast(spec))
 

@@ -5,7 +5,7 @@ The faults of other systems are imported only if they are needed to explain an u
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache
 from typing import Any
 
@@ -17,9 +17,8 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.option import Option
 from splitbrain.contracts.services import Composite, services_of
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
-from splitbrain.contracts.substrate_capabilities import LimitsFaults, provides
+from splitbrain.contracts.substrate_capabilities import LimitsFaults
 from splitbrain.contracts.system import SystemUnderTest
-from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.plugin_attributes import is_bundled
 from splitbrain.errors import (
     HarnessError,
@@ -30,7 +29,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.heal import HEAL_ALL
 from splitbrain.nemesis.base import FaultInjector, FaultSet
-from splitbrain.nemesis.faults import ALL, pods
+from splitbrain.nemesis.faults import ALL
 from splitbrain.nemesis.faults.partition import (
     FOUR_NODE_SHAPES,
     ONE_WAY_SHAPES,
@@ -42,6 +41,7 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.routine import RoutineFault
 from splitbrain.nemesis.stacks.unused import why_unused_shapes
 from splitbrain.nemesis.targets import LEAST_NODES, ROLES, SystemFaults
+from splitbrain.runner.bundled_substrates import substrate_with
 from splitbrain.runner.old_plugins import current_fault, uninitialized, why_missing
 
 Faults = Mapping[str, type[FaultInjector]]
@@ -50,7 +50,6 @@ MIN_NODES: Mapping[str, int] = {**LEAST_NODES, **dict.fromkeys(FOUR_NODE_SHAPES,
 """The minimum number of nodes for each role or shape that has one."""
 
 _NEMESES = Table[type[FaultInjector]]("NEMESES", "nemesis.faults")
-_SUBSTRATES = Table[Callable[[], Substrate]]("SUBSTRATES", "substrates")
 _SYSTEM_FAULTS = Table[SystemFaults]("SYSTEM_FAULTS", "nemesis.faults")
 
 
@@ -202,20 +201,18 @@ def why_unavailable(
 ) -> str | None:
     """Return why the test cannot use a fault, to follow its name, or None if it can."""
     is_ours = is_bundled(getattr(fault, "inner", fault)) or issubclass(fault, RoutineFault)
-    if spec.traits.has_pods and is_ours and not fault.needs_client_proxy:
-        substrate = _SUBSTRATES[spec.substrate]()
-        if provides(substrate, LimitsFaults) and (
-            reason := substrate.why_not(spec, fault.name)
-        ):
+    if is_ours and not fault.needs_client_proxy:
+        substrate = substrate_with(LimitsFaults, spec.substrate)
+        if substrate is not None and (reason := substrate.why_not(spec, fault.name)):
             return f"is not supported on {spec.substrate}: {reason}"
     return why_missing(fault, spec, system)
 
 
 def promised_names(spec: TestSpec, system: SystemUnderTest) -> Sequence[str]:
-    """Return ``FaultModel.also``. Pods that withstand kills and restarts can also be replaced."""
+    """Return ``FaultModel.also``, and the substrate's own crashes if the system withstands kills."""
     model = system.faults(spec)
-    if spec.traits.has_pods and model.restarts and Fault.KILL in model.kinds:
-        return (*model.also, *pods.NEMESES)
+    if model.restarts and Fault.KILL in model.kinds:
+        return (*model.also, *spec.traits.extra_crashes)
     return model.also
 
 

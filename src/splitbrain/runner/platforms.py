@@ -11,7 +11,7 @@ def substrate_problem(substrate: str, *, has_endpoints: bool = False) -> str | N
     traits = traits_of(substrate)
     if traits.is_simulated:
         return platform_problem("simulation", LINUX_AND_MACOS)
-    if traits.takes_endpoints and has_endpoints and not traits.has_pods:
+    if traits.takes_endpoints and has_endpoints and not traits.controls_endpoints:
         return platform_problem("testing existing servers", LINUX_AND_MACOS)
     problem = platform_problem(f"the substrate {substrate}")
     if current_platform() == MACOS:

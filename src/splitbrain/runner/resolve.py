@@ -32,9 +32,11 @@ from splitbrain.contracts.shared_options import (
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
     ChangesProgramClocks,
+    LimitsTests,
     RunsProcesses,
     provides,
 )
+from splitbrain.contracts.substrate_traits import substrate_of_option
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import Test
 from splitbrain.contracts.testbed import TOPOLOGIES, Substrate
@@ -58,6 +60,7 @@ from splitbrain.nemesis.packages import fault_packages
 from splitbrain.nemesis.triggers.events import DISK_CALL
 from splitbrain.runner import clients
 from splitbrain.runner import faults as requirements
+from splitbrain.runner.bundled_substrates import substrate_with
 from splitbrain.runner.catalog import (
     Catalog,
     builtin,
@@ -71,7 +74,6 @@ from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
-from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import (
     FAILOVERS_VERSION,
@@ -110,8 +112,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
     _check_options(spec, catalog)
     _check_topology(spec)
-    _check_pods(spec)
+    _reject_misplaced_options(spec)
     system = make_system(spec, catalog)
+    _check_substrate_limits(spec, system)
     reject_foreign_options(option_names, system, catalog)
     _check_failover_time(spec, system)
     faults = requirements.faults_of(spec, system, catalog.families)
@@ -345,31 +348,22 @@ def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
         )
 
 
-def _check_pods(spec: TestSpec) -> None:
-    """Reject the options for pods on other substrates, and pods without suitable endpoints."""
+def _reject_misplaced_options(spec: TestSpec) -> None:
+    """Reject the options that require endpoints or another substrate."""
     if RunOptions.of(spec).election_seconds and not spec.has_endpoints:
         raise RequestError(
             "option election-seconds requires --endpoints; remove the option",
             option="election-seconds",
         )
-    if not spec.traits.has_pods:
-        for name in KubernetesOptions.declarations():
-            if name in spec.builtin_options:
-                raise RequestError(f"option {name} requires --on kubernetes", option=name)
-        return
-    KubernetesOptions.of(spec).validate()
-    if not spec.has_endpoints:
-        raise RequestError(
-            "--on kubernetes tests a database that already runs. Add --system, and --endpoints "
-            "with its address in the namespace, such as postgresql://USER@SERVICE/DB",
-            setting="on",
-        )
-    if (count := len(Endpoint.addresses(spec))) > len(spec.nodes):
-        raise RequestError(
-            f"--endpoints has {count} addresses, but the number of pods is only "
-            f"{len(spec.nodes)}. Select all pods, or remove some addresses",
-            setting="endpoints",
-        )
+    for name in spec.builtin_options:
+        owner = substrate_of_option(name)
+        if owner not in (None, spec.substrate) and name in builtin().options:
+            raise RequestError(f"option {name} requires --on {owner}", option=name)
+
+
+def _check_substrate_limits(spec: TestSpec, system: SystemUnderTest) -> None:
+    if limits := substrate_with(LimitsTests, spec.substrate):
+        limits.reject_unsuitable(spec, is_proxied=system.driver.proxied)
 
 
 def _check_topology(spec: TestSpec) -> None:

@@ -40,7 +40,8 @@ from splitbrain.errors import (
     SplitbrainError,
     Unsupported,
 )
-from splitbrain.harness.driver import InMemoryRecorder, Progress, drive
+from splitbrain.harness.driver import Progress, drive
+from splitbrain.harness.memory_recorder import InMemoryRecorder
 from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.merged_log import write_merged_log
 from splitbrain.results.runs import (

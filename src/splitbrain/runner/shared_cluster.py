@@ -41,7 +41,7 @@ from splitbrain.contracts.testbed import (
     Testbed,
 )
 from splitbrain.env.tasks import run_loop
-from splitbrain.harness.driver import crash_event
+from splitbrain.harness.observers.crashes import crash_event
 from splitbrain.harness.workers import one_line
 from splitbrain.history.jsonl import encode_op
 from splitbrain.results.runs import read_run

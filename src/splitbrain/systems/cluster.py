@@ -34,11 +34,11 @@ from splitbrain.contracts.deployment import (
     raise_crash,
     routes_connections,
 )
-from splitbrain.contracts.endpoint_hosts import endpoints_by_node, pod_addresses
+from splitbrain.contracts.endpoint_hosts import direct_addresses, endpoints_by_node
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_capabilities import HasPods, provides
+from splitbrain.contracts.substrate_capabilities import ReportsReadiness, provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Program, Testbed
 from splitbrain.errors import (
@@ -147,26 +147,25 @@ class DeployedCluster(RunningSystem):
             self._calls = cast("DeploymentCalls", self.client_process)
 
     async def ready(self) -> None:
-        if self._spec.traits.has_pods:
-            if self._description.driver.proxied:
-                self._addresses.update(await reachable(type(self.deployment), self._addresses))
-            await self._attach()
-            self._may_fail_over = True
-            await self._watch_pods()
-        elif self._spec.has_endpoints:
-            await self._attach()
-        else:
+        if not self._spec.has_endpoints:
             await self._await_nodes()
+            return
+        if self._spec.traits.relays_clients and self._description.driver.proxied:
+            self._addresses.update(await reachable(type(self.deployment), self._addresses))
+        await self._attach()
+        if self._spec.controls_servers:
+            self._may_fail_over = True
+            await self._watch_leaders()
 
-    async def _watch_pods(self) -> None:
-        """Poll for the leaders with a second deployment, because the first may use a Service."""
+    async def _watch_leaders(self) -> None:
+        """Poll for the leaders with a second deployment, because the first may share an endpoint."""
         from splitbrain.systems.pod_leaders import PodLeaders
 
         kind, spec = self._observer_class(), self._spec
         if issubclass(kind, PodRoles):
             addresses = endpoints_by_node(spec)
         elif issubclass(kind, Leaders | LeaderCheck):
-            addresses = await reachable(kind, pod_addresses(spec))
+            addresses = await reachable(kind, direct_addresses(spec))
         else:
             return
         attributes = {**self._create.keywords, "_endpoint_of": addresses}
@@ -300,7 +299,7 @@ class DeployedCluster(RunningSystem):
         return TrackedTransactions(session, prefix, self._written_keys)
 
     async def accepts_clients(self, node: str) -> bool:
-        if provides(self._testbed, HasPods):
+        if provides(self._testbed, ReportsReadiness):
             return self._testbed.is_ready(node)
         return await self._calls.is_ready(node)
 

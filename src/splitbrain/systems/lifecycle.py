@@ -12,7 +12,7 @@ from splitbrain.env.random import Random
 from splitbrain.systems.client_program import client_adapter
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
-from splitbrain.systems.requirements import reject_relay, reject_unproxied, validate_deployment
+from splitbrain.systems.requirements import reject_unproxied, validate_deployment
 from splitbrain.systems.sql.database import SqlDatabase, validate_sql
 
 
@@ -21,7 +21,6 @@ def validate_system(system: SystemUnderTest, spec: TestSpec) -> None:
     uses_program = client_adapter.has_client_program(spec)
     if uses_program:
         client_adapter.validate_program(spec)
-    reject_relay(system, spec)
     if isinstance(system, SqlDatabase):
         validate_sql(system, spec)
     if isinstance(system, SelfManaged):

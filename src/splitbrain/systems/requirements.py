@@ -105,7 +105,7 @@ def _validate_endpoints(
             "create_namespace and drop_namespace in its Deployment; see docs/reference/systems.md"
         )
     gets_local_ports = (
-        spec.traits.has_pods and system.driver.proxied and not routes_connections(kind)
+        spec.traits.relays_clients and system.driver.proxied and not routes_connections(kind)
     )
     if gets_local_ports or not issubclass(kind, Sessions):
         reject_unproxied(spec, addresses)
@@ -259,10 +259,10 @@ def required_addresses(spec: TestSpec) -> tuple[str, ...]:
 
 def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
     """Raise Unsupported if a proxy or relay cannot replace an address that a custom client receives."""
-    if spec.client_faults or spec.traits.has_pods:
+    if spec.client_faults or spec.traits.relays_clients:
         user = (
-            "--on kubernetes"
-            if spec.traits.has_pods
+            f"--on {spec.substrate}"
+            if spec.traits.relays_clients
             else f"the fault {spec.client_faults[0]!r}"
         )
         for address in addresses:
@@ -278,20 +278,6 @@ def reject_unproxied(spec: TestSpec, addresses: Sequence[str]) -> None:
                     "the server's TLS certificate would not match. Pass the address as "
                     "HOST:PORT, and set the certificate's host name in your client"
                 )
-
-
-def reject_relay(system: SystemUnderTest, spec: TestSpec) -> None:
-    """Raise Unsupported if clients must use the relay pod, but the driver would bypass it."""
-    if not spec.traits.has_pods or system.driver.proxied:
-        return
-    from splitbrain.substrates.kubernetes.options import KubernetesOptions
-
-    if KubernetesOptions.of(spec).uses_relay:
-        raise Unsupported(
-            f"the clients of {system.name} connect to the servers directly, so they cannot use "
-            "the relay pod. Run splitbrain inside the cluster, or add --option "
-            "kubernetes.clients=direct if this machine can reach the pods by their names"
-        )
 
 
 def reject_faults(spec: TestSpec) -> None:

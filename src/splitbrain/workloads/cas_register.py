@@ -13,7 +13,7 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.workloads.clients import KvClient
 from splitbrain.workloads.keys import FinalReads, KeyWindow, sliding_keys
@@ -55,6 +55,7 @@ def cas_register(spec: TestSpec) -> Workload:
         client=KvClient,
         checkers={"linearizable": LinearizableChecker(make_model("cas-register"))},
         functions=("read", "write", "cas"),
+        client_state=ClientState.STATELESS,
         methods=("get", "put", "cas"),
         answers=frozenset({"cas-mismatch"}),
     )

@@ -22,7 +22,7 @@ from splitbrain.checkers.workloads.counter import CounterChecker, Sums
 from splitbrain.checkers.workloads.replicated_set import ReplicatedSetChecker
 from splitbrain.contracts.generator import PENDING, Context, Emit, Generator, Offer
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, Undecodable
 from splitbrain.history.history import freeze
@@ -228,6 +228,7 @@ def _workload(
             "messages": MessagesChecker(),
         },
         functions=("add", "read"),
+        client_state=ClientState.STATELESS,
         final_reads="every-node",
     )
 

@@ -23,7 +23,7 @@ from splitbrain.checkers.workloads.durability import (
 from splitbrain.checkers.workloads.log import LogChecker
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.durability import DurabilityOptions
@@ -87,6 +87,7 @@ def kafka(spec: TestSpec) -> Workload:
         client=RpcLogClient if uses_rpc else LogClient,
         checkers=checkers,
         functions=("send", "poll"),
+        client_state=ClientState.STATEFUL,
         methods=() if uses_rpc else ("send", "poll", "commit_offset", "committed_offset"),
         durability=Durability(
             data_type=_LastOffset(),

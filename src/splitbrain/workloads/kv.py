@@ -19,7 +19,7 @@ from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Kv, OpenKv, Workload
+from splitbrain.contracts.workload import ClientState, Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.harness.generator.transform import AdaptiveGenerator
@@ -114,6 +114,7 @@ def kv(spec: TestSpec) -> Workload:
         client=lambda open_kv: KvTextClient(open_kv, tries),
         checkers={"linearizable": LinearizableChecker(make_model("kv"))},
         functions=("read", "write", "delete", "cas", "append"),
+        client_state=ClientState.STATELESS,
         methods=("get", "put", "delete", "cas"),
         answers=frozenset({"cas-mismatch", CONTENDED}),
     )

@@ -12,7 +12,7 @@ from splitbrain.checkers.object_store.requests import ANSWERS, REJECTIONS, Listi
 from splitbrain.contracts.objects import LISTING_METHODS
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.keys import FinalReadsByAll
@@ -121,6 +121,7 @@ def listing(spec: TestSpec) -> Workload:
         client=ListingClient,
         checkers={"listing": ListingChecker(linearizable=linearizable, plan=plan)},
         functions=("put", "list"),
+        client_state=ClientState.STATELESS,
         answers=ANSWERS - REJECTIONS,
         methods=LISTING_METHODS,
     )

@@ -26,7 +26,7 @@ from splitbrain.checkers.workloads.lock import PAUSED_S, HoldersChecker
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Locks, Txn, Workload
+from splitbrain.contracts.workload import ClientState, Locks, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite
 from splitbrain.harness.generator.transform import AdaptiveGenerator
@@ -194,6 +194,7 @@ def lock(spec: TestSpec) -> Workload:
             client=LockClient,
             checkers={"lock": HoldersChecker()},
             functions=_FUNCTIONS,
+            client_state=ClientState.STATEFUL,
             answers=_ANSWERS,
         )
     guarantee.reject_lost_updates("lock")
@@ -224,6 +225,7 @@ def lock(spec: TestSpec) -> Workload:
         generator=release_held_locks(acquisitions),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=_FUNCTIONS,
+        client_state=ClientState.STATEFUL,
         checkers=checkers,
         answers=_ANSWERS,
     )

@@ -16,7 +16,7 @@ from typing import Any, Final
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
+from splitbrain.contracts.workload import ClientState, Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.snapshots import at_older_versions
@@ -85,6 +85,7 @@ def mix(spec: TestSpec) -> Workload:
         generator=at_older_versions(sliding_txns(_draw(options), options), fallback="txn"),
         final_generator=final_reads(spec),
         functions=("txn", "read-at"),
+        client_state=ClientState.STATEFUL,
         answers={"collected"},
         stale=True,
     )

@@ -21,7 +21,7 @@ from splitbrain.checkers.object_store.requests import (
 )
 from splitbrain.contracts.objects import OBJECTS_METHODS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.history.op import Op
 from splitbrain.workloads.keys import FinalReadsByAll
@@ -163,6 +163,7 @@ def objects(spec: TestSpec) -> Workload:
         client=ObjectsClient,
         checkers={"objects": ObjectsChecker(linearizable=linearizable, plan=plan)},
         functions=("put", "get"),
+        client_state=ClientState.STATELESS,
         answers=ANSWERS,
         methods=OBJECTS_METHODS,
     )

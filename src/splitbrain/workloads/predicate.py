@@ -22,7 +22,7 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import PredicateIndexOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.witness_keys import WitnessOperations, WitnessRequest
-from splitbrain.contracts.workload import ROW_CHANGED, Transactions, Workload
+from splitbrain.contracts.workload import ROW_CHANGED, ClientState, Transactions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import RequestError
 from splitbrain.history.op import Op
@@ -267,6 +267,7 @@ def predicate(spec: TestSpec) -> Workload:
         client=lambda opener: TxnClient(opener, act),
         checkers={"isolation": checker},
         functions=("txn",),
+        client_state=ClientState.STATELESS,
         final_reads="any-node",
         answers=ANSWERS | {ROW_CHANGED},
         methods=("transact_rows",),

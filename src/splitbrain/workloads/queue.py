@@ -21,7 +21,7 @@ from splitbrain.checkers.scope import splits_by_key
 from splitbrain.checkers.verdict import Checker
 from splitbrain.checkers.workloads.queue import TAKEN, QueueChecker, checker_of_promise
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Queues, Taken, Txn, Workload
+from splitbrain.contracts.workload import ClientState, Queues, Taken, Txn, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import Definite, HarnessError
 from splitbrain.history.history import History
@@ -200,6 +200,7 @@ def queue(spec: TestSpec) -> Workload:
             client=partial(QueueClient, queues=window.keys),
             checkers=checkers,
             functions=_FUNCTIONS,
+            client_state=ClientState.STATEFUL,
             answers=frozenset({"empty"}),
         )
         return _with_witness_queue(workload, spec)
@@ -227,6 +228,7 @@ def queue(spec: TestSpec) -> Workload:
         generator=sliding_txns(_draw, options),
         final_generator=final_by_key("drain", len(spec.nodes)),
         functions=_FUNCTIONS,
+        client_state=ClientState.STATEFUL,
         checkers=checkers,
         answers={"empty"},
     )

@@ -34,7 +34,7 @@ from splitbrain.checkers.workloads.read_after_write import (
 from splitbrain.checkers.workloads.staleness import StalenessChecker
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.env.random import Stream
 from splitbrain.substrates.sim.python.options import PythonOptions
 from splitbrain.workloads.clients import KvClient
@@ -87,6 +87,7 @@ def register(spec: TestSpec) -> Workload:
         client=KvClient,
         checkers={"linearizable": LinearizableChecker(make_model("register"))},
         functions=("read", "write"),
+        client_state=ClientState.STATELESS,
         methods=("get", "put"),
     )
     default = spec.level if spec.level in ("eventual", READ_AFTER_WRITE) else "linearizable"

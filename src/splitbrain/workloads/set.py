@@ -14,7 +14,7 @@ from typing import Any
 from splitbrain.checkers.workloads.set_full import SetFullChecker
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Kv, OpenKv, Workload
+from splitbrain.contracts.workload import ClientState, Kv, OpenKv, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.history.op import Op
@@ -87,6 +87,7 @@ def set_workload(spec: TestSpec) -> Workload:
         client=lambda open_kv: SetClient(open_kv, tries),
         checkers={"set": SetFullChecker(linearizable=linearizable)},
         functions=("add", "read"),
+        client_state=ClientState.STATELESS,
         methods=("get", "cas"),
         answers=frozenset({CONTENDED}),
     )

@@ -29,7 +29,7 @@ from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.option import option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.witness_keys import FIRST_KEY
-from splitbrain.contracts.workload import Transactions, Txn, TxnOptions, Workload
+from splitbrain.contracts.workload import ClientState, Transactions, Txn, TxnOptions, Workload
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator.transform import AdaptiveGenerator
@@ -246,6 +246,7 @@ def versioned(spec: TestSpec) -> Workload:
         generator=at_older_versions(sliding_txns(draw, options), options.stay_s),
         final_generator=final_by_key("read", len(spec.nodes)),
         functions=("write", "read", "read-at"),
+        client_state=ClientState.STATEFUL,
         checkers={"versioned": VersionedChecker(), **_age_checkers(options, bound_s=None)},
         answers={"collected"},
         stale=True,

@@ -35,6 +35,7 @@ from splitbrain.contracts.option import option
 from splitbrain.contracts.shared_options import ConsistencyOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import (
+    ClientState,
     OpenTransactions,
     Transactions,
     Txn,
@@ -227,6 +228,7 @@ def transactional(
     checkers: Mapping[str, Checker] = {},
     answers: Iterable[str] = (),
     stale: bool = False,
+    client_state: ClientState = ClientState.STATELESS,
 ) -> Workload:
     """Create a transactional workload, adding the timestamp and invariant checkers if supported."""
     options = TxnWorkloadOptions.of(spec)
@@ -249,6 +251,7 @@ def transactional(
         client=lambda opener: TxnClient(opener, act),
         checkers=checkers,
         functions=functions,
+        client_state=client_state,
         answers=ANSWERS.union(answers),
         stale=stale,
     )

@@ -17,7 +17,7 @@ from typing import Any
 
 from splitbrain.checkers.workloads.unique_ids import UniqueIdsChecker
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Kv, OpenKv, Workload
+from splitbrain.contracts.workload import ClientState, Kv, OpenKv, Workload
 from splitbrain.errors import HarnessError
 from splitbrain.harness.generator import repeat
 from splitbrain.history.op import Op
@@ -74,6 +74,7 @@ def unique_ids(spec: TestSpec) -> Workload:
         client=lambda open_kv: IdsClient(open_kv, counters, tries),
         checkers={"unique-ids": UniqueIdsChecker()},
         functions=("generate",),
+        client_state=ClientState.STATELESS,
         methods=(("cas", "generate"),),
         answers=frozenset({CONTENDED}),
     )

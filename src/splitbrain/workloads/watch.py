@@ -15,7 +15,7 @@ from splitbrain.checkers.watch.checker import WatchChecker
 from splitbrain.contracts.generator import PENDING, Context, Emit, Offer
 from splitbrain.contracts.option import NUMBER_MAX, option
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.workload import Workload
+from splitbrain.contracts.workload import ClientState, Workload
 from splitbrain.errors import RequestError
 from splitbrain.harness.generator.threads import each_thread, reserve
 from splitbrain.history.op import Op
@@ -195,6 +195,7 @@ def watch(spec: TestSpec) -> Workload:
         ),
         checkers={"watch": checker},
         functions=functions,
+        client_state=ClientState.STATEFUL,
         methods=("put", "delete", "watch"),
         answers=frozenset({"compacted", "write-conflict", NO_EVENTS, NO_WRITE_MANY}),
         wait_s=catch_up_s,

@@ -233,7 +233,7 @@ class ProgramCalls(Deployment):
         return self.system.inner.open_client(replace(self.spec, vocabulary=vocabulary), address)
 
     async def leaders(self) -> Any:
-        testbed = _PodView(self) if self.spec.traits.has_pods else self.testbed
+        testbed = _PodView(self) if self.spec.traits.controls_endpoints else self.testbed
         return await self.system.inner.primaries(self.spec, testbed)
 
     async def server_version(self, node: str) -> Any:

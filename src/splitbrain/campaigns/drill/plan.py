@@ -24,8 +24,6 @@ _CLIENT_HZ = 30.0
 """Operations per second of one client without a rate limit, with some contention."""
 _REAL_EXTRA_S = 10.0
 """The fixed cost of a run on real processes: node startup, final phase, checking and report."""
-_POD_EXTRA_S = 40.0
-"""The fixed cost of a run on Kubernetes, which starts helper pods and waits for readiness."""
 
 
 class Turn(msgspec.Struct, frozen=True):
@@ -118,17 +116,19 @@ def shard_members(scenarios: Sequence[Scenario], number: int, count: int) -> fro
     """Return the indexes of the scenarios in one shard.
 
     Scenarios are assigned longest first, each to the shard with the least total time so far.
-    All scenarios on pods go to the last shard, because shards run at the same time.
+    All scenarios whose nodes outlive a run go to the last shard, because shards run concurrently.
     """
-    # Time limits on pods depend on the cluster, so they must not affect the other scenarios.
-    on_pods = {index for index, each in enumerate(scenarios) if each.spec.traits.has_pods}
+    # Their time limits depend on the cluster, so they must not affect the other scenarios.
+    exclusive = {
+        index for index, each in enumerate(scenarios) if each.spec.traits.nodes_outlive_runs
+    }
     seconds = {
         index: estimate_s(scenario.spec) * len(scenario.seeds)
         for index, scenario in enumerate(scenarios)
-        if index not in on_pods
+        if index not in exclusive
     }
     shard_seconds = [0.0] * count
-    own_members = on_pods if number == count else set()
+    own_members = exclusive if number == count else set()
     for index in sorted(seconds, key=lambda index: (-seconds[index], index)):
         lightest_shard = min(range(count), key=lambda shard: (shard_seconds[shard], shard))
         shard_seconds[lightest_shard] += seconds[index]
@@ -148,8 +148,7 @@ def estimate_s(spec: TestSpec) -> float:
     if spec.is_simulated:
         rate_hz = spec.rate_hz or _CLIENT_HZ * spec.concurrency
         return _SIM_EXTRA_S + spec.time_limit_s / _SIM_SPEED * max(1.0, rate_hz / 100)
-    extra_s = _POD_EXTRA_S if spec.traits.has_pods else _REAL_EXTRA_S
-    return extra_s + spec.time_limit_s
+    return _REAL_EXTRA_S + spec.traits.delays.setup_s + spec.time_limit_s
 
 
 class Pace:

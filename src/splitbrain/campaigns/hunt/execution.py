@@ -30,8 +30,7 @@ from splitbrain.campaigns.hunt.planning.untried import untried
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntReporter, HuntRequest, HuntResult
 from splitbrain.campaigns.hunt.tracking.counting import totals_of, warnings_of
 from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
-from splitbrain.campaigns.hunt.tracking.pod_policy import PodPolicy
-from splitbrain.campaigns.hunt.tracking.pods import HuntedPods
+from splitbrain.campaigns.hunt.tracking.lasting_nodes import LastingNodesPolicy
 from splitbrain.campaigns.hunt.tracking.policies import (
     HuntPolicy,
     RealPolicy,
@@ -52,9 +51,11 @@ from splitbrain.campaigns.hunt.workers.tasks import (
 )
 from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import InspectsLastingNodes, LastingNodes
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
+from splitbrain.runner.bundled_substrates import substrate_with
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -80,10 +81,7 @@ def run_hunt(
         jobs: the largest number of runs at once. The default is as many as this machine allows.
         dask: the address of a Dask scheduler.
     """
-    pods = None
-    if target.real is not None and target.real.has_pods:
-        pods = HuntedPods(target.configuration(ConfigurationChoice(0)), target.all_faults)
-        pods.require_permissions()
+    lasting_nodes = _lasting_nodes(target)
     chooser = target.chooser(request.seed, request.seconds)
     with ExitStack() as stack:
         signals = stack.enter_context(Signals(own_process=True).campaign())
@@ -117,7 +115,7 @@ def run_hunt(
             catalogs=catalogs,
             fixed=target.given_options,
             simulates_program=target.simulates_program,
-            pods=pods,
+            lasting_nodes=lasting_nodes,
             step_of=workers.step_of
             if isinstance(workers, ClusterWorkers | DaskClusters)
             else lambda _: "",
@@ -138,6 +136,16 @@ def run_hunt(
     return msgspec.structs.replace(result, page=records.page)
 
 
+def _lasting_nodes(target: Target) -> LastingNodes | None:
+    if target.real is None:
+        return None
+    substrate = substrate_with(InspectsLastingNodes, target.real.substrate)
+    if substrate is None:
+        return None
+    example = target.configuration(ConfigurationChoice(0))
+    return substrate.lasting_nodes(example, target.all_faults)
+
+
 class Hunt:
     """A single hunt.
 
@@ -147,7 +155,7 @@ class Hunt:
         stopped: returns whether the user has requested a stop.
         fixed: the options that shrinking must keep.
         simulates_program: whether the simulator runs the system's own ``program``.
-        pods: the pods, if the nodes run on Kubernetes.
+        lasting_nodes: the nodes, if each run must wait until they have recovered.
         step_of: returns the step of a fault sequence that the task with a number has reached.
 
     Raises:
@@ -167,7 +175,7 @@ class Hunt:
         chooser: Chooser | None = None,
         fixed: frozenset[str] = frozenset(),
         simulates_program: bool = False,
-        pods: HuntedPods | None = None,
+        lasting_nodes: LastingNodes | None = None,
         step_of: Callable[[int], str] = lambda _: "",
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
@@ -181,8 +189,8 @@ class Hunt:
         self._state = HuntState(request, reporter.complain, clock)
         self._example = configuration(ConfigurationChoice(0))
         self._policy: HuntPolicy
-        if pods is not None:
-            self._policy = PodPolicy(self._state, fixed, pods)
+        if lasting_nodes is not None:
+            self._policy = LastingNodesPolicy(self._state, fixed, lasting_nodes)
         elif not self._example.is_simulated:
             self._policy = RealPolicy(self._state, fixed)
         elif simulates_program:

@@ -133,7 +133,7 @@ def _arguments(
     """Yield the source lines of the arguments that differ from their defaults."""
     yield f"{_literal(spec.workload)},"
     for name, value in settings.items():
-        has_other_default = name == "time_limit" and spec.traits.has_pods
+        has_other_default = name == "time_limit" and spec.traits.delays.restart_s > 0
         if value != ARGUMENTS[name] or has_other_default:
             is_single = isinstance(value, tuple) and len(value) == 1
             yield f"{name}={_literal(value[0] if is_single else value)},"

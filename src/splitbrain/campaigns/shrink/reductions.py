@@ -185,7 +185,7 @@ class Reductions:
         if workers < spec.concurrency:
             yield Reduction(setting="concurrency", value=workers, risk=0.3, dilutes=True)
         is_slower = not 0 < spec.rate_hz < _DEFAULT.rate_hz
-        may_change = is_slower or not spec.traits.has_pods  # pods may serve other clients
+        may_change = is_slower or not spec.traits.nodes_outlive_runs  # they may serve others
         if spec.rate_hz != _DEFAULT.rate_hz and may_change:
             risk = 0.6 if spec.rate_hz == 0 else 0.25
             yield Reduction(

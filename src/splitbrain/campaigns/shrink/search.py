@@ -48,6 +48,7 @@ from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.runs.plays import plays
 from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
+from splitbrain.contracts.substrate_traits import substrate_of_option
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
@@ -57,7 +58,6 @@ from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, run
-from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.python.options import PythonOptions
 
 _SECOND = 1_000_000_000
@@ -484,11 +484,11 @@ class Search:
 
 
 def _fixed_options(spec: TestSpec) -> tuple[str, ...]:
-    """On Kubernetes, a default could let faults affect more than the user has allowed."""
-    if not spec.traits.has_pods:
+    """On nodes that outlive a run, a default could let faults affect more than the user has allowed."""
+    if not spec.traits.nodes_outlive_runs:
         return _KEPT_OPTIONS
     cluster = RunOptions.named(endpoints="", election_seconds=0, ready_seconds=0)
-    return (*_KEPT_OPTIONS, *cluster, *KubernetesOptions.declarations())
+    return (*_KEPT_OPTIONS, *cluster, *filter(substrate_of_option, spec.options))
 
 
 def _droppable_options(spec: TestSpec) -> Sequence[str]:
@@ -591,7 +591,7 @@ class SearchOnNodes(Search):
 
     def drop_nodes(self) -> None:
         """Remove nodes from the end until one is needed. The rest are then usually needed too."""
-        if self.spec.traits.has_pods:  # a test always uses all selected pods
+        if self.spec.traits.has_fixed_configuration:
             return
         while len(self.spec.nodes) > 1:
             if not self.try_spec(without_node(self.spec, self.spec.nodes[-1])):

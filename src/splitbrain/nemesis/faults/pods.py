@@ -35,7 +35,9 @@ class DeletePod(FaultInjector):
 
     @classmethod
     def missing(cls, spec: TestSpec, system: SystemUnderTest) -> str | None:
-        return None if spec.traits.has_pods else "applies only to pods. Use --on kubernetes"
+        if cls.name in spec.traits.extra_crashes:
+            return None
+        return "applies only to pods. Use --on kubernetes"
 
     def draw(self, stream: Stream) -> Injection:
         """Draw one pod. A StatefulSet that starts pods in order may not recover from more."""

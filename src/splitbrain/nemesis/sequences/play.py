@@ -22,7 +22,7 @@ from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.runs.plays import NO_NEW_CALL, with_particulars
 from splitbrain.contracts.director import ClientLoad
 from splitbrain.contracts.fault import Injection
-from splitbrain.contracts.substrate_capabilities import HasPods, provides
+from splitbrain.contracts.substrate_capabilities import ReportsReadiness, provides
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HarnessError, RequestError
 from splitbrain.nemesis.faults.partition import cut_between
@@ -114,7 +114,7 @@ class Play:
         self._record = record
         self._faults = stage.faults
         self._run = stage.faults.context.run
-        self._has_pods = self._run.spec.traits.has_pods
+        self._restarts_nodes = self._run.spec.traits.restarts_nodes
         self._crash_points = crash_points
         self.random = self._run.random.stream("play", sequence.script.__name__, variant)
         self._call_fault = ""
@@ -296,7 +296,7 @@ class Play:
         if not nodes:
             raise PlayAbandoned("no client can use the nodes from which it reads")
         if via:
-            await self._await_pods(sorted(self._stage.indirect.intersection(nodes)))
+            await self._await_readiness(sorted(self._stage.indirect.intersection(nodes)))
         load = ClientLoad(rate_hz=2 * self._stage.rate_hz, prefers="reads", nodes=nodes)
 
         def missing() -> list[str]:
@@ -310,10 +310,10 @@ class Play:
             raise self._timeout("a node did not serve its clients", f"{', '.join(missing())}, ")
         self._record(text=f"clients read through {self._route_text(nodes)}")
 
-    async def _await_pods(self, nodes: Sequence[str]) -> None:
-        """Wait until pods are ready, because a read through a Service does not show that."""
+    async def _await_readiness(self, nodes: Sequence[str]) -> None:
+        """Wait until nodes are ready, because a read through a shared endpoint does not show that."""
         testbed = self._run.testbed
-        if not provides(testbed, HasPods):
+        if not provides(testbed, ReportsReadiness):
             return
         for node in filter(self._faults.is_available, nodes):
             try:
@@ -321,7 +321,7 @@ class Play:
                     while not testbed.is_ready(node):
                         await self.sleep(_POLL_T)
             except TimeoutError:
-                raise self._timeout("a pod did not become ready", f"{node}, ") from None
+                raise self._timeout("a node did not become ready", f"{node}, ") from None
 
     # --- load -------------------------------------------------------------------------------------
 
@@ -457,14 +457,14 @@ class Play:
         names = tuple(node for node in names if states[node] != "killed")
         started = [self._faults.start(Injection(fault, (node,))) for node in names]
         if started:
-            caveat = ", which the kubelet may restart at once" if self._has_pods else ""
+            caveat = ", which may be restarted at once" if self._restarts_nodes else ""
             self._record(text=f"{_CRASH_TEXTS[fault]} {self._text(names)}{caveat}")
         await self._faults.await_effect(started)
 
     async def restart(self, *nodes: Nodes) -> None:
         """Restart crashed nodes, without waiting for them to recover."""
         names = self._names(nodes)
-        action = "waited for Kubernetes to restart" if self._has_pods else "restarted"
+        action = "waited for the restart of" if self._restarts_nodes else "restarted"
         self._record(text=f"{action} {self._text(names)}")
         await self._faults.stop(
             fault
@@ -612,7 +612,7 @@ class Play:
         """End the faults that the given steps returned, or all faults if there is no argument."""
         ending = [fault for fault in self._faults.active if fault in faults or not faults]
         if names := ", ".join(dict.fromkeys(fault.injection.fault for fault in ending)):
-            healing = "began to heal" if self._has_pods else "healed"
+            healing = "began to heal" if self._restarts_nodes else "healed"
             self._record(text=f"ended {names}" if faults else f"{healing} all faults")
         await self._faults.stop(ending)
 

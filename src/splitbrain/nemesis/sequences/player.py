@@ -19,7 +19,7 @@ import msgspec
 from splitbrain.contracts.director import ClientLoad, Controls
 from splitbrain.contracts.endpoint_hosts import own_endpoints
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.substrate_capabilities import HasPods, provides
+from splitbrain.contracts.substrate_capabilities import ReportsReadiness, provides
 from splitbrain.errors import HarnessError
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.nemesis.sequences.clients import DirectedClients
@@ -36,8 +36,6 @@ _WAIT_STARTUPS: Final = 2.0
 """A wait is limited to this many election timeouts, plus this many startups of the system."""
 _WAIT_MAX_S: Final = 60.0
 """Slow recoveries extend that limit up to this time."""
-_POD_WAIT_MIN_S: Final = 60.0
-"""A restarted pod may be unreachable until a readiness probe succeeds and DNS records expire."""
 _SLOW_RECOVERY_T: Final = 4.0
 _RECOVERY_MIN_S: Final = 30.0
 _OPS_PER_T: Final = 30.0
@@ -88,9 +86,9 @@ class Player:
             limit_s=wait_t * run.election_s + _WAIT_STARTUPS * run.testbed.time_ns() / 1e9,
             rate_hz=min(fastest_hz, max(slowest_hz, _OPS_PER_T / run.election_s)),
         )
-        if run.spec.traits.has_pods:
+        if run.spec.traits.controls_endpoints:
             self._stage.indirect = frozenset(run.spec.nodes).difference(own_endpoints(run.spec))
-            self._stage.limit_s = max(self._stage.limit_s, _POD_WAIT_MIN_S)
+        self._stage.limit_s = max(self._stage.limit_s, run.spec.traits.delays.slow_restart_s)
         self._limit_s = self._stage.limit_s
 
     async def play(self) -> None:
@@ -133,10 +131,11 @@ class Player:
         def record(**fields: Any) -> None:
             self._controls.record_step({"sequence": name, **fields})
 
-        if provides(testbed := self._run.testbed, HasPods):
-            has_settled = await self._controls.await_cluster()
-            if not (has_settled and all(map(testbed.is_ready, stage.nodes))):
-                return False
+        if not await self._controls.await_cluster():
+            return False
+        testbed = self._run.testbed
+        if provides(testbed, ReportsReadiness) and not all(map(testbed.is_ready, stage.nodes)):
+            return False
         if self._is_slow:
             await self._await_ready_nodes()
         if stage.usable.get("partition"):
@@ -190,8 +189,8 @@ class Player:
         if is_slow:
             waited_s = recovery_s + (stage.limit_s if was_abandoned else 0)
             self._limit_s = max(self._limit_s, min(_WAIT_MAX_S, 1.5 * waited_s))
-        # A killed pod may keep its leadership, although a partition would cause a failover.
-        is_futile = was_abandoned and not (is_slow or self._run.spec.traits.has_pods)
+        # A node that restarts by itself may keep its leadership, although a partition would end it.
+        is_futile = was_abandoned and not (is_slow or self._run.spec.traits.restarts_nodes)
         stage.limit_s = self._limit_s / 2 if is_futile else self._limit_s
 
     async def _recover(self, count: int) -> bool:

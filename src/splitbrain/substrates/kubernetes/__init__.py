@@ -5,6 +5,7 @@
 - ``volume_usage``, ``admission``, ``probe_policy``   checks before the first fault
 - ``own_pods``, ``helper``, ``relay``       splitbrain's pods, which run the code in ``remote``
 - ``testbed``, ``node``, ``net``, ``attachment``   the nodes and links of a run
+- ``hunted_pods``                           the pods between the runs of a hunt
 """
 
 from splitbrain.substrates.kubernetes.options import KubernetesOptions

@@ -6,16 +6,23 @@ import shutil
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast, final
 
+from splitbrain.contracts.endpoint_hosts import addresses_in
 from splitbrain.contracts.fault import BETWEEN_NODES, Fault
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
     DescribesPlan,
     FindsNodes,
+    InspectsLastingNodes,
+    LastingNodes,
     LimitsFaults,
+    LimitsTests,
+    QualifiesAvailability,
 )
 from splitbrain.contracts.testbed import RunInfo, Testbed
 from splitbrain.env.platforms import platform_problem
 from splitbrain.env.tasks import run_loop
+from splitbrain.errors import RequestError, Unsupported
 from splitbrain.substrates.kubernetes.needs import (
     LINK_FAULTS,
     NO_CLIENT_LINKS,
@@ -39,11 +46,19 @@ _OTHER_FAULTS: Final = (
 
 
 @final
-class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
+class KubernetesSubstrate(
+    FindsNodes,
+    LimitsFaults,
+    LimitsTests,
+    DescribesPlan,
+    InspectsLastingNodes,
+    QualifiesAvailability,
+):
     """Uses the pods of an existing database as nodes, and injects faults from helper pods."""
 
     name = "kubernetes"
     nodes_noun = "pods"
+    availability_note = "available; to check a cluster, add --dry-run to your test"
 
     @property
     def supports(self) -> frozenset[Fault]:
@@ -75,6 +90,34 @@ class KubernetesSubstrate(FindsNodes, LimitsFaults, DescribesPlan):
             return _OTHER_FAULTS
         reasons = (storage.why_no_deletion() for storage in _storages(spec))
         return next(filter(None, reasons), "")
+
+    def reject_unsuitable(self, spec: TestSpec, *, is_proxied: bool) -> None:
+        options = KubernetesOptions.of(spec)
+        options.validate()
+        if not spec.has_endpoints:
+            raise RequestError(
+                "--on kubernetes tests a database that already runs. Add --system, and --endpoints "
+                "with its address in the namespace, such as postgresql://USER@SERVICE/DB"
+            )
+        count = len(addresses_in(RunOptions.of(spec).endpoints or ""))
+        if count > len(spec.nodes):
+            raise RequestError(
+                f"--endpoints has {count} addresses, but the number of pods is only "
+                f"{len(spec.nodes)}. Select all pods, or remove some addresses"
+            )
+        if options.uses_relay and not is_proxied:
+            raise Unsupported(
+                f"the clients of {spec.system} connect to the servers directly, so they cannot use "
+                "the relay pod. Run splitbrain inside the cluster, or add --option "
+                "kubernetes.clients=direct if this machine can reach the pods by their names"
+            )
+
+    def lasting_nodes(self, example: TestSpec, faults: Sequence[str]) -> LastingNodes:
+        from splitbrain.substrates.kubernetes.hunted_pods import HuntedPods
+
+        pods = HuntedPods(example, faults)
+        pods.require_permissions()
+        return pods
 
     def existing_nodes(self, options: Mapping[str, Any]) -> tuple[str, ...]:
         from splitbrain.substrates.kubernetes.selection import select

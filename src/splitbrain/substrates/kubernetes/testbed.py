@@ -6,16 +6,19 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, NoReturn, Self, final
+from typing import NoReturn, Self, final
 
+from splitbrain.checkers.runs.pod_events import POD_EVENT
 from splitbrain.contracts.substrate_capabilities import (
-    DiagnosesLinks,
-    HasPods,
     HasRunFiles,
     HasRunInfo,
+    RelaysClients,
+    ReportsReadiness,
+    WatchesNodes,
 )
 from splitbrain.contracts.testbed import Links, NodeCrash, RunInfo
 from splitbrain.errors import HostError, UnknownName, Unsupported
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.substrates.kubernetes import permissions
 from splitbrain.substrates.kubernetes.attachment import Attachment
 from splitbrain.substrates.kubernetes.context import Context
@@ -53,8 +56,10 @@ class _UnchangedClocks:
 
 
 @final
-class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
+class PodTestbed(HasRunInfo, HasRunFiles, RelaysClients, ReportsReadiness, WatchesNodes):
     """Implements ``contracts.testbed.Testbed``."""
+
+    relay_advice = "Check the port in --endpoints, and any NetworkPolicy"
 
     net: PodNet
     _roster: Roster
@@ -206,13 +211,13 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
     async def route(self, host: str, port: int) -> tuple[str, int]:
         return await self._routes.route(host, port)
 
-    async def diagnose_links(self) -> str:
+    def relay_problem(self) -> str:
         return self._routes.problems()
 
     def is_ready(self, node: str) -> bool:
         return self.node(node).is_ready
 
-    async def await_pods(self, is_over: Callable[[], bool], *, is_last: bool) -> None:
+    async def await_readiness(self, is_over: Callable[[], bool], *, is_last: bool) -> None:
         context, nodes = self._context, self.nodes.values()
 
         def is_settled() -> bool:
@@ -234,9 +239,12 @@ class PodTestbed(HasRunInfo, HasRunFiles, HasPods, DiagnosesLinks):
         if self._context.tasks.failure is not None:
             raise self._context.tasks.failure
 
-    def pod_events(self) -> Sequence[tuple[str | None, Mapping[str, Any]]]:
+    def node_events(self) -> Sequence[Op]:
         events, self._context.pod_events = self._context.pod_events, []
-        return events
+        return [
+            Op(process=NEMESIS, type="info", f=POD_EVENT, node=node, value=value)
+            for node, value in events
+        ]
 
     def crashes(self) -> Sequence[NodeCrash]:
         crashes, self._context.crashes = self._context.crashes, []

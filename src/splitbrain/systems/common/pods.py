@@ -13,5 +13,6 @@ OPERATOR_TIMEOUTS: Final = Timeouts(election_s=10.0, operation_s=4.0)
 three election timeouts."""
 
 
-def has_several_pods(spec: TestSpec) -> bool:
-    return spec.traits.has_pods and len(spec.nodes) > 1
+def has_existing_replicas(spec: TestSpec) -> bool:
+    """Whether the nodes are several existing servers, any of which may become the primary."""
+    return spec.traits.controls_endpoints and len(spec.nodes) > 1

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from splitbrain import SqlDeployment
 from splitbrain.systems.common.options import reads_own_node
-from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_several_pods
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_existing_replicas
 from splitbrain.systems.common.sql_connection import Connection
 
 
@@ -52,7 +52,7 @@ class ReplicatedServers(SqlDeployment):
 
     def __init__(self) -> None:
         self.__monitors: dict[str, Connection] = {}
-        if has_several_pods(self.spec):
+        if has_existing_replicas(self.spec):
             self.replication = self.replication_of_pods()
         elif len(self.spec.nodes) > 1 and not self.spec.has_endpoints:
             self.replication = self.replicate()

@@ -40,7 +40,7 @@ class MongoDBDeployment(Deployment, SavedStates):
         from splitbrain.systems.mongodb.driver import Admin
 
         self._admin = Admin(
-            timeout_s=5 * self.system.election_s, discovers=not self.spec.traits.has_pods
+            timeout_s=5 * self.system.election_s, discovers=not self.spec.traits.relays_clients
         )
 
     async def launch(self, start: Callable[[Iterable[str]], Awaitable[None]]) -> None:
@@ -62,7 +62,7 @@ class MongoDBDeployment(Deployment, SavedStates):
     def open_client(self, address: str, vocabulary: str) -> Any:
         from splitbrain.systems.mongodb import change_streams, session
 
-        is_routed = self._routes or self.spec.client_faults or self.spec.traits.has_pods
+        is_routed = self._routes or self.spec.client_faults or self.spec.traits.relays_clients
         routes = self._routes if is_routed else None
         settings = Settings.of(self.spec)
         kind = session.Session
@@ -92,7 +92,7 @@ class MongoDBDeployment(Deployment, SavedStates):
     async def _admin_address(self, node: str) -> str:
         from splitbrain.systems.mongodb.pods import primary_url
 
-        if self.spec.traits.has_pods:
+        if self.spec.traits.relays_clients:
             return await primary_url(self._admin, self.address(node))
         return self.address(node)
 
@@ -124,7 +124,7 @@ class MongoDBDeployment(Deployment, SavedStates):
         self._is_sharded = await is_router(self._admin, address)
         await create_collection(self._admin, address, self.namespace)
         others: Iterable[str] = Endpoint.addresses(self.spec)[1:]
-        if self.spec.traits.has_pods:
+        if self.spec.traits.relays_clients:
             others = {await self._admin_address(node) for node in self.spec.nodes}
         for other in others:
             await await_collection(self._admin, other, self.namespace)

@@ -159,8 +159,8 @@ def reject_invalid_settings(spec: TestSpec) -> None:
 
 def _router(spec: TestSpec) -> str:
     """Name the part of the test that leads clients through local ports, or return ""."""
-    if spec.traits.has_pods:
-        return "--on kubernetes"
+    if spec.traits.relays_clients:
+        return f"--on {spec.substrate}"
     return f"the fault {spec.client_faults[0]!r}" if spec.client_faults else ""
 
 
@@ -192,10 +192,10 @@ def _parse_url(spec: TestSpec, url: str) -> re.Match[str]:
     has_tls = implies_tls and "false" not in (query.get("tls"), query.get("ssl"))
     checks_name = has_tls and enabled.isdisjoint(_ANY_HOST_NAME)
     is_local = re.fullmatch(r"((localhost|127\.0\.0\.1):\d+,?)+", parts["hosts"])
-    if spec.traits.has_pods and not re.fullmatch(r"([^,]+:\d+(,|$))+", parts["hosts"]):
+    if spec.traits.relays_clients and not re.fullmatch(r"([^,]+:\d+(,|$))+", parts["hosts"]):
         raise Unsupported(
-            f"--on kubernetes needs the port of each host in {url}. Write the URL as "
-            "mongodb://HOST:27017, with the name of a Service or a pod"
+            f"--on {spec.substrate} needs the port of each host in {url}. Write the URL as "
+            "mongodb://HOST:27017, with the host's name inside the cluster"
         )
     if (router := _router(spec)) and checks_name and not is_local:
         raise Unsupported(

@@ -19,7 +19,7 @@ from splitbrain import (
     Timeouts,
     Variations,
 )
-from splitbrain.systems.common.pods import has_several_pods
+from splitbrain.systems.common.pods import has_existing_replicas
 from splitbrain.systems.mongodb import servers
 from splitbrain.systems.mongodb.deployment import MongoDBDeployment
 from splitbrain.systems.mongodb.settings import (
@@ -126,7 +126,7 @@ class MongoDBSystem(SystemUnderTest):
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         election_s = self.election_s * self.timeouts_ms(spec)[_ELECTION] / _DEFAULT_TIMEOUT_MS
-        if has_several_pods(spec):
+        if has_existing_replicas(spec):
             election_s = _POD_ELECTION_S
         return Timeouts(election_s=election_s, operation_s=2 * self.election_s)
 

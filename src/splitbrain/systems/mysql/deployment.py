@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from splitbrain import QUERY_TIMEOUT_S, Dialect, Links, Setting
 from splitbrain.systems.common.options import require_own_single_server
-from splitbrain.systems.common.pods import has_several_pods
+from splitbrain.systems.common.pods import has_existing_replicas
 from splitbrain.systems.common.replication import ReplicatedServers, Replication
 from splitbrain.systems.common.saved_states import SavedStates
 from splitbrain.systems.common.sessions import closing
@@ -66,7 +66,7 @@ class MySqlDeployment(ReplicatedServers, SavedStates):
 
     async def server_settings(self) -> Mapping[str, str]:
         settings = dict(await super().server_settings())
-        if has_several_pods(self.spec):
+        if has_existing_replicas(self.spec):
             async with closing(await self.connect(self.spec.nodes[0])) as connection:
                 if await enabled_variables(connection) == {"log_bin"}:
                     settings["replication"] = "asynchronous"

@@ -46,7 +46,7 @@ from splitbrain.systems.common.options import (
     reject_server_options,
     reject_value,
 )
-from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_several_pods
+from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_existing_replicas
 from splitbrain.systems.common.sql_guarantees import (
     AFTER_LOSS,
     FAULT_MODEL,
@@ -246,7 +246,7 @@ class MySqlSystem(SqlDatabase):
         return replication_of(spec)
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
-        if has_several_pods(spec):
+        if has_existing_replicas(spec):
             return OPERATOR_TIMEOUTS
         if not replication_of(spec):
             return super().timeouts(spec)
@@ -288,7 +288,7 @@ class MySqlSystem(SqlDatabase):
         level, replication = ISOLATION[isolation_of(spec)], replication_of(spec)
         if replication == _GALERA:
             level = level.replace("serializable", "snapshot-isolation")
-        if has_several_pods(spec) and reads_own_node(spec):
+        if has_existing_replicas(spec) and reads_own_node(spec):
             return level
         if spec.has_endpoints or _galera_reads_lag(spec):
             return f"strong-session-{level}"
@@ -468,7 +468,7 @@ def _replication_cause(
                 f"with wsrep_sync_wait={settings['wsrep_sync_wait']}, a Galera node serves "
                 "reads before it has applied the latest commits from other nodes"
             )
-        has_replicas = replication not in ("", _GALERA) or has_several_pods(spec)
+        has_replicas = replication not in ("", _GALERA) or has_existing_replicas(spec)
         if has_replicas and reads_own_node(spec):
             return "read-from=eventual reads from replicas, which lag behind the primary"
     is_loss = is_late(kind) or kind in AFTER_LOSS

@@ -91,10 +91,10 @@ class PatroniSystem(PostgresSystem):
         """Return the faults that lose no commit. In asynchronous mode, any failover may lose some.
 
         Without a watchdog, a primary can outlive its leader lock. In the other modes, it then
-        cannot commit, because it has lost its synchronous standby. The mode of pods is not known
-        before the run, so they get the faults of any replicated PostgreSQL.
+        cannot commit, because it has lost its synchronous standby. A fixed mode is not known
+        before the run, so it gets the faults of any replicated PostgreSQL.
         """
-        if spec.traits.has_pods:
+        if spec.traits.has_fixed_configuration:
             return super().faults(spec)
         if not PatroniOptions.of(spec).is_synchronous:
             return FaultModel((), also=_ROUTINES, restarts=False)

@@ -287,14 +287,16 @@ def endpoints_of(spec: TestSpec) -> tuple[str, ...]:
 
     Raises:
         RequestError: an address is not a PostgreSQL URL, or contains a password.
-        Unsupported: the test has client faults or pods, but a URL does not name a TCP server.
+        Unsupported: the test has client faults or a relay, but a URL does not name a TCP server.
     """
     urls = Endpoint.addresses(spec, *_PASSWORD_ERROR)
     if any({"password", "sslpassword"} & _parse_url(url).keys() for url in urls):
         raise Endpoint.password_error(*_PASSWORD_ERROR)
     faults = spec.client_faults
-    if (faults or spec.traits.has_pods) and not all(_tcp_servers(_parse_url(u)) for u in urls):
-        user = f"the fault {faults[0]!r}" if faults else "--on kubernetes"
+    if (faults or spec.traits.relays_clients) and not all(
+        _tcp_servers(_parse_url(u)) for u in urls
+    ):
+        user = f"the fault {faults[0]!r}" if faults else f"--on {spec.substrate}"
         raise Unsupported(
             f"{user} needs the TCP address of each server. Put the host and "
             "port in every URL of --endpoints, instead of a socket directory or a service"

@@ -49,7 +49,7 @@ from splitbrain.systems.common.options import (
     reject_server_options,
     reject_value,
 )
-from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_several_pods
+from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_existing_replicas
 from splitbrain.systems.common.sql_guarantees import (
     AFTER_LOSS,
     FAULT_MODEL,
@@ -166,7 +166,7 @@ class PostgresSystem(SqlDatabase):
         self.driver = replace(self.driver, login=login)
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
-        if has_several_pods(spec):
+        if has_existing_replicas(spec):
             return OPERATOR_TIMEOUTS
         has_failover = len(spec.nodes) > 1 and not spec.has_endpoints
         failover_s = self.group(spec).patience_s
@@ -196,7 +196,7 @@ class PostgresSystem(SqlDatabase):
         became visible on the primary, which allows a long fork.
         """
         level = _ISOLATION[isolation_of(spec)]
-        if spec.has_endpoints and not (has_several_pods(spec) and reads_own_node(spec)):
+        if spec.has_endpoints and not (has_existing_replicas(spec) and reads_own_node(spec)):
             return f"strong-session-{level}"
         if len(spec.nodes) > 1 and reads_own_node(spec):
             return level if level == "read-committed" else "parallel-snapshot-isolation"
@@ -351,7 +351,7 @@ def cause_of(spec: TestSpec, kind: str, settings: Mapping[str, str]) -> str:
     may_lose_unsynced = has_setting(settings, "fsync", "off") and may_have_fault(spec, "power")
     if may_lose_unsynced and kind == "node-crash":
         return "with fsync=off, a power loss may corrupt the database"
-    if not is_late(kind) and not (spec.traits.has_pods and kind in AFTER_LOSS):
+    if not is_late(kind) and not (spec.traits.controls_endpoints and kind in AFTER_LOSS):
         return ""
     if len(spec.nodes) > 1 and reads_own_node(spec) and kind != "incompatible-order":
         return "read-from=eventual reads from standbys, which lag behind the primary"

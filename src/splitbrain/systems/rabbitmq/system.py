@@ -26,7 +26,7 @@ from splitbrain import (
     split_address,
 )
 from splitbrain.systems.common.options import reject_server_options
-from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_several_pods
+from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_existing_replicas
 from splitbrain.systems.rabbitmq.deployment import SCHEMES, USER, RabbitMQDeployment
 from splitbrain.systems.rabbitmq.settings import (
     RabbitOptions,
@@ -96,7 +96,7 @@ class RabbitMQSystem(SystemUnderTest):
         self._cookie = secrets.token_hex(16)
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
-        if has_several_pods(spec):
+        if has_existing_replicas(spec):
             return OPERATOR_TIMEOUTS
         detection_s = _detection_s(spec)
         return Timeouts(election_s=detection_s + _REJOIN_S, operation_s=2 * detection_s)

@@ -19,7 +19,7 @@ from splitbrain import (
     maintenance,
     reads_own_node,
 )
-from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_several_pods
+from splitbrain.systems.common.pods import ROLE_TIMEOUT_S, has_existing_replicas
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.common.side_effects import allows_side_effects
 from splitbrain.systems.redis.options import RedisOptions, unless_older_than
@@ -234,7 +234,7 @@ class RedisDeployment(Deployment):
                 )
 
     async def _primary_addresses(self, endpoint: Endpoint) -> set[str]:
-        if has_several_pods(self.spec):  # any of them can become the primary
+        if has_existing_replicas(self.spec):  # any of them can become the primary
             return {each.address for each in self._endpoints.values()}
         return {endpoint.address}
 
@@ -261,7 +261,7 @@ class RedisDeployment(Deployment):
         from splitbrain.systems.redis.pods import PrimarySearch
 
         connect: Open = partial(connect_as, endpoint, endpoint.address)
-        if has_several_pods(self.spec):
+        if has_existing_replicas(self.spec):
             others = [each for each in self._endpoints.values() if each != endpoint]
             search = PrimarySearch([endpoint, *others])
             connect = self.__searches.setdefault(endpoint.url, search).connect

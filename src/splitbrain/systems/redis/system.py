@@ -36,7 +36,7 @@ from splitbrain.systems.common.options import (
     reject_read_from,
     reject_server_options,
 )
-from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_several_pods
+from splitbrain.systems.common.pods import OPERATOR_TIMEOUTS, has_existing_replicas
 from splitbrain.systems.redis import node as nodes
 from splitbrain.systems.redis.deployment import RedisDeployment
 from splitbrain.systems.redis.options import RedisOptions, unless_older_than
@@ -106,7 +106,7 @@ class RedisSystem(SystemUnderTest):
         self.driver = replace(self.driver, login={"REDISCLI_AUTH": self.password})
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
-        if has_several_pods(spec):
+        if has_existing_replicas(spec):
             return OPERATOR_TIMEOUTS
         has_failover = len(spec.nodes) > 1 and not spec.has_endpoints
         failover_s = RedisOptions.of(spec).failover_after_s
@@ -130,8 +130,11 @@ class RedisSystem(SystemUnderTest):
                 faults |= crashes | {Fault.PAUSE, Fault.CPU}
         else:
             faults |= {Fault.PAUSE, Fault.CPU}
-            # A pod's settings are read during the run, and then explain any loss.
-            if RedisOptions.of(spec).appendfsync == "always" or spec.traits.has_pods:
+            # Fixed settings are read during the run, and then explain any loss.
+            if (
+                RedisOptions.of(spec).appendfsync == "always"
+                or spec.traits.has_fixed_configuration
+            ):
                 faults |= crashes | {Fault.POWER, *DISK_FAULTS}
         # With replicas, a slow restart of the primary causes a failover.
         upgrade = ("upgrade",) if len(spec.nodes) == 1 else ()

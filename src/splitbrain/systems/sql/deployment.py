@@ -275,7 +275,11 @@ class SqlDeployment(Deployment[S]):
             HostError: the table could not be dropped.
         """
         try:
-            node = await self.table_node() if self.spec.traits.has_pods else self.spec.nodes[0]
+            node = (
+                await self.table_node()
+                if self.spec.traits.controls_endpoints
+                else self.spec.nodes[0]
+            )
             async with closing(await self.connect_for_writes(node)) as connection:
                 for statement in (
                     *self.__layout.first.rows.drop(self.spec),
@@ -330,7 +334,7 @@ class SqlDeployment(Deployment[S]):
     async def __single_keys(self, node: str) -> Kv:
         """Open a session with the primary. With read-from=eventual, reads go to the node's server."""
         connect = partial(self.connect_for_writes, node)
-        reconnect = connect if self.spec.traits.has_pods else None
+        reconnect = connect if self.spec.traits.controls_endpoints else None
         primary = KvSession(await connect(), self.__layout, reconnect)
         if not self.reads_replicas:
             return primary

@@ -86,8 +86,6 @@ _UPTIME = RotationOptions.named(quiet=1.0)
 _INTERVAL_MIN_S = 0.1
 _INTERVALS_MIN = 5
 """A run lasts at least this many nemesis intervals."""
-_POD_FAULT_S = 20.0
-"""On Kubernetes, it also lasts this long for each kind of fault, because pods restart slowly."""
 _CRASH_LOOP_SHARE = 0.6
 _CRASH_LOOP_INTERVALS_T = (1.0, 2.0)
 """With shorter intervals, the nodes would acknowledge few writes."""
@@ -344,8 +342,7 @@ class Draws:
         )
         if spec.nemesis and interval_s:
             length_s = max(length_s, _INTERVALS_MIN * interval_s)
-        if spec.traits.has_pods:
-            length_s = max(length_s, _POD_FAULT_S * len(spec.nemesis))
+        length_s = max(length_s, spec.traits.delays.restart_s * len(spec.nemesis))
         length_s = settings.get("time_limit", float(round(length_s, values.length_digits)))
         rate_hz = float(f"{min(rate_hz, values.operations_max / length_s):.2g}")
         return replace(

@@ -35,7 +35,7 @@ SILENT = frozenset({"partition", "pause"})
 LOST_REPLY = "lost-reply"
 
 _MAIN: Mapping[str, int] = {"kill": 3, "power": 3, "partition": 4, "pause": 2}
-_MAIN_ON_PODS: Mapping[str, int] = {**_MAIN, "delete": 3, "evict": 1}
+_EXTRA_CRASHES: Mapping[str, int] = {"delete": 3}
 _MILD: Mapping[str, int] = {"network": 4}
 """Faults and their weights. Faults that are not listed have a weight of 1."""
 _COUNTS: Mapping[str, Sequence[int]] = {
@@ -109,7 +109,8 @@ def fault_groups(
         bundled_faults(instruments_of(system).faults_of).system,
         bundled_faults("").nemeses,
     )
-    main = _MAIN_ON_PODS if spec.traits.has_pods else _MAIN
+    crashes = {name: _EXTRA_CRASHES.get(name, 1) for name in spec.traits.extra_crashes}
+    main = {**_MAIN, **crashes}
     weights = {**main, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
     groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
     for name, fault in _candidates(spec, catalog, system).items():

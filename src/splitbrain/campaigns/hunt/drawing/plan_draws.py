@@ -63,8 +63,8 @@ _OPERATIONS_PER_T = 40.0
 _RATE_RANGE_HZ = (20.0, 100.0)
 _PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
 """A run may take this long for each play. It normally ends much sooner, after its last round."""
-_POD_RESTARTS_S = 180.0
-"""On Kubernetes, a play may also wait for several back-offs and readiness probes."""
+_PLAY_LIMIT_RESTARTS = 3
+"""A play may also wait for this many of the substrate's slow restarts."""
 _SHORTEST_LIMIT_T = 10.0
 """Even at the end of a hunt, a run gets this long to finish a play."""
 
@@ -324,8 +324,7 @@ class PlanDraws(Draws):
         slowest_hz, fastest_hz = _RATE_RANGE_HZ
         rate_hz = float(round(min(fastest_hz, max(slowest_hz, _OPERATIONS_PER_T / election_s))))
         play_s = _PLAY_LIMIT_T * election_s + _PLAY_LIMIT_STARTUPS * max(1.0, hints.startup_s)
-        if spec.traits.has_pods:
-            play_s += _POD_RESTARTS_S
+        play_s += _PLAY_LIMIT_RESTARTS * spec.traits.delays.slow_restart_s
         length_s = goal.rounds * len(spec.sequences) * play_s
         if not spec.is_simulated:
             shortest_s = _SHORTEST_LIMIT_T * election_s
@@ -337,12 +336,12 @@ class PlanDraws(Draws):
 def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) -> ClusterNeeds:
     variations = system.variations
     effective = {"many-keys", "long-timeouts"}
-    if not spec.traits.has_pods:  # their settings stay as they are
+    if not spec.traits.has_fixed_configuration:
         effective.update(variations.presets)
     if not _RETRIES.keys().isdisjoint({*variations.options, *variations.client_options}):
         effective.add("retries")
     awaits_failover = not (sequence.leaderless or SILENT.isdisjoint(sequence.needs))
-    is_slow = spec.traits.has_pods or election_s_of(system, spec) >= SLOW_ELECTION_S
+    is_slow = max(spec.traits.delays.restart_s, election_s_of(system, spec)) >= SLOW_ELECTION_S
     return ClusterNeeds(
         nodes=len(spec.nodes),
         presets=frozenset(effective.intersection(sequence.presets)),

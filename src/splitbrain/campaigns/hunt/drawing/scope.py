@@ -83,7 +83,6 @@ class HuntScope:
         named_sequences: the sequences to which the user has restricted the hunt, if any.
         has_existing_nodes: whether all runs use the same servers, containers or hosts.
         has_running_servers: whether these nodes already run the system.
-        has_pods: whether they are pods on Kubernetes.
         fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
 
     Raises:
@@ -96,13 +95,13 @@ class HuntScope:
         self.settings = settings
         self.catalog = catalog
         self.substrate: str = settings["on"]
-        self.is_simulated = traits_of(self.substrate).is_simulated
+        traits = traits_of(self.substrate)
+        self.is_simulated = traits.is_simulated
         self.given = catalog.stored_options(options_of(settings.get("options", {})))
         selectors = ("endpoints", *node_settings())
         existing = {name for name in selectors if settings.get(name) or name in self.given}
         self.has_existing_nodes = bool(existing)
-        self.has_pods = traits_of(self.substrate).has_pods
-        self._controls_servers = self.has_pods or "endpoints" not in existing
+        self._controls_servers = traits.controls_endpoints or "endpoints" not in existing
         self.has_running_servers = not existing.isdisjoint(server_settings())
         named_faults = faults_of(settings.get("nemesis", "all"))
         self.draws_faults = "all" in named_faults
@@ -249,7 +248,7 @@ class HuntScope:
         raise errors[0]
 
     def node_counts(self, spec: TestSpec) -> Sequence[int]:
-        if self.has_pods:  # a draw is rejected if it finds another number of pods
+        if spec.traits.has_fixed_configuration:  # a draw is rejected if the number has changed
             return (len(spec.nodes),)
         if self.has_existing_nodes or "nodes" in self.settings:
             return (self.settings.get("nodes", DEFAULTS["nodes"]),)

@@ -65,7 +65,7 @@ def first_pass(inventory: Inventory) -> list[Batch]:
     else:
         goals += (*first_round, *alternate(fault_goals, second_round))
     breadth = _breadth(inventory)
-    if inventory.has_pods:
+    if inventory.has_slow_setup:
         with_faults = [goal for goal in goals if not isinstance(goal, FullLoad)]
         return [(goal,) for goal in alternate(with_faults, alternate(breadth, full_loads))]
     if breadth and inventory.can_share:

@@ -42,7 +42,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         varies_clients: whether the user has left the number of clients to the hunt.
         starts_clusters: whether each run has to wait for real servers to start.
         can_share: whether several runs can use one such cluster.
-        has_pods: whether the nodes are pods, on which even the shortest run is slow to start.
+        has_slow_setup: whether the substrate makes even the shortest run slow to start.
     """
 
     workloads: Sequence[str]
@@ -58,7 +58,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     varies_clients: bool
     starts_clusters: bool
     can_share: bool
-    has_pods: bool = False
+    has_slow_setup: bool = False
 
 
 class Survey:
@@ -126,5 +126,5 @@ class Survey:
             varies_clients="concurrency" not in scope.settings,
             starts_clusters=starts_clusters,
             can_share=starts_clusters and not isinstance(system, SelfManaged),
-            has_pods=scope.has_pods,
+            has_slow_setup=lead.traits.delays.setup_s > 0,
         )

@@ -64,7 +64,6 @@ _ABORT_S, _KILL_S = 8.0, 23.0
 """How long after its interruption a run is aborted, and killed."""
 _GIVE_UP_S = 52.0
 """The time limit of ``give_up``. The hunt must exit within a minute of Ctrl-C."""
-_POD_HEAL_S = 60.0
 _POLL_S = 0.1
 
 
@@ -98,7 +97,7 @@ class _Job(msgspec.Struct):
     @property
     def extra_s(self) -> float:
         """How much longer than usual the task may take to stop."""
-        return _POD_HEAL_S if self.task.spec.traits.has_pods else 0.0
+        return self.task.spec.traits.delays.slow_restart_s
 
 
 class ClusterWorkers:

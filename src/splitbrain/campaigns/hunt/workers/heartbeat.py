@@ -16,8 +16,6 @@ from splitbrain.runner.pool import report_status
 
 _SILENCE_S = 180.0
 """The least time without progress after which a run is hung. One fault may take 120 s."""
-_POD_RESTART_S = 600.0
-"""On Kubernetes, a fault may also wait for each pod's grace period, back-off and readiness."""
 _PERIOD_S = 1.0
 
 
@@ -41,8 +39,7 @@ def silence_limit_s(task: Task) -> float:
     options = RunOptions.of(task.spec)
     waits_s = (options.ready_seconds, options.recovery_seconds, options.check_seconds)
     limit_s = max(_SILENCE_S, 1.5 * max(waits_s), 4 * (options.op_timeout or 0))
-    if task.spec.traits.has_pods:
-        limit_s += _POD_RESTART_S * len(task.spec.nodes)
+    limit_s += task.spec.traits.delays.restart_limit_s * len(task.spec.nodes)
     if isinstance(task, ShrinkConfiguration):
         limit_s += task.seconds
     return limit_s

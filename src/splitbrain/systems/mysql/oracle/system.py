@@ -171,7 +171,7 @@ class OracleMySqlSystem(MySqlSystem):
     )
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
-        if spec.traits.has_pods:
+        if spec.traits.has_fixed_configuration:
             return super().timeouts(spec)
         failover_s = FailoverOptions.of(spec).failover_after_s if replication_of(spec) else 0.0
         restart_s = 2.0

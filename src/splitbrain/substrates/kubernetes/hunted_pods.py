@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import LastingNodes
 from splitbrain.errors import HostError
 from splitbrain.substrates.kubernetes import permissions
 from splitbrain.substrates.kubernetes.kubectl import Kubectl
@@ -17,15 +18,12 @@ from splitbrain.substrates.kubernetes.pods import Pod, by_node, why_not_ready
 from splitbrain.substrates.kubernetes.selection import select
 
 
-class HuntedPods:
+class HuntedPods(LastingNodes):
     """The pods that were selected when the hunt began.
 
     Args:
         example: any configuration of the hunt.
         faults: all faults that the hunt can inject.
-
-    Attributes:
-        ready_s: how long the pods may take to become ready between two runs.
     """
 
     def __init__(self, example: TestSpec, faults: Sequence[str]) -> None:
@@ -48,12 +46,10 @@ class HuntedPods:
             )
 
     def covers(self, spec: TestSpec) -> bool:
-        """Whether a test uses the same pods, and only faults that this hunt may inject."""
         is_same = _location_of(spec) == _location_of(self._spec)
         return is_same and set(spec.nemesis) <= set(self._spec.nemesis)
 
     def why_not_ready(self) -> str:
-        """List the pods, and return why a run cannot start now, or ""."""
         try:
             listed = map(Pod.of, self._kubectl.get_blocking(self._selection.url)["items"])
         except HostError as error:

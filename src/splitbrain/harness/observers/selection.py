@@ -1,0 +1,34 @@
+"""Chooses the observers of a run."""
+
+from __future__ import annotations
+
+from splitbrain.contracts.substrate_capabilities import (
+    ReportsReadiness,
+    WatchesNodes,
+    provides,
+)
+from splitbrain.harness.observers.base import ObservedRun, RunObserver
+from splitbrain.harness.observers.bypasses import Bypasses
+from splitbrain.harness.observers.crashes import Crashes
+from splitbrain.harness.observers.failovers import Failovers
+from splitbrain.harness.observers.invariants import Invariants
+from splitbrain.harness.observers.marks import Marks
+from splitbrain.harness.observers.panics import Panics
+from splitbrain.harness.observers.stuck_nodes import StuckNodes
+from splitbrain.harness.observers.testbeds import NodeEvents, Readiness
+
+
+def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunObserver]:
+    """Return all observers, including the two that the driver queries for its progress.
+
+    Their order is the order of simultaneous events, on which stored simulations depend.
+    """
+    spec, testbed = run.setup.test.spec, run.setup.testbed
+    observers = [Panics(run), crashes, Invariants(run)]
+    if provides(testbed, ReportsReadiness):
+        observers.append(Readiness(run, testbed))
+    if provides(testbed, WatchesNodes):
+        observers.append(NodeEvents(run, testbed))
+    if spec.traits.controls_endpoints and len(spec.nodes) > 1:
+        observers.append(Failovers(run))
+    return [*observers, marks, StuckNodes(run), Bypasses(run)]
