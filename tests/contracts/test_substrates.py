@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,7 +19,7 @@ from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.contracts import discovery
 from splitbrain.contracts.substrate_capabilities import FindsNodes, Settles, provides
-from splitbrain.contracts.substrate_traits import TRAITS
+from splitbrain.contracts.substrate_traits import TRAITS, Traits
 from splitbrain.contracts.testbed import Inhabited
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.shared_cluster import _Proxy
@@ -33,6 +34,8 @@ ALLOWED = {
 
 NAME_HOLDER = re.compile(r"substrate|\bon\b", re.IGNORECASE)
 PROBED = re.compile(r"(substrate|testbed|node|\bnet|\bclock)$|\.node\(.*\)$|\.nodes\[.*\]$")
+PRODUCT_TERMS = re.compile(r"pod|kube|docker|ssh|netns", re.IGNORECASE)
+TRAIT_READ = re.compile(r"traits(?:_of\(.*?\))?\.(\w+)")
 WORTH_PARSING = re.compile(
     rf"""["']({"|".join(TRAITS)})["']|[sS]ubstrate(\.name)? (==|!=|in |not in )|Substrate\.name"""
     r"|attr\(\s*[\w.]*(substrate|testbed|node|net|clock)"
@@ -89,6 +92,25 @@ def test_no_code_compares_names_or_probes_attributes() -> None:
             problems += [f"{file}:{line}: use spec.traits" for line in lines]
         problems += [f"{file}:{line}: use provides()" for line in probes(tree)]
     assert not problems
+
+
+def test_no_trait_is_a_substrate_name_in_disguise() -> None:
+    """A trait that one substrate has and many files read probably combines several facts."""
+    readers: Counter[str] = Counter()
+    for path in SOURCE.rglob("*.py"):
+        readers.update(set(TRAIT_READ.findall(path.read_text(encoding="utf-8"))))
+    assert readers["restarts_nodes"]
+    for trait in Traits.__struct_fields__:
+        assert not PRODUCT_TERMS.search(trait), f"{trait}: name the fact that callers need"
+        owners = [name for name, traits in TRAITS.items() if getattr(traits, trait) is True]
+        if len(owners) == 1 and trait != "is_simulated":
+            assert readers[trait] <= 15, f"{trait} stands for {owners[0]}: split it"
+
+
+def test_the_driver_leaves_substrates_to_its_observers() -> None:
+    text = (SOURCE / "harness/driver.py").read_text(encoding="utf-8")
+    assert not PRODUCT_TERMS.findall(text)
+    assert not re.findall(r"(?i)failover|\.traits|provides\(", text)
 
 
 @pytest.mark.parametrize(

@@ -72,8 +72,6 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
             withstands kills and restarts also withstands these.
         checkers: the bundled checkers for the events that the testbed records (``WatchesNodes``).
         delays: the time by which estimates and timeouts are extended.
-        has_pods: whether the nodes are the pods behind ``--endpoints``. Faults can then strike
-            those servers, Kubernetes restarts them, and the testbed implements ``HasPods``.
     """
 
     is_simulated: bool = False
@@ -96,7 +94,6 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     extra_crashes: tuple[str, ...] = ()
     checkers: tuple[str, ...] = ()
     delays: Delays = Delays()
-    has_pods: bool = False
 
 
 TRAITS: Final[Mapping[str, Traits]] = {
@@ -142,7 +139,6 @@ TRAITS: Final[Mapping[str, Traits]] = {
             restart_limit_s=600.0,  # a grace period, the longest back-off, and readiness
             readiness_s=10.0,  # the default period of a readiness probe
         ),
-        has_pods=True,
     ),
 }
 _DEFAULTS: Final = Traits()

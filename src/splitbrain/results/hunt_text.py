@@ -128,7 +128,7 @@ def tried_lines(hunt: HuntOutput) -> Iterator[str]:
         )
     if hunt.failovers:
         faults.append(plural(hunt.failovers, "failover"))
-    elif traits_of(hunt.substrate).has_pods:
+    elif traits_of(hunt.substrate).restarts_nodes:  # a killed leader may return in time
         faults.append("no failover was observed")
     yield from _rows("faults", faults)
     counted = {name: tally.counted for name, tally in hunt.sequences.items() if tally.counted}

@@ -14,9 +14,9 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
     ChangesProgramClocks,
     DiagnosesMachine,
+    QualifiesAvailability,
     provides,
 )
-from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.contracts.testbed import Substrate
 from splitbrain.env.install_hints import install_hint
 from splitbrain.env.platforms import current_platform, is_linux, platform_problem
@@ -33,7 +33,7 @@ from splitbrain.version import full_version
 Row = tuple[str, str, str]
 _WIDTH = 80
 _PACKAGES = ("msgspec", "numpy", "networkx", "grpcio", "protobuf")
-_PODS_NOTE = "available; to check a cluster, add --dry-run to your test"
+_SCREEN_LINES = 24
 _SEE_DETAILS = "For reasons and remedies, run 'splitbrain doctor --details'."
 
 
@@ -86,22 +86,26 @@ def summarize(rows: Sequence[Row]) -> list[str]:
     if not is_linux():
         return [*lines, *_summary_without_linux(rows), "", _SEE_DETAILS]
     lines += ["", "Where nodes can run (--on)"]
+    ending = ["", "Systems (--system)"]
+    for label, wanted in (("available", True), ("not installed", False)):
+        if systems := [name for name, found in names("--system ").items() if found == wanted]:
+            ending += _wrap(f"  {label:15}", ", ".join(systems), max_lines=3)
+    ending += ["", _SEE_DETAILS]
+    spare_lines = _SCREEN_LINES - len(lines) - len(names("--on ")) - len(ending)
     for name, available in names("--on ").items():
         unsupported = [fault for fault in Fault if not is_available.get(f"{name}: {fault}")]
         if not available:
             text = f"unavailable: {notes[f'--on {name}']}"
-        elif traits_of(name).has_pods:
+        elif notes[f"--on {name}"]:
             text = notes[f"--on {name}"]
         elif unsupported:
             text = f"available, with all faults except {', '.join(unsupported)}"
         else:
             text = "available, with all faults"
-        lines += _wrap(f"  {name:11} ", text, max_lines=1 if traits_of(name).has_pods else 2)
-    lines += ["", "Systems (--system)"]
-    for label, wanted in (("available", True), ("not installed", False)):
-        if systems := [name for name, found in names("--system ").items() if found == wanted]:
-            lines += _wrap(f"  {label:15}", ", ".join(systems), max_lines=3)
-    return [*lines, "", _SEE_DETAILS]
+        wrapped = _wrap(f"  {name:11} ", text, max_lines=2 if spare_lines > 0 else 1)
+        spare_lines -= len(wrapped) - 1
+        lines += wrapped
+    return [*lines, *ending]
 
 
 def _summary_without_linux(rows: Sequence[Row]) -> list[str]:
@@ -191,7 +195,8 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
     if not substrate.supports and len(reasons) == 1:
         (reason,) = reasons  # every fault has the same reason, so report it once
         return [(f"--on {name}", "no", reason)]
-    rows = [(f"--on {name}", "yes", _PODS_NOTE if traits_of(name).has_pods else "")]
+    note = substrate.availability_note if provides(substrate, QualifiesAvailability) else ""
+    rows = [(f"--on {name}", "yes", note)]
     spec = TestSpec(workload="register", substrate=substrate.name)
     if provides(substrate, DiagnosesMachine):
         for feature, status, note in substrate.doctor_rows():

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checkers.runs.pod_events import PODS
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.instrumented import instruments_of
@@ -124,7 +125,7 @@ def _read_for_report(directory: Path, catalog: Catalog) -> StoredRun:
 def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -> None:
     """Write the report of a run. This never changes the verdict."""
     faults = faults_of(parts.spec, parts.system, parts.catalog.families)
-    pods = run.spec.nodes if run.spec.traits.has_pods else ()
+    pods = run.spec.nodes if PODS in run.spec.traits.checkers else ()
     data = ReportData(
         result=result,
         spec=with_option_names(run.spec, parts.catalog),

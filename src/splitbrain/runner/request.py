@@ -120,7 +120,7 @@ def run_trial(
             ``operations``.
         on_note: called with a note if a plugin defines systems, but ``given`` selects no system.
     """
-    with _exclusive_pods(given, store):
+    with _exclusive_nodes(given, store):
         request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
         note = request.catalog.default_system_note(request.spec.system, 'system="{}"')
         if note and on_note and "system" not in given:
@@ -130,14 +130,15 @@ def run_trial(
 
 
 @contextmanager
-def _exclusive_pods(given: Mapping[str, Any], store: Path) -> Iterator[None]:
-    """Keep the workers of pytest-xdist from injecting faults into pods at the same time."""
-    if not (traits_of(str(given.get("on"))).has_pods and is_linux()):
+def _exclusive_nodes(given: Mapping[str, Any], store: Path) -> Iterator[None]:
+    """Keep the workers of pytest-xdist from injecting faults into the same nodes at once."""
+    substrate = str(given.get("on"))
+    if not (traits_of(substrate).nodes_outlive_runs and is_linux()):
         yield
         return
     import fcntl  # Windows does not have it
 
-    path = store / ".kubernetes.lock"
+    path = store / f".{substrate}.lock"
     with ExitStack() as stack:
         try:
             store.mkdir(parents=True, exist_ok=True)
@@ -201,7 +202,7 @@ class Request:
                 )
         catalog = catalogs.load(settings["load"], catalogs.builtin())
         catalog, has_objects = _with_objects(settings, catalog)
-        if traits_of(settings["on"]).has_pods and "time_limit" not in given:
+        if traits_of(settings["on"]).delays.restart_s and "time_limit" not in given:
             del settings["time_limit"]  # the default depends on the test
         request = cls(settings, catalog=catalog)
         request._is_from_python, request._has_objects = True, has_objects

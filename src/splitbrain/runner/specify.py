@@ -45,7 +45,6 @@ _FLAGS_OF_OPTIONS = {
     "proxies": "--endpoints",
 }
 """The flags that set an option of another name."""
-_POD_RESTART_S = 40.0
 _RESTARTS_PER_PLAY = 3
 
 
@@ -117,7 +116,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
         values["nemesis"], values["faults"] = ",".join(given_names), None
     spec = _with_faults(spec, values, catalog, system)
-    if spec.traits.has_pods and "time_limit" not in settings:
+    if spec.traits.delays.restart_s and "time_limit" not in settings:
         spec = _with_time_for_each_fault(spec, system)
     if values["operations"] is not None:
         from splitbrain.runner.script import find_operations
@@ -319,7 +318,7 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
 def _pod_options(values: Mapping[str, Any]) -> dict[str, str]:
     """Return the options that select pods, or raise RequestError if they cannot apply."""
     flags = {name: values[name] for name in _POD_SETTINGS if values[name] is not None}
-    if flags and not traits_of(values["on"]).has_pods:
+    if flags and "selector" not in traits_of(values["on"]).node_settings:
         raise RequestError(
             f"--{next(iter(flags))} requires --on kubernetes", setting=next(iter(flags))
         )
@@ -327,10 +326,10 @@ def _pod_options(values: Mapping[str, Any]) -> dict[str, str]:
 
 
 def _with_time_for_each_fault(spec: TestSpec, system: SystemUnderTest) -> TestSpec:
-    """Extend the default time limit, which is too short for the failovers of most operators."""
+    """Extend the default time limit, which is too short if the substrate restarts nodes slowly."""
     interval_s = spec.nemesis_interval_s or 5 * election_s_of(system, spec)
     restarts = _RESTARTS_PER_PLAY if spec.sequences else 1
-    each_s = 2 * interval_s + restarts * _POD_RESTART_S
+    each_s = 2 * (interval_s + restarts * spec.traits.delays.restart_s)
     needed_s = len(spec.sequences or spec.nemesis) * each_s
     return msgspec.structs.replace(spec, time_limit_s=max(spec.time_limit_s, needed_s))
 

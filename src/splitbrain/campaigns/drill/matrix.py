@@ -250,7 +250,7 @@ def _make_spec(given: Mapping[str, Any], catalog: Catalog) -> tuple[TestSpec, st
         make_substrate = catalog.substrates[given["on"]]
         if not isinstance(error, NotInstalled) and make_substrate().supports:
             raise
-        if traits_of(given["on"]).has_pods:  # a complete spec requires the list of pods
+        if traits_of(given["on"]).nodes_outlive_runs:  # a complete spec would list them
             return _outline(given), _one_line(error)
         # Schedules and sequences can only be resolved for a test that can be run, so omit them.
         without_faults = {**given, "faults": None, "sequences": (), "skip_unsupported": False}

@@ -25,7 +25,7 @@ class _Row(NamedTuple):
 def pods_section(page: Page) -> dict[str, Any] | None:
     """Return the template's context for the section, or None if the nodes were not pods."""
     data = page.data
-    if data.spec is None or not data.spec.traits.has_pods:
+    if not data.pod_logs:
         return None
     observed = [
         _Row(
@@ -48,7 +48,7 @@ def pods_section(page: Page) -> dict[str, Any] | None:
         for event in data.events
         if event.get("kind") == "kubernetes-event"
     ]
-    budget = PART_MAX // max(1, len(data.pod_logs))
+    budget = PART_MAX // len(data.pod_logs)
     return {
         "observed": _table(observed),
         "reported": _table(reported),

@@ -89,7 +89,7 @@ def verdict_text(
     lead = lead or next(iter(kinds), None)
     anomalies = _anomalies_of(result, lead)
     title, lines = _opening(result, anomalies, history)
-    pod_lines = pod_lines_of(result, events) if spec and spec.traits.has_pods else []
+    pod_lines = pod_lines_of(result, events) if spec and spec.traits.restarts_nodes else []
     if lead is not None:
         nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
@@ -119,7 +119,7 @@ def verdict_text(
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:
         injected = bands_of(history, faults)
-        if spec is not None and spec.traits.has_pods:  # a pod that is down cannot be struck
+        if spec is not None and spec.traits.restarts_nodes:  # faults cannot keep a node down
             injected = tuple(band for band in injected if band.effect != "masked")
         lines += injected_lines(injected)
         if pod_lines:

@@ -32,7 +32,7 @@ from splitbrain.checkers.observations import (
 from splitbrain.checkers.runs.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.runs.node_crash import NodeCrashChecker
-from splitbrain.checkers.runs.pod_events import EVENT_COUNTS, PODS, PodsChecker
+from splitbrain.checkers.runs.pod_events import EVENT_COUNTS
 from splitbrain.checkers.runs.stats import StatsChecker
 from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.runs.unhandled import UnhandledChecker
@@ -54,7 +54,7 @@ from splitbrain.history.independent import may_be_tuples
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.bands import left_out_counts
 from splitbrain.results.runs import StoredRun
-from splitbrain.runner.catalog import Catalog, Parts, parts_of
+from splitbrain.runner.catalog import Catalog, Parts, builtin, parts_of
 from splitbrain.runner.checking.options import flag_of
 
 if TYPE_CHECKING:
@@ -66,8 +66,6 @@ _GRACE_S = 1.0
 """Extra time for checkers that monitor the budget themselves to return a partial result."""
 _BUDGET_EVENTS = 400_000
 """A run with more events gets proportionally more than ``check-seconds``."""
-_SERVICE_DELAY_S = 10.0
-"""A Service omits a pod until its next readiness probe, whose period is this by default."""
 _FAILOVER_T = 3
 """The default time for a failover, in election timeouts."""
 _LAST_EVENTS = 100
@@ -132,8 +130,7 @@ def expectation(parts: Parts) -> Expectation:
         triggers=required_triggers(visible_spec),
         left_out=left_out_counts(spec.left_out),
         packages=packages,
-        recovery_s=3 * election_s_of(system, spec)
-        + (_SERVICE_DELAY_S if spec.traits.has_pods else 0),
+        recovery_s=3 * election_s_of(system, spec) + spec.traits.delays.readiness_s,
         failover_s=failover_s,
         fails_over=fails_over,
         answered_share=options.answered_share,
@@ -169,7 +166,7 @@ def _failover_expectation(parts: Parts) -> tuple[float, bool]:
     deployment = system.Deployment
     queries_roles = issubclass(deployment, LeaderCheck)
     is_bundled_system = deployment.__module__.startswith("splitbrain.systems.")
-    fails_over = queries_roles or is_bundled_system or spec.traits.has_pods
+    fails_over = queries_roles or is_bundled_system or spec.traits.controls_endpoints
     return _FAILOVER_T * election_s_of(system, spec), fails_over
 
 
@@ -224,7 +221,7 @@ def evaluate_run(
     elif _has_left_out_witness_keys(parts) and needs_witness_keys(history):
         checkers.setdefault(WITNESS_KEYS, NoWitnessKeys())
     checkers |= {name: _Decided(result) for name, result in decided.items()}
-    checkers = _with_pods_checker(checkers, parts)
+    checkers = _with_substrate_checkers(checkers, parts)
     if budget is None:
         budget = Budget(
             RunOptions.of(parts.spec).check_seconds * max(1, len(history) / _BUDGET_EVENTS)
@@ -255,15 +252,14 @@ def evaluate_run(
     return msgspec.structs.replace(result, stats={"lost": lost}, checkers=updated_results)
 
 
-def _with_pods_checker(checkers: dict[str, Checker], parts: Parts) -> dict[str, Checker]:
-    """Insert ``pods`` before ``earned``, because a stuck pod explains why clients failed."""
-    if not parts.spec.traits.has_pods:
-        return checkers
+def _with_substrate_checkers(checkers: dict[str, Checker], parts: Parts) -> dict[str, Checker]:
+    """Insert the substrate's checkers before ``earned``: a stuck node explains why clients failed."""
+    own_names = parts.spec.traits.checkers
     extended: dict[str, Checker] = {}
     for name, checker in checkers.items():
         if name == "earned":
-            extended[PODS] = PodsChecker()
-        extended[f"workload-{name}" if name == PODS else name] = checker
+            extended |= {own: builtin().checkers[own]() for own in own_names}
+        extended[f"workload-{name}" if name in own_names else name] = checker
     return extended
 
 

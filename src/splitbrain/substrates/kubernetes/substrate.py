@@ -97,13 +97,15 @@ class KubernetesSubstrate(
         if not spec.has_endpoints:
             raise RequestError(
                 "--on kubernetes tests a database that already runs. Add --system, and --endpoints "
-                "with its address in the namespace, such as postgresql://USER@SERVICE/DB"
+                "with its address in the namespace, such as postgresql://USER@SERVICE/DB",
+                setting="on",
             )
         count = len(addresses_in(RunOptions.of(spec).endpoints or ""))
         if count > len(spec.nodes):
             raise RequestError(
                 f"--endpoints has {count} addresses, but the number of pods is only "
-                f"{len(spec.nodes)}. Select all pods, or remove some addresses"
+                f"{len(spec.nodes)}. Select all pods, or remove some addresses",
+                setting="endpoints",
             )
         if options.uses_relay and not is_proxied:
             raise Unsupported(

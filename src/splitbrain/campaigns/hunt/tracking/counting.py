@@ -17,7 +17,7 @@ from splitbrain.campaigns.hunt.workers.tasks import Reply
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.runs import outside_files
 from splitbrain.checkers.runs.earned import UNIX_LINKS
-from splitbrain.checkers.runs.pod_events import EVENT_COUNTS, PODS
+from splitbrain.checkers.runs.pod_events import EVENT_COUNTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, WORKER_LOST
 from splitbrain.runner.result import RunResult
@@ -71,7 +71,7 @@ def warnings_of(reply: Reply) -> Iterator[str]:
     run, observation = reply.value, reply.observation
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
-        yield from _pod_warnings(run)
+        yield from _substrate_warnings(run)
     if observation and observation.obstacle and not observation.unimplemented:
         yield f"no operation succeeded in a run: {observation.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:
@@ -90,15 +90,15 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
         yield outside_files.written_text(names[:1])
 
 
-def _pod_warnings(run: RunResult) -> Iterator[str]:
+def _substrate_warnings(run: RunResult) -> Iterator[str]:
     """Repeat the limits in a run's verdict, because a hunt does not print valid runs."""
-    if not run.spec.traits.has_pods or PODS not in run.result.checkers:
-        return
-    pods = run.result.checkers[PODS]
-    yield from (f"assumed: {text}" for text in pods.assumed)
-    yield from (f"skipped: {text}" for text in unchecked(pods))
-    if "early-restart" in pods.stats.get(EVENT_COUNTS, ()):
-        yield "the kubelet restarted a killed pod before the fault ended"
+    for name, result in run.result.checkers.items():
+        if name not in run.spec.traits.checkers:
+            continue
+        yield from (f"assumed: {text}" for text in result.assumed)
+        yield from (f"skipped: {text}" for text in unchecked(result))
+        if "early-restart" in result.stats.get(EVENT_COUNTS, ()):
+            yield "a killed node was restarted before the fault ended"
 
 
 def unknown_reason(run: RunResult, observation: Observation | None) -> str:
