@@ -203,6 +203,15 @@ def is_visible(op: Op, checker: Checker) -> bool:
 
 
 _SHOWN_MAX = 200
+_ANOMALY_TEXTS = (
+    "key_noun",
+    "kind_title",
+    "kind_description",
+    "cycle_name",
+    "forbidden_by",
+    "crash_signature",
+)
+_ANOMALY_LINES = ("detail_lines", "hint_lines")
 
 
 def result_problems(result: Any, history: History) -> tuple[str, ...]:
@@ -265,6 +274,27 @@ def _is_step(line: Any) -> bool:
     )
 
 
+def _has_valid_keywords(line: Step) -> bool:
+    return (
+        isinstance(line.process_phrase, str)
+        and isinstance(line.has_via, bool)
+        and line.stated_outcome in (None, *WRITE_OUTCOMES)
+    )
+
+
+def _anomaly_text_problems(name: str, anomaly: Anomaly) -> Iterator[str]:
+    for field in _ANOMALY_TEXTS:
+        text = getattr(anomaly, field)
+        if not isinstance(text, str):
+            yield f"the {field} of {name} must be a string, not {type(text).__name__}"
+    for field in _ANOMALY_LINES:
+        lines = getattr(anomaly, field)
+        if not isinstance(lines, tuple | list) or not all(
+            isinstance(line, str) for line in lines
+        ):
+            yield f"the {field} of {name} must be a tuple of strings"
+
+
 def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) -> Iterator[str]:
     name = f"anomaly {number}"
     if not isinstance(anomaly.kind, str) or not anomaly.kind:
@@ -277,6 +307,12 @@ def _anomaly_problems(number: int, anomaly: Anomaly, indexes: Container[int]) ->
         yield f"{name} refers to operations that are not in the history: {listed}"
     if not all(_is_step(line) for line in anomaly.steps):
         yield f"the steps of {name} must be Step objects with two integers and a string"
+    elif not all(map(_has_valid_keywords, anomaly.steps)):
+        yield (
+            f"in the steps of {name}, process_phrase must be a string, has_via must be a Boolean, "
+            "and stated_outcome must be acknowledged, failed or unknown"
+        )
+    yield from _anomaly_text_problems(name, anomaly)
     if anomaly.write_outcome not in (None, *WRITE_OUTCOMES):
         yield (
             f"the write_outcome of {name} must be acknowledged, failed or unknown, not "

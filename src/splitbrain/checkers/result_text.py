@@ -10,7 +10,7 @@ from splitbrain.checkers.examples import keep_examples, represented
 from splitbrain.checkers.observations import (
     require_observed,
 )
-from splitbrain.checkers.time_text import time_or_event
+from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import (
     INVALID,
     UNKNOWN,
@@ -62,14 +62,33 @@ def quantiles(times_ns: Sequence[int], shares: Sequence[float]) -> dict[str, flo
     return {f"{q:g}": seconds(times_ns[p]) for q, p in positions.items()} if count else None
 
 
-def step(op: Op, text: str) -> Step:
+def step(op: Op, text: str, *, stated_outcome: WriteOutcome | None = None) -> Step:
     """Return a line of evidence about one event."""
-    return Step(op.index, op.time_ns, text)
+    return Step(op.index, op.time_ns, text, stated_outcome=stated_outcome)
 
 
-def because(text: str) -> Step:
+def process_step(
+    op: Op, action: str, *, request: str = "", stated_outcome: WriteOutcome | None = None
+) -> Step:
+    """Return a line of evidence about what an event's process, or its ``request``, did.
+
+    >>> op = Op(process=3, type="fail", f="cas")
+    >>> process_step(op, "read 5").text, process_step(op, "failed", request="cas").text
+    ('process 3 read 5', "process 3's cas failed")
+    """
+    phrase = f"process {op.process}'s {request}" if request else f"process {op.process}"
+    return Step(
+        op.index,
+        op.time_ns,
+        f"{phrase} {action}",
+        process_phrase=phrase,
+        stated_outcome=stated_outcome,
+    )
+
+
+def because(text: str, *, stated_outcome: WriteOutcome | None = None) -> Step:
     """Return a concluding line of evidence that belongs to no event."""
-    return Step(-1, -1, text)
+    return Step(-1, -1, text, stated_outcome=stated_outcome)
 
 
 def anomaly_from_steps(
@@ -79,24 +98,31 @@ def anomaly_from_steps(
     key: Any = None,
     noun: str = "key",
     culprit: int = -1,
+    times: TimeFormat | None = None,
     **more: Any,
 ) -> Anomaly:
     """Create an anomaly whose explanation has one sentence for each step.
 
-    ``noun`` is the kind of object that ``key`` identifies, such as a lock.
+    ``noun`` is the kind of object that ``key`` identifies, such as a lock.  ``times`` is needed
+    only if the text of a step has times of its own.  ``more`` is passed to ``anomaly``.
 
     >>> steps = [Step(5, -1, "process 1 acquired it"), Step(3, -1, "process 0 acquired it")]
     >>> anomaly_from_steps("two-holders", steps, 3, 5, key=7, noun="lock").explanation
     'lock 7: at event 3, process 0 acquired it. At event 5, process 1 acquired it'
     """
     steps = sorted(steps, key=lambda line: (line.op < 0, line.op))
+    times = times or TimeFormat(line.time_ns for line in steps if line.op >= 0)
     first, *others = (
-        line.text if line.op < 0 else f"at {time_or_event(line.time_ns, line.op)}, {line.text}"
+        line.text
+        if line.op < 0
+        else f"at {times.time_or_event(line.time_ns, line.op)}, {line.text}"
         for line in steps
     )
     prefix = key_prefix(key) if noun == "key" or key is None else f"{noun} {key}: "
     text = ". ".join([prefix + first, *(other[:1].upper() + other[1:] for other in others)])
-    return anomaly(kind, text, *ops, key=key, culprit=culprit, steps=steps, **more)
+    return anomaly(
+        kind, text, *ops, key=key, key_noun=noun, culprit=culprit, steps=steps, **more
+    )
 
 
 def counted(number: int, noun: str, nouns: str | None = None) -> str:
@@ -112,11 +138,16 @@ def anomaly(
     culprit: int = -1,
     steps: Iterable[Step] = (),
     write_outcome: WriteOutcome | None = None,
+    key_noun: str = "key",
+    kind_title: str = "",
+    kind_description: str = "",
+    hint_lines: tuple[str, ...] = (),
     **more: Any,
 ) -> Anomaly:
     """Create an anomaly that involves the given events.
 
-    ``culprit`` is the index of the impossible event.  It defaults to the last one.
+    ``culprit`` is the index of the impossible event.  It defaults to the last one.  ``more`` is
+    added to the picture.
     """
     indexes = tuple(sorted({op if isinstance(op, int) else op.index for op in ops}))
     picture = {"op": indexes[-1] if culprit < 0 else culprit, **more}
@@ -128,6 +159,10 @@ def anomaly(
         picture=picture,
         steps=tuple(steps),
         write_outcome=write_outcome,
+        key_noun=key_noun,
+        kind_title=kind_title,
+        kind_description=kind_description,
+        hint_lines=hint_lines,
     )
 
 

@@ -1,58 +1,56 @@
-"""Format times with just enough decimals to distinguish them, but at least three.
-
-Code that writes one part of a sentence does not have the times in the other parts.  Each time is
-therefore written in full, and ``Anomaly`` and ``Result`` remove the unnecessary digits:
-
-    >>> shorten_times([f"written by {exact(60_000_100)}, read at {exact(60_000_400)}"])
-    ['written by 0.0600001 s, read at 0.0600004 s']
-    >>> shorten_times([f"written by {exact(60_000_100)}", f"read at {exact(70_000_000)}"])
-    ['written by 0.060 s', 'read at 0.070 s']
-"""
+"""Format times with just enough decimals to distinguish them, but at least three."""
 
 from __future__ import annotations
 
-import re
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Iterable
+from typing import Final, Self
 
 from splitbrain.history.op import Op
 
 DIGITS_MIN: Final = 3
 DIGITS_MAX: Final = 9
 """Nanosecond precision."""
-_EXACT: Final = re.compile(r"\b(\d+)\.(\d{9}) s\b")
+
+
+class TimeFormat:
+    """The format of the times that appear together in one text.
+
+    >>> TimeFormat([60_000_100, 60_000_400]).seconds(60_000_100)
+    '0.0600001 s'
+    >>> TimeFormat([60_000_100, 70_000_000]).seconds(60_000_100)
+    '0.060 s'
+    """
+
+    def __init__(self, times_ns: Iterable[int]) -> None:
+        times = {time_ns for time_ns in times_ns if time_ns >= 0}
+        digits = DIGITS_MIN
+        while digits < DIGITS_MAX and len({_seconds(t, digits) for t in times}) < len(times):
+            digits += 1
+        self._digits = digits
+
+    @classmethod
+    def of(cls, *events: Op | None) -> Self:
+        """Return the format for the times of these events.  None is ignored."""
+        return cls(op.time_ns for op in events if op is not None)
+
+    def seconds(self, time_ns: int) -> str:
+        return _seconds(time_ns, self._digits)
+
+    def when(self, op: Op) -> str:
+        """Return the time of an event, or its number if the history has no times."""
+        return self.time_or_event(op.time_ns, op.index)
+
+    def time_or_event(self, time_ns: int, index: int) -> str:
+        return f"event {index}" if time_ns < 0 else self.seconds(time_ns)
+
+
+MILLISECONDS: Final = TimeFormat(())
+"""The format for a text with a single time."""
 
 
 def when(op: Op) -> str:
-    """Return the time of an event, or its number if the history has no times."""
-    return time_or_event(op.time_ns, op.index)
-
-
-def time_or_event(time_ns: int, index: int) -> str:
-    return f"event {index}" if time_ns < 0 else exact(time_ns)
-
-
-def in_order(earlier: Op, later: Op) -> tuple[str, str]:
-    """Return the times of two events, or their numbers if the history has no times."""
-    return when(earlier), when(later)
-
-
-def exact(time_ns: int) -> str:
-    return _seconds(time_ns, DIGITS_MAX)
-
-
-def shorten_times(texts: Sequence[str]) -> list[str]:
-    """Round the times in related texts to the fewest digits that keep different times distinct."""
-    times = {
-        int(seconds + fraction) for text in texts for seconds, fraction in _EXACT.findall(text)
-    }
-    digits = DIGITS_MIN
-    while digits < DIGITS_MAX and len({_seconds(t, digits) for t in times}) < len(times):
-        digits += 1
-    return [
-        _EXACT.sub(lambda time: _seconds(int(time[1] + time[2]), digits), text)
-        for text in texts
-    ]
+    """Return the time or number of an event, for a text that has no other time."""
+    return MILLISECONDS.when(op)
 
 
 def _seconds(time_ns: int, digits: int) -> str:

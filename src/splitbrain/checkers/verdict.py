@@ -20,7 +20,6 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, rank
-from splitbrain.checkers.time_text import shorten_times
 from splitbrain.history.history import History
 
 Verdict = Literal["valid", "invalid", "unknown"]
@@ -37,7 +36,15 @@ WRITE_OUTCOMES = (ACKNOWLEDGED, FAILED, INDETERMINATE)
 _RANK = {VALID: 0, UNKNOWN: 1, INVALID: 2}
 
 
-class Step(msgspec.Struct, frozen=True):
+class _StepKeywords(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """The optional fields of ``Step``.  As keywords, they let a subclass add positional fields."""
+
+    process_phrase: str = ""
+    has_via: bool = False
+    stated_outcome: WriteOutcome | None = None
+
+
+class Step(_StepKeywords, frozen=True):
     """One line of the evidence for an anomaly, such as ``process 6 wrote 103``.
 
     Attributes:
@@ -45,6 +52,11 @@ class Step(msgspec.Struct, frozen=True):
             instead.  Conclusions are printed last, with the label ``because``.
         time_ns: the time of that event.  It is negative if the history has no times.
         text: what happened.  It contains no time, because the time is printed in front of it.
+        process_phrase: the start of ``text`` that names the event's process, such as ``process 6``.
+            If the evidence involves several nodes, ``(via n2)`` is printed after it.
+        has_via: whether ``text`` already includes ``(via n2)``.
+        stated_outcome: the outcome of a write, if ``text`` states it.  The verdict then does not
+            repeat it.
     """
 
     op: int
@@ -62,12 +74,21 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         key: the affected object, or None.
         picture: JSON-serializable data for the report's diagram.  Its structure depends on ``kind``.
         steps: the evidence as short lines, which the verdict prints in time order.  Without steps,
-            the verdict prints the explanation.
+            the verdict prints ``detail_lines``, or else the explanation.
         write_outcome: whether the write in question was ``acknowledged``, ``failed``, or has an
             ``unknown`` outcome.  If a checker does not set it, and the writes in ``ops`` all have
             the same outcome, splitbrain fills it in.
         omitted: the number of further anomalies of this kind that the checker counted, but did not
             list.
+        key_noun: what ``key`` identifies, as in the headline ``two holders on lock 3``.
+        kind_title: the name of a custom kind in verdicts.  By default, it is made from ``kind``.
+        kind_description: the meaning of a custom kind, which the report shows.
+        cycle_name: the common name of a dependency cycle, such as ``write skew``.
+        forbidden_by: the consistency level that forbids the anomaly, if weaker ones may allow it.
+        detail_lines: the evidence of an anomaly that has no steps.
+        hint_lines: what the user can do about the anomaly.  Each has the label ``hint``.
+        crash_signature: the error of a ``node-crash``.  A hunt groups the crashes whose signatures
+            differ only in numbers.  By default, it compares their whole explanations.
     """
 
     kind: str
@@ -78,9 +99,14 @@ class Anomaly(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     steps: tuple[Step, ...] = ()
     write_outcome: WriteOutcome | None = None
     omitted: int = 0
-
-    def __post_init__(self) -> None:
-        _shorten_times(self, "explanation")
+    key_noun: str = "key"
+    kind_title: str = ""
+    kind_description: str = ""
+    cycle_name: str = ""
+    forbidden_by: str = ""
+    detail_lines: tuple[str, ...] = ()
+    hint_lines: tuple[str, ...] = ()
+    crash_signature: str = ""
 
     @property
     def blamed(self) -> int | None:
@@ -174,9 +200,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     checkers: Mapping[str, Result] = {}
     observations: tuple[Observation, ...] = ()
 
-    def __post_init__(self) -> None:
-        _shorten_times(self, "summary")
-
     @property
     def evidence(self) -> tuple[Anomaly, ...]:
         """All anomalies, including those of nested ``checkers``, with the most harmful first."""
@@ -187,12 +210,6 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             else self.anomalies,
             self.checkers,
         )
-
-
-def _shorten_times(record: Anomaly | Result, name: str) -> None:
-    text = getattr(record, name)
-    if isinstance(text, str):  # ``result_problems`` reports other types
-        msgspec.structs.force_setattr(record, name, shorten_times([text])[0])
 
 
 class CheckSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -92,7 +92,7 @@ class AnomalyKind(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def title(self) -> str:
-        return title_of(self.name)
+        return title_of_kind(self.example)
 
 
 class KindRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -198,6 +198,10 @@ def examples_first(kinds: Sequence[AnomalyKind]) -> tuple[ReportedAnomaly, ...]:
         *(kind.examples[0] for kind in kinds),
         *(example for kind in kinds for example in kind.examples[1:]),
     )
+
+
+def title_of_kind(anomaly: Anomaly) -> str:
+    return anomaly.kind_title or title_of(anomaly.kind)
 
 
 def write_outcome_of(anomaly: Anomaly) -> str | None:

@@ -76,32 +76,18 @@ def shorten(text: str, length: int) -> str:
     return text if len(text) <= length else text[: max(0, length - 1)] + "\u2026"
 
 
-_CLAUSES = re.compile(r"(?<=;)\s+|(?<=,) (?=but )")
+def shorten_middle(text: str, length: int) -> str:
+    """Truncate text to ``length`` characters, keeping its end, which often has the conclusion.
 
-
-def shorten_clauses(text: str, length: int) -> str:
-    """Truncate a sentence to ``length`` characters, keeping its last clause if possible.
-
-    The last clause concludes a chain of reasoning, for example with the step that closes a cycle.
-
-    >>> shorten_clauses("T1 before T2; T2 before T3; T3 before T4; but T4 before T1", 40)
-    'T1 before T2; \u2026 but T4 before T1'
+    >>> shorten_middle("T1 before T2; T2 before T3; T3 before T4; but T4 before T1", 40)
+    'T1 before T2; T2 before \u2026 T4 before T1'
     """
     if len(text) <= length:
         return text
-    *clauses, last = _CLAUSES.split(text)
-    ending = f"\u2026 {last}"
-    if not clauses or len(ending) > 3 * length // 4:
-        return shorten(text, length)
-    kept_clauses: list[str] = []
-    for clause in clauses:
-        if len(" ".join([*kept_clauses, clause, ending])) > length:
-            break
-        kept_clauses.append(clause)
-    beginning = " ".join(kept_clauses) or shorten(clauses[0], length - len(ending) - 1).rstrip(
-        "\u2026"
-    )
-    return f"{beginning} {ending}"
+    gap = " \u2026 "
+    ending = text[len(text) - length // 3 :]
+    beginning = text[: max(0, length - len(ending) - len(gap))]
+    return beginning.rstrip() + gap + ending.lstrip()
 
 
 def clock(time_ns: int) -> str:

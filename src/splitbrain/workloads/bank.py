@@ -155,7 +155,12 @@ def _with_balance_checks(
             workload, spec, values, partial(_known_accesses, total), _account_name
         )
     return with_durability(
-        workload, spec, Balance(opening), partial(_accesses, total), _account_name
+        workload,
+        spec,
+        Balance(opening),
+        partial(_accesses, total),
+        _account_name,
+        key_noun="key" if txn_rounds.has_rounds(spec) else "account",
     )
 
 

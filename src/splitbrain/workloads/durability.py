@@ -51,6 +51,8 @@ def with_durability(
     data_type: DataType,
     accesses: Callable[[Op], Iterable[Access]],
     name_key: Callable[[Any], str] = "key {}".format,
+    *,
+    key_noun: str = "key",
 ) -> Workload:
     """Add the durability check to a workload. ``Durability`` describes the arguments."""
     options = DurabilityOptions.of(spec)
@@ -66,6 +68,7 @@ def with_durability(
         every_node=is_transactional and not spec.timestamps,
         final_ext=FINAL if is_transactional else None,
         name_key=name_key,
+        key_noun=key_noun,
     )
     checkers = {**workload.checkers, DURABILITY: DurabilityChecker(durability)}
     return msgspec.structs.replace(workload, durability=durability, checkers=checkers)

@@ -232,7 +232,9 @@ def lock(spec: TestSpec) -> Workload:
     workload = with_witness_keys(workload, spec, write_and_read("acquire", 1, 1))
     if guarantee.reads_are_current or guarantee.timestamps:
         return workload
-    return with_durability(workload, spec, _Holder(), _accesses, "lock {}".format)
+    return with_durability(
+        workload, spec, _Holder(), _accesses, "lock {}".format, key_noun="lock"
+    )
 
 
 class _Holder(DataType):

@@ -88,7 +88,7 @@ def long_fork(spec: TestSpec) -> Workload:
         return workload
     name = "group {0[0]}: key {0[1]}".format
     workload = with_read_values(workload, spec, Values, _accesses, name)
-    return with_durability(workload, spec, Register(), _accesses, name)
+    return with_durability(workload, spec, Register(), _accesses, name, key_noun="group")
 
 
 def _accesses(op: Op) -> list[Access]:

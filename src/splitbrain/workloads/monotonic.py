@@ -81,7 +81,7 @@ def monotonic(spec: TestSpec) -> Workload:
     data_type = Register(ordered=guarantee.orders_writes) if lossy else Counter()
     name = "counter {}".format
     workload = with_read_values(workload, spec, partial(SumValues, 0), _increments, name)
-    return with_durability(workload, spec, data_type, _accesses, name)
+    return with_durability(workload, spec, data_type, _accesses, name, key_noun="counter")
 
 
 def _increments(op: Op) -> list[Access]:

@@ -273,7 +273,9 @@ def predicate(spec: TestSpec) -> Workload:
         methods=("transact_rows",),
     )
     workload = with_witness_keys(workload, spec, _witness_operations)
-    durable = with_durability(workload, spec, _Group(), _accesses, "group {}".format)
+    durable = with_durability(
+        workload, spec, _Group(), _accesses, "group {}".format, key_noun="group"
+    )
     return durable if checks_durability else replace(workload, durability=durable.durability)
 
 

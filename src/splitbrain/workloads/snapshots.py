@@ -133,7 +133,7 @@ def snapshot_reads(spec: TestSpec) -> Workload:
     data_type = Register(ordered=guarantee.orders_writes)
     name = "group {0[0]}: key {0[1]}".format
     workload = with_read_values(workload, spec, Values, accesses, name)
-    return with_durability(workload, spec, data_type, accesses, name)
+    return with_durability(workload, spec, data_type, accesses, name, key_noun="group")
 
 
 def _options(spec: TestSpec) -> SnapshotOptions:

@@ -98,7 +98,7 @@ def write_skew(spec: TestSpec) -> Workload:
     data_type = Register("on", ordered=guarantee.orders_writes)
     name = "pair {0[0]}: doctor {0[1]}".format
     workload = with_read_values(workload, spec, partial(Values, "on"), _accesses, name)
-    return with_durability(workload, spec, data_type, _accesses, name)
+    return with_durability(workload, spec, data_type, _accesses, name, key_noun="pair")
 
 
 def _accesses(op: Op) -> list[Access]:

@@ -167,7 +167,7 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     key, decider = next(item for item in results.items() if item[1].verdict == verdict)
     anomalies = [
         msgspec.structs.replace(
-            found, key=name, explanation=key_prefix(name) + found.explanation
+            found, key=name, key_noun="key", explanation=key_prefix(name) + found.explanation
         )
         for name, part in results.items()
         for found in part.anomalies

@@ -57,7 +57,7 @@ class NoTransactions(RequestError):
 class Violation(msgspec.Struct, frozen=True):
     """An anomaly that is found without a cycle search.
 
-    ``words`` is its description, in which ``{0}`` and ``{1}`` stand for the entries of
+    ``words`` is its description, in which T1 and T2 are the distinct entries of
     ``transactions``. Transactions are numbered as in ``Appends.writers``.
     """
 
@@ -65,6 +65,11 @@ class Violation(msgspec.Struct, frozen=True):
     key: Any
     transactions: tuple[int, ...]
     words: str
+
+
+def second_name(first: int, second: int) -> str:
+    """Return the name of a violation's second transaction, which may be the same as its first."""
+    return "T1" if first == second else "T2"
 
 
 class Transaction(msgspec.Struct, frozen=True, gc=False):
@@ -300,7 +305,7 @@ class _Reader:
                         expected_text = f"a list that ends with {expected_text}"
                     if is_complete or elements[-len(expected) :] != expected:
                         text = (
-                            f"{{0}} read key {key} as {json_excerpt(elements)}, but its own earlier "
+                            f"T1 read key {key} as {json_excerpt(elements)}, but its own earlier "
                             f"operations imply {expected_text}"
                         )
                         self._add_violation("internal", key, (txn,), text)
@@ -323,7 +328,7 @@ class _Reader:
             ]
             if future_elements:
                 text = (
-                    f"{{0}} read {json_excerpt(future_elements[-1])} from key {key} before it "
+                    f"T1 read {json_excerpt(future_elements[-1])} from key {key} before it "
                     "appended that element itself"
                 )
                 self._add_violation("future-read", key, (txn,), text)
@@ -396,8 +401,8 @@ class _Reader:
                 reader, writer = appends.read_by[read], appends.writers[key][elements[-1]]
                 if writer >= 0 and writer != reader:  # a failed writer is reported as G1a
                     text = (
-                        f"{{0}} saw an intermediate state of {{1}}: it read key {key} up to "
-                        f"{json_excerpt(elements[-1])}, but {{1}} went on to append "
+                        f"T1 saw an intermediate state of T2: it read key {key} up to "
+                        f"{json_excerpt(elements[-1])}, but T2 went on to append "
                         f"{json_excerpt(self._next_appended[key][elements[-1]])}"
                     )
                     self._add_violation("G1b", key, (reader, writer), text)
@@ -415,9 +420,9 @@ class _Reader:
                     "garbage-read" if writer == _NOBODY else "G1a", element
                 )
         for kind, element in first_elements.items():
-            text = f"{{0}} read {json_excerpt(element)} from key {key}, but "
+            text = f"T1 read {json_excerpt(element)} from key {key}, but "
             if kind == "G1a":
-                text += "that element was appended by {1}, which failed"
+                text += "that element was appended by T2, which failed"
                 self._add_violation(kind, key, (reader, writers[element]), text)
             else:
                 self._add_violation(
@@ -428,7 +433,7 @@ class _Reader:
         reader, order = self._appends.read_by[read], self._appends.orders[key]
         distinct = _without_duplicates(elements)
         if len(distinct) < len(elements):
-            text = f"{{0}} read key {key} as {json_excerpt(elements)}, which has a duplicate"
+            text = f"T1 read key {key} as {json_excerpt(elements)}, which has a duplicate"
             self._add_violation("duplicate-elements", key, (reader,), text)
         pairs = enumerate(zip(distinct, order, strict=False))
         position = next(
@@ -436,9 +441,10 @@ class _Reader:
         )
         if position is not None:
             self._appends.conflicting.setdefault(key, set()).update(distinct)
+            other = second_name(reader, self._longest_readers[key])
             text = (
-                f"{{0}} read {json_excerpt(distinct[position])} at position {position + 1} of key "
-                f"{key}, but {{1}} read {json_excerpt(order[position])} there, and no order of "
+                f"T1 read {json_excerpt(distinct[position])} at position {position + 1} of key "
+                f"{key}, but {other} read {json_excerpt(order[position])} there, and no order of "
                 "appends explains both"
             )
             self._add_violation(
@@ -459,8 +465,8 @@ class _Reader:
             elif writer >= 0 and appends.transactions[writer].end >= 0:
                 if dirty_element is not None:
                     text = (
-                        f"{{0}} appended {json_excerpt(element)} to key {key} on top of "
-                        f"{json_excerpt(dirty_element)}, but that element was appended by {{1}}, "
+                        f"T1 appended {json_excerpt(element)} to key {key} on top of "
+                        f"{json_excerpt(dirty_element)}, but that element was appended by T2, "
                         "which failed"
                     )
                     self._add_violation("dirty-update", key, (writer, failed_writer), text)
@@ -474,10 +480,11 @@ class _Reader:
             for element, later in next_appended.items():
                 writer, position = self._appends.writers[key][element], positions.get(later, -1)
                 if writer >= 0 and positions.get(element, len(positions)) > position >= 0:
+                    reader = second_name(writer, self._longest_readers[key])
                     text = (
-                        f"{{0}} appended {json_excerpt(element)} and then {json_excerpt(later)} to key "
-                        f"{key}, but {{1}} read {json_excerpt(later)} without {json_excerpt(element)} "
-                        "before it"
+                        f"T1 appended {json_excerpt(element)} and then {json_excerpt(later)} to key "
+                        f"{key}, but {reader} read {json_excerpt(later)} without "
+                        f"{json_excerpt(element)} before it"
                     )
                     txns = writer, self._longest_readers[key]
                     self._add_violation("incompatible-order", key, txns, text)
@@ -503,14 +510,14 @@ def lost_updates(appends: Appends) -> Iterator[Violation]:
         other = next((writer for writer in missed_writers if writer >= 0), None)
         state = json_excerpt(list(order[:length]))
         text = (
-            f"{{0}} read key {key} as {state} and then appended to it, but missed an "
-            "append that {1} made in between"
+            f"T1 read key {key} as {state} and then appended to it, but missed an "
+            "append that T2 made in between"
         )
         # The later appends were never read, but of two updaters one must be second.
         if other is None:
             other = first_updaters.setdefault((key, length), txn)
             text = (
-                f"{{0}} and {{1}} both read key {key} as {state} and then appended to "
+                f"T1 and T2 both read key {key} as {state} and then appended to "
                 "it, so one of them missed the other's append"
             )
         if other != txn:
@@ -654,7 +661,7 @@ def lost_appends(appends: Appends, history: History) -> Iterator[Violation]:
     ... ])
     >>> for lost in lost_appends(gather_appends(history), history):
     ...     print(lost.words)
-    {0}'s append of 1 to key x was acknowledged before {1} began, but reads show {1}'s 2 without it
+    T1's append of 1 to key x was acknowledged before T2 began, but reads show T2's 2 without it
     """
     losses = _Losses(appends, history)
     # Reads that contradict each other or themselves are reported as other anomalies.
@@ -711,11 +718,11 @@ class _Losses:
             writer = writers[element]
             end = self._ends[writer]
             text_start = (
-                f"{{0}}'s append of {element} to key {key} was acknowledged before {{1}} began"
+                f"T1's append of {element} to key {key} was acknowledged before T2 began"
             )
             if last_read.begin > max(end, last_seen.get(element, -1)) and self._only_node:
                 text = (
-                    f"{text_start}, but {{1}} did not see it, although both ran on "
+                    f"{text_start}, but T2 did not see it, although both ran on "
                     f"{self._only_node}"
                 )
                 yield Violation("lost-write", key, (writer, last_read.reader), text)
@@ -729,7 +736,7 @@ class _Losses:
                     for candidate in reversed(order)
                     if writers.get(candidate) == last_writer
                 )
-                text = f"{text_start}, but reads show {{1}}'s {later_element} without it"
+                text = f"{text_start}, but reads show T2's {later_element} without it"
                 yield Violation("lost-write", key, (writer, last_writer), text)
 
 

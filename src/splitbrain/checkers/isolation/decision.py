@@ -418,7 +418,9 @@ def _with_key(name: Any, anomaly: Anomaly) -> Anomaly:
         for step in anomaly.steps
     )
     explanation = f"key {name}: {anomaly.explanation}"
-    return msgspec.structs.replace(anomaly, explanation=explanation, steps=steps)
+    return msgspec.structs.replace(
+        anomaly, explanation=explanation, key_noun="key", steps=steps
+    )
 
 
 def result_of(
@@ -488,7 +490,9 @@ def result_of(
         verdict=verdict,
         summary=summary,
         reason=reason,
-        anomalies=tuple(anomalies),
+        anomalies=tuple(
+            msgspec.structs.replace(each, forbidden_by=level) for each in anomalies
+        ),
         stats=stats,
         kernel="isolation",
         assumed=assumed,

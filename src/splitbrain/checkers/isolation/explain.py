@@ -37,10 +37,9 @@ from splitbrain.checkers.isolation.picture import (
 from splitbrain.checkers.isolation.registers import Registers, written
 from splitbrain.checkers.isolation.registers_solve import Reason
 from splitbrain.checkers.isolation.registers_weak import Orders
-from splitbrain.checkers.result_text import because
-from splitbrain.checkers.result_text import step as event_line
-from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, Step
+from splitbrain.checkers.result_text import because, process_step
+from splitbrain.checkers.time_text import TimeFormat
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -130,12 +129,11 @@ class Explainer:
         txns: list[Participant] = []
         edges = rotate(cycle.steps)
         steps = self._steps(edges, txns)
-        text = self._name(edges) + cycle_sentence(steps, ";\n")
+        name = self._name(edges)
+        text = cycle_sentence(steps, ";\n")
         keys = self._key_names(edges)
-        evidence = self._evidence(
-            txns, keys, cycle_conclusions(steps, self._name(edges)), steps
-        )
-        return self._anomaly(kind, text, txns, evidence, keys, steps)
+        evidence = self._evidence(txns, keys, cycle_conclusions(steps, name), steps)
+        return self._anomaly(kind, text, txns, evidence, keys, steps, cycle_name=name)
 
     def _name(self, edges: Sequence[CycleEdge]) -> str:
         return _common_name(edges)
@@ -164,10 +162,7 @@ class Explainer:
 
     def finding(self, finding: Violation) -> Anomaly:
         text, key = finding.words, finding.key
-        numbers = list(dict.fromkeys(finding.transactions))
-        for index, number in enumerate(finding.transactions):
-            text = text.replace(f"{{{index}}}", f"T{numbers.index(number) + 1}")
-        txns = [self._txn(number) for number in numbers]
+        txns = [self._txn(number) for number in dict.fromkeys(finding.transactions)]
         steps: dict[tuple[int, int], PictureEdge] = {}
         for source, target, kind in _VIOLATION_EDGES.get(finding.kind, ()):
             if kind == WW and self._has_registers:
@@ -229,12 +224,19 @@ class Explainer:
         steps: Sequence[PictureEdge] = (),
         *,
         key: Any = None,
+        cycle_name: str = "",
         drawn_count: int | None = None,
         orders: Mapping[Any, Sequence[Any]] | None = None,
     ) -> Anomaly:
         """Build an anomaly whose diagram has the first ``drawn_count`` transactions (None: all)."""
-        lines = [f"T{number} {self._summary(txn)}." for number, txn in enumerate(txns, start=1)]
-        explanation = "\n".join([f"{text}.", *lines])
+        times = TimeFormat.of(*(op for txn in txns for op in (txn.begin, txn.end)))
+        lines = [
+            f"T{number} {self._summary(txn, times)}."
+            for number, txn in enumerate(txns, start=1)
+        ]
+        explanation = "\n".join(
+            [f"{cycle_name}: {text}." if cycle_name else f"{text}.", *lines]
+        )
         ops = {op.index for txn in txns for op in (txn.begin, txn.end) if op is not None}
         picture: dict[str, Any] = {"op": max(ops)}
         if drawn_count != 0:
@@ -257,6 +259,7 @@ class Explainer:
             key=key,
             picture=picture,
             steps=evidence,
+            cycle_name=cycle_name,
         )
 
     def _boxes(
@@ -369,20 +372,22 @@ class Explainer:
             cited.setdefault(step.target, set()).add(step.to_micro)
         lines = []
         for index, txn in enumerate(txns):
-            process, name = f"process {txn.begin.process}", f"T{index + 1}"
+            name = f"T{index + 1}"
             if index in starts and txn.end is not None:
-                lines.append(event_line(txn.begin, f"{process} began {name}"))
+                lines.append(process_step(txn.begin, f"began {name}"))
             actions = self._actions(txn, keys, cited.get(index, ()))
             if txn.outcome == "ok":
-                text = f"{process} committed {name}"
+                text = f"committed {name}"
             elif txn.outcome == "fail":
-                text = f"{process} aborted {name}"
+                text = f"aborted {name}"
             else:
-                text = f"{process} ran {name} (outcome unknown)"
+                text = f"ran {name} (outcome unknown)"
             text += f", which {actions}" if actions else ""
-            lines.append(event_line(txn.end or txn.begin, text))
+            lines.append(process_step(txn.end or txn.begin, text))
         lines.sort(key=lambda line: line.op)
-        return (*lines, *(because(text) for text in conclusions))
+        # The conclusions justify a real-time dependency with an acknowledgment.
+        outcome = ACKNOWLEDGED if starts else None
+        return (*lines, *(because(text, stated_outcome=outcome) for text in conclusions))
 
     def _actions(
         self, txn: Participant, keys: Collection[Any], cited: Collection[int | None]
@@ -539,13 +544,13 @@ class Explainer:
             return f"read {key} {value_excerpt(value, 30) if known else '?'}"
         return f"{'write' if self._has_registers else 'append'} {key} {value_excerpt(value)}"
 
-    def _summary(self, txn: Participant) -> str:
+    def _summary(self, txn: Participant, times: TimeFormat) -> str:
         known = txn.outcome == "ok"
         micros = [self._micro_summary(micro, known=known) for micro in txn.micros[:_MICROS_MAX]]
         more = ", ..." if len(txn.micros) > _MICROS_MAX else ""
         outcome = {"ok": "", "fail": ", failed"}.get(txn.outcome, ", outcome unknown")
-        until = "" if txn.end is None else f" to {when(txn.end)}"
-        client = f"process {txn.begin.process}, {when(txn.begin)}{until}{outcome}"
+        until = "" if txn.end is None else f" to {times.when(txn.end)}"
+        client = f"process {txn.begin.process}, {times.when(txn.begin)}{until}{outcome}"
         return f"({client}): {', '.join(micros)}{more}"
 
 
@@ -593,7 +598,8 @@ class RegisterExplainer(Explainer):
                     f"key {key} held {value_excerpt(older)} before {value_excerpt(newer)}"
                 )
                 premises.append(f"{order_text}, as the two writes did not overlap in time")
-        sentences = [_common_name(edges) + cycle_sentence(steps, ";\n"), *premises]
+        name = self._name(edges)
+        sentences = [cycle_sentence(steps, ";\n"), *premises]
         for order, cycle in refutations:
             refuting_steps, order_text = self._steps(cycle, txns), self._key_order(order)
             sentences.append(
@@ -609,7 +615,7 @@ class RegisterExplainer(Explainer):
                 known_orders[self._keys[edge.key]] = values
         text, key_names = ".\n".join(sentences), self._key_names(edges)
         all_keys = self._key_names(edge for cycle in reason for edge in cycle)
-        conclusions = [*premises, *cycle_conclusions(steps, _common_name(edges))]
+        conclusions = [*premises, *cycle_conclusions(steps, name)]
         evidence = self._evidence(txns, all_keys, conclusions, steps)
         return self._anomaly(
             kind,
@@ -618,6 +624,7 @@ class RegisterExplainer(Explainer):
             evidence,
             key_names,
             steps,
+            cycle_name=name,
             drawn_count=drawn_count,
             orders=known_orders,
         )
@@ -714,7 +721,6 @@ def cycle_conclusions(steps: Sequence[PictureEdge], name: str = "") -> list[str]
     lines = [
         f"T{step.source + 1} must precede T{step.target + 1}: {step.why}" for step in steps
     ]
-    name = name.removesuffix(": ")
     requirements = "both" if len(steps) == 2 else f"all {len(steps)}"
     contradiction = f"no order of the transactions satisfies {requirements} requirements"
     return [*lines, f"{contradiction} ({name})" if name else contradiction]
@@ -739,11 +745,11 @@ def rotate(edges: Sequence[CycleEdge]) -> Sequence[CycleEdge]:
 
 
 def _common_name(edges: Sequence[CycleEdge]) -> str:
-    """Return the common name for a cycle with these edges, as a prefix for its explanation."""
+    """Return the common name for a cycle with these edges, or "" if it has none."""
     kinds = [edge.kind for edge in edges]
     same_key = len({edge.key for edge in edges}) == 1
     if kinds == [RW, RW]:
-        return "lost update: " if same_key else "write skew: "
+        return "lost update" if same_key else "write skew"
     if set(kinds) == {WR, RW} and kinds == kinds[:2] * (len(kinds) // 2):
-        return {2: "" if same_key else "read skew: ", 4: "long fork: "}.get(len(kinds), "")
-    return "stale read: " if sorted(kinds) in ([RW, PROCESS], [RW, REALTIME]) else ""
+        return {2: "" if same_key else "read skew", 4: "long fork"}.get(len(kinds), "")
+    return "stale read" if sorted(kinds) in ([RW, PROCESS], [RW, REALTIME]) else ""

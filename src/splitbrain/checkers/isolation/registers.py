@@ -221,8 +221,8 @@ class _Reader:
         for read in np.flatnonzero(is_replaced[sources] & ~is_wrong).tolist():
             key, value = self._names(reads[read])
             text = (
-                f"{{0}} saw an intermediate state of {{1}}: it read key {key} as {value}, but "
-                f"{{1}} went on to write {self._names(self._replaced[sources[read]])[1]}"
+                f"T1 saw an intermediate state of T2: it read key {key} as {value}, but "
+                f"T2 went on to write {self._names(self._replaced[sources[read]])[1]}"
             )
             self._add("G1b", key, (reader[read], writer[read]), text)
         writes = writes[rows.txn[writes] >= 0]
@@ -313,7 +313,7 @@ class _Reader:
         if first != txn:
             key, value = self._names(read)
             text = (
-                f"{{0}} and {{1}} both read key {key} as {value} and then overwrote it, so one "
+                f"T1 and T2 both read key {key} as {value} and then overwrote it, so one "
                 "of them missed the other's write"
             )
             self._add("lost-update", key, (first, txn), text)
@@ -324,14 +324,14 @@ class _Reader:
             "written" if self._rows.is_write[before] else "read",
         )
         text = (
-            f"{{0}} read key {key} as {value}, although it had just {verb} "
+            f"T1 read key {key} as {value}, although it had just {verb} "
             f"{self._names(before)[1]} in the same transaction"
         )
         self._add("internal", key, (self._rows.txn[row],), text)
 
     def _find_wrong_read(self, row: int, writer: int) -> None:
         reader, (key, value) = self._rows.txn[row], self._names(row)
-        text = f"{{0}} read {value} from key {key}"
+        text = f"T1 read {value} from key {key}"
         if writer == reader:
             self._add(
                 "future-read", key, (reader,), f"{text} before it wrote that value itself"
@@ -341,7 +341,7 @@ class _Reader:
                 "garbage-read", key, (reader,), f"{text}, but no transaction wrote that value"
             )
         else:
-            text += ", but that value was written by {1}, which failed"
+            text += ", but that value was written by T2, which failed"
             self._add("G1a", key, (reader, writer), text)
 
     def _names(self, row: int) -> tuple[Any, str]:

@@ -32,6 +32,7 @@ from splitbrain.checkers.isolation.appends import (
     json_excerpt,
     read_transactions,
     reject_micro,
+    second_name,
 )
 from splitbrain.checkers.isolation.conditions import Condition, is_natural
 from splitbrain.history.history import History
@@ -265,11 +266,11 @@ def _wrong_rows(data: Rows, select: Select) -> Iterator[Violation]:
         if write is None:
             problems.append(("garbage-read", (txn,), "no transaction wrote that value"))
         elif write.txn < 0:
-            problems.append(("G1a", (txn, write.txn), "{1}, which wrote that value, failed"))
+            problems.append(("G1a", (txn, write.txn), "T2, which wrote that value, failed"))
         elif write.txn == txn and write.micro > select.micro:
             problems.append(("future-read", (txn,), "it wrote that value only afterwards"))
         elif write.txn != txn and not write.is_final:
-            text = "{1} changed that row again before it committed"
+            text = "T2 changed that row again before it committed"
             problems.append(("G1b", (txn, write.txn), text))
         if own.get(number, value) != value:
             state = "deleted the row" if own[number] is None else f"set v = {own[number]}"
@@ -294,14 +295,14 @@ def _wrong_result(data: Rows, select: Select) -> Iterator[Violation]:
         )
         if is_expected and all(number != other for other, _ in select.result):
             text = (
-                f"{{0}} set row {number} to v = {own_value}, but its later select WHERE "
+                f"T1 set row {number} to v = {own_value}, but its later select WHERE "
                 f"{condition} did not return that row"
             )
             yield Violation("internal", number, (txn,), text)
 
 
 def _got(select: Select, row: int, value: int) -> str:
-    return f"{{0}} selected WHERE {select.condition} and got row {row} with v = {value}"
+    return f"T1 selected WHERE {select.condition} and got row {row} with v = {value}"
 
 
 def _disagreements(data: Rows, selects: Sequence[Select]) -> Iterator[Violation]:
@@ -385,8 +386,8 @@ def order_versions(data: Rows, absent: Collection[int]) -> Chains:
 def _fork(first: Write, second: Write) -> Violation:
     version = f"the value {first.old} of row {first.row}"
     if first.txn == second.txn:
-        return Violation("internal", first.row, (first.txn,), f"{{0}} replaced {version} twice")
-    text = f"{{0}} and {{1}} both replaced {version}, so one of them missed the other's write"
+        return Violation("internal", first.row, (first.txn,), f"T1 replaced {version} twice")
+    text = f"T1 and T2 both replaced {version}, so one of them missed the other's write"
     return Violation("lost-update", first.row, (first.txn, second.txn), text)
 
 
@@ -398,13 +399,14 @@ def _link(
     if previous is None:
         kind, text = "garbage-read", "no transaction wrote that value"
     elif previous.txn < 0 or previous.txn in absent:
-        kind, text = "dirty-update", "{1}, which wrote that value, failed"
+        writer = second_name(write.txn, previous.txn)
+        kind, text = "dirty-update", f"{writer}, which wrote that value, failed"
     elif previous.txn != write.txn:
         chains.replaced.append((previous, write))
         if not previous.is_final:
-            kind, text = "G1b", "{1} changed that row again before it committed"
+            kind, text = "G1b", "T2 changed that row again before it committed"
     elif previous.micro >= write.micro:
         kind, text = "future-read", "it had not yet written that value"
     if kind:
-        text = f"{{0}} replaced the value {write.old} of row {write.row}, but {text}"
+        text = f"T1 replaced the value {write.old} of row {write.row}, but {text}"
         chains.findings.append(Violation(kind, write.row, txns, text))

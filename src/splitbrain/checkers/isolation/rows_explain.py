@@ -50,7 +50,7 @@ class RowExplainer(Explainer):
     def finding(self, finding: Violation) -> Anomaly:
         anomaly = self._phantom(finding) if finding.kind == "PMP" else super().finding(finding)
         explanation = f"row {finding.key}: {anomaly.explanation}"
-        return msgspec.structs.replace(anomaly, explanation=explanation)
+        return msgspec.structs.replace(anomaly, explanation=explanation, key_noun="row")
 
     def _phantom(self, finding: Violation) -> Anomaly:
         """Explain a PMP together with the write that made the row appear or disappear."""
@@ -101,7 +101,7 @@ class RowExplainer(Explainer):
             why=f"the second select of T1 shows that {change}",
         )
         lines = [
-            finding.words.replace("{0}", "T1"),
+            finding.words,
             f"only the later select shows that {change}",
         ]
         steps = [misses, sees]
@@ -115,8 +115,9 @@ class RowExplainer(Explainer):
         edges = rotate(main)
         steps = self._steps(edges, txns)
         drawn_count = len(txns)
-        sentences = [self._name(edges) + cycle_sentence(steps, ";\n")]
-        conclusions = cycle_conclusions(steps, self._name(edges))
+        name = self._name(edges)
+        sentences = [cycle_sentence(steps, ";\n")]
+        conclusions = cycle_conclusions(steps, name)
         others = [cycle for cycle in proof if cycle is not main]
         for cycle in others[:_ALTERNATIVES_MAX]:
             other_steps, absence = self._steps(cycle, txns), self._graph.absence(cycle[0].key)
@@ -144,7 +145,14 @@ class RowExplainer(Explainer):
         evidence = self._evidence(txns, rows, conclusions, steps)
         text, drawn_rows = ".\n".join(sentences), self._key_names(edges)
         return self._anomaly(
-            kind, text, txns, evidence, drawn_rows, steps, drawn_count=drawn_count
+            kind,
+            text,
+            txns,
+            evidence,
+            drawn_rows,
+            steps,
+            cycle_name=name,
+            drawn_count=drawn_count,
         )
 
     def is_predicate_rw(self, edge: CycleEdge) -> bool:
@@ -155,9 +163,9 @@ class RowExplainer(Explainer):
             return super()._name(edges)
         rw_count = sum(edge.kind == RW for edge in edges)
         if rw_count == len(edges) == 2:
-            return "predicate write skew: "
+            return "predicate write skew"
         is_timeless = all(edge.key >= 0 for edge in edges)
-        return "phantom: " if rw_count == 1 and is_timeless else ""
+        return "phantom" if rw_count == 1 and is_timeless else ""
 
     # --- dependencies -----------------------------------------------------------------------------
 

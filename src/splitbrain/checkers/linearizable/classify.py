@@ -37,8 +37,8 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.linearizable.model import NIL, Model
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, Outcome, soonest_ends
-from splitbrain.checkers.result_text import because, counted, show, step
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.result_text import because, counted, process_step, show
+from splitbrain.checkers.time_text import TimeFormat, when
 from splitbrain.checkers.verdict import (
     ACKNOWLEDGED,
     FAILED,
@@ -192,24 +192,31 @@ def _observes(call: Call) -> bool:
 
 def call_text(call: Call, model: Model) -> str:
     """Describe a call as a clause in the past tense, such as ``process 3 wrote 5``."""
-    process, action = f"process {call.invoke.process}", call.action
+    return call_step(call, model).text
+
+
+def _action_text(call: Call, model: Model) -> str:
+    action = call.action
     if call.crashed:
         status = "outcome unknown" if call.last.type == "info" else "not yet completed"
-        return f"{process} started {model.describe(action)} ({status})"
+        return f"started {model.describe(action)} ({status})"
     if model.family != "register":
-        return f"{process} {_object_call_text(call, model)}"
+        return _object_call_text(call, model)
     value = show(action[1])
-    if call.last.type == "fail":
+    if _is_mismatch(call, model):
         found = f"a value other than {value}" if action[0] == "not" else value
-        return f"{process}'s {call.invoke.f} failed because it found {found}"
+        return f"failed because it found {found}"
     if action[0] == "cas":
-        return f"{process} changed {value} to {show(action[2])} with a cas"
+        return f"changed {value} to {show(action[2])} with a cas"
     if action == ("write", NIL):
-        return f"{process} deleted the value"
+        return "deleted the value"
     verb = {"read": "read", "write": "wrote", "append": "appended"}.get(action[0])
-    return (
-        f"{process} {verb} {value}" if verb else f"{process} completed {model.describe(action)}"
-    )
+    return f"{verb} {value}" if verb else f"completed {model.describe(action)}"
+
+
+def _is_mismatch(call: Call, model: Model) -> bool:
+    """Return whether the call failed because of the value that it found in a register."""
+    return model.family == "register" and not call.crashed and call.last.type == "fail"
 
 
 def _object_call_text(call: Call, model: Model) -> str:
@@ -228,17 +235,29 @@ def _object_call_text(call: Call, model: Model) -> str:
     return f"completed {model.describe(call.action)}"
 
 
-def call_step(call: Call, model: Model, remark: str = "") -> Step:
+def call_step(
+    call: Call, model: Model, remark: str = "", *, stated_outcome: WriteOutcome | None = None
+) -> Step:
     """Return the evidence line for a call, at its completion or, if indeterminate, its invocation."""
-    return step(call.invoke if call.crashed else call.last, call_text(call, model) + remark)
+    return process_step(
+        call.invoke if call.crashed else call.last,
+        _action_text(call, model) + remark,
+        request=call.invoke.f if _is_mismatch(call, model) else "",
+        stated_outcome=stated_outcome,
+    )
 
 
 def start_step(call: Call) -> Step:
-    return step(call.invoke, f"process {call.invoke.process} started its {call.invoke.f}")
+    return process_step(call.invoke, f"started its {call.invoke.f}")
 
 
-def _acknowledged_step(write: Call, model: Model) -> Step:
-    return call_step(write, model, f", and the {write.invoke.f} was acknowledged")
+def acknowledged_step(write: Call, model: Model) -> Step:
+    return call_step(
+        write,
+        model,
+        f", and the {write.invoke.f} was acknowledged",
+        stated_outcome=ACKNOWLEDGED,
+    )
 
 
 def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
@@ -246,18 +265,19 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     invocations = [call.invoke for call in key.writers(value)]
     if value == key.initial or any(invoke.index < observer.end for invoke in invocations):
         return None
-    observation = f"at {when(observer.last)}, {call_text(observer, key.model)}"
+    observation = call_step(observer, key.model)
     steps: tuple[Step, ...]
     failed = key.failed_write(value, observer.end)
     if failed is not None:
-        attempt = f"process {failed.process} tried to write {show(value)}"
+        attempt, failure = f"tried to write {show(value)}", f"but the {failed.f} failed"
+        times = TimeFormat.of(observer.last, failed)
         text = (
-            f"{observation}. That value was never written successfully: {attempt} at "
-            f"{when(failed)}, but the {failed.f} failed"
+            f"at {times.when(observer.last)}, {observation.text}. That value was never written "
+            f"successfully: process {failed.process} {attempt} at {times.when(failed)}, {failure}"
         )
         steps = (
-            step(failed, f"{attempt}, but the {failed.f} failed"),
-            call_step(observer, key.model),
+            process_step(failed, f"{attempt}, {failure}", stated_outcome=FAILED),
+            observation,
         )
         return Diagnosis("failed-write-visible", text, (observer,), steps, FAILED)
     later_failure = key.failed_write(value)
@@ -268,12 +288,17 @@ def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     )
     if first is None:
         remark = f", but no operation ever wrote {show(value)}"
-        steps = (call_step(observer, key.model, remark),)
-        return Diagnosis("garbage-read", observation + remark, (observer,), steps)
-    first_write = f"process {first.process} started the first write of {show(value)}"
-    text = f"{observation}. Only later, at {when(first)}, {first_write}"
+        read = call_step(observer, key.model, remark)
+        text = f"at {when(observer.last)}, {read.text}"
+        return Diagnosis("garbage-read", text, (observer,), (read,))
+    first_write = process_step(first, f"started the first write of {show(value)}")
+    times = TimeFormat.of(observer.last, first)
+    text = (
+        f"at {times.when(observer.last)}, {observation.text}. "
+        f"Only later, at {times.when(first)}, {first_write.text}"
+    )
     writes = [call for call in key.writes if call.invoke is first]
-    steps = (call_step(observer, key.model), step(first, first_write))
+    steps = (observation, first_write)
     outcome = key.write_outcome(writes[0]) if writes else FAILED
     return Diagnosis("future-read", text, (observer, *writes), steps, outcome)
 
@@ -300,11 +325,14 @@ def _find_overwritten(observer: Call, key: _Key) -> Diagnosis | None:
     new_value = newest.action[-1]
     is_reused = any(call.action[1] == new_value for call in key.observations)
     never_read = f"no {'later read' if is_reused else 'read ever'} returned {show(new_value)}"
-    text = f"{_overwritten_text(observer, newest, model)}, and {never_read}. {_causes_text(observer)}"
+    overwritten = _overwritten_text(
+        observer, newest, model, TimeFormat.of(newest.last, observer.last)
+    )
+    text = f"{overwritten}, and {never_read}. {_causes_text(observer)}"
     may_be_replaced = any(read.end > newest.begin for read in overwrite.newer_reads)
     if not may_be_replaced and _is_lost(observer, overwrite, key):
         steps = (
-            _acknowledged_step(newest, model),
+            acknowledged_step(newest, model),
             call_step(observer, model, f"; {never_read}"),
         )
         return Diagnosis("lost-write", text, (*earlier, observer), steps, ACKNOWLEDGED)
@@ -334,9 +362,9 @@ def _causes_text(observer: Call) -> str:
     )
 
 
-def _overwritten_text(observer: Call, newer: Call, model: Model) -> str:
+def _overwritten_text(observer: Call, newer: Call, model: Model, times: TimeFormat) -> str:
     return (
-        f"at {when(newer.last)}, {call_text(newer, model)}. At {when(observer.last)}, "
+        f"at {times.when(newer.last)}, {call_text(newer, model)}. At {times.when(observer.last)}, "
         f"{call_text(observer, model)}, although its {observer.invoke.f} started after that "
         f"{newer.invoke.f} had completed"
     )
@@ -366,15 +394,16 @@ def _stale_read(
     """
     *others, newer = earlier
     model = key.model
-    text = _overwritten_text(observer, newer, model)
+    times = TimeFormat.of(newer.last, observer.last, witness.last if witness else None)
+    text = _overwritten_text(observer, newer, model, times)
     steps = [call_step(call, model) for call in others]
     steps.append(
         call_step(newer, model)
         if newer.action[0] == "read"
-        else _acknowledged_step(newer, model)
+        else acknowledged_step(newer, model)
     )
     if witness is not None and witness is not newer:
-        text += f". At {when(witness.last)}, {call_text(witness, model)}"
+        text += f". At {times.when(witness.last)}, {call_text(witness, model)}"
         steps.append(call_step(witness, model))
     text += f". {_causes_text(observer)}"
     if observer.action[1] == NIL:
@@ -412,20 +441,21 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     model, origin = key.model, origins[0]
     if newer_read is not None:
         return _stale_read(observer, key, (origin, first_read, last_write), newer_read)
+    times = TimeFormat.of(first_read.last, last_write.last, observer.last)
     text = (
         f"the only write of {show(value)}, by process {origin.invoke.process}, was visible both "
         "before and after another write. "
-        f"Process {first_read.invoke.process} read that value at {when(first_read.last)}, and "
-        f"{call_text(last_write, model)} at {when(last_write.last)}. After that, at "
-        f"{when(observer.last)}, {call_text(observer, model)}"
+        f"Process {first_read.invoke.process} read that value at {times.when(first_read.last)}, and "
+        f"{call_text(last_write, model)} at {times.when(last_write.last)}. After that, at "
+        f"{times.when(observer.last)}, {call_text(observer, model)}"
     )
     steps = (
-        step(
+        process_step(
             origin.invoke,
-            f"process {origin.invoke.process} started the only write of {show(value)}",
+            f"started the only write of {show(value)}",
         ),
         call_step(first_read, model),
-        _acknowledged_step(last_write, model),
+        acknowledged_step(last_write, model),
         call_step(observer, model, f", although {show(value)} had been overwritten"),
         because(
             "the write was repeated, a read returned an uncommitted or outdated value, or the "

@@ -16,6 +16,7 @@ from typing import Final
 
 from splitbrain.checkers.linearizable.classify import (
     Diagnosis,
+    acknowledged_step,
     call_step,
     call_text,
     start_step,
@@ -24,7 +25,7 @@ from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, Lineage
 from splitbrain.checkers.linearizable.model import OBSERVING, Model
 from splitbrain.checkers.linearizable.prepare import Call, Calls
 from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import when
+from splitbrain.checkers.time_text import TimeFormat, when
 from splitbrain.checkers.verdict import ACKNOWLEDGED
 
 _READS_MAX: Final = 10
@@ -99,19 +100,20 @@ def _misses(read: Call, missing: Call, oldest: Call | None, model: Model) -> Dia
     remark = (
         f", which does not reflect the {missing.invoke.f} by process {missing.invoke.process}"
     )
+    times = TimeFormat.of(missing.last, read.last, oldest.last if oldest else None)
     text = (
-        f"at {when(missing.last)}, {call_text(missing, model)}. At {when(read.last)}, "
+        f"at {times.when(missing.last)}, {call_text(missing, model)}. At {times.when(read.last)}, "
         f"{call_text(read, model)}, which does not reflect that {missing.invoke.f}, although its "
         f"{read.invoke.f} started later"
     )
     earlier: list[Call] = []
     if oldest is not None:
-        text += f". The value does reflect an earlier update: at {when(oldest.last)}, "
+        text += f". The value does reflect an earlier update: at {times.when(oldest.last)}, "
         text += call_text(oldest, model)
         earlier = [oldest]
     steps = (
         *(call_step(call, model) for call in earlier),
-        call_step(missing, model, f", and the {missing.invoke.f} was acknowledged"),
+        acknowledged_step(missing, model),
         start_step(read),
         call_step(read, model, remark),
     )

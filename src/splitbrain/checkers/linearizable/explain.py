@@ -32,7 +32,6 @@ If no states could be computed, ``states`` is empty and ``unstated`` gives the r
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
@@ -128,7 +127,7 @@ def explain(
         ops=_indexes(shown),
         key=key,
         picture=picture,
-        steps=steps or _generic_steps(shown, model, outcome.reason, picture),
+        steps=steps or _generic_steps(shown, model, outcome, picture),
         write_outcome=write_outcome,
     )
 
@@ -149,16 +148,13 @@ def _states_of(
     return {**picture, "scope": "whole"} if "scope" in picture else picture
 
 
-_TIME: Final = re.compile(r" at (\d+\.\d{9} s|event \d+)\b")
-
-
 def _generic_steps(
-    calls: Calls, model: Model, reason: str | None, picture: Mapping[str, Any]
+    calls: Calls, model: Model, outcome: Outcome, picture: Mapping[str, Any]
 ) -> tuple[Step, ...]:
     """List the last calls up to the violation, followed by the reason why no order fits them."""
-    if reason is not None:
+    if outcome.reason is not None:
         lines = sorted((call_step(call, model) for call in calls), key=lambda line: line.op)
-        return (*lines, *map(because, _TIME.sub("", reason).split("; ")))
+        return (*lines, *map(because, outcome.conclusions or [outcome.reason]))
     completed = [call for call in calls if not call.crashed]
     failed = next((call for call in completed if call.last.index == picture.get("op")), None)
     failed = failed or max(completed, key=lambda call: call.end)

@@ -77,6 +77,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         failed_at: if invalid, the number of the first call without a linearization point, if known.
         states: if invalid, the possible states before ``failed_at``, if known.
         reason: if invalid, a sentence that describes the contradiction, if the engine has one.
+        conclusions: the clauses of ``reason`` without times, if it has times or several clauses.
         explored: the number of steps or configurations explored.
         why: if unknown, the limit that ended the search.
         resume: if unknown, continues the search with a new budget and step limit, if possible.
@@ -90,6 +91,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     failed_at: int | None = None
     states: tuple[Any, ...] = ()
     reason: str | None = None
+    conclusions: tuple[str, ...] = ()
     explored: int = 0
     why: str | None = None
     resume: Callable[[Budget, int | None], Outcome] | None = None

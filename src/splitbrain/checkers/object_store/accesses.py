@@ -22,6 +22,8 @@ from splitbrain.checkers.object_store.requests import (
     ObjectRequest,
     error_code,
 )
+from splitbrain.checkers.result_text import process_step
+from splitbrain.checkers.verdict import Step
 from splitbrain.checkers.workloads.read_after_write import RegisterCalls
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -76,20 +78,23 @@ class ObjectCalls(RegisterCalls):
                 elif started > finished_before[call.begin]:
                     yield call
 
-    def _describe(self, call: Call) -> str:
+    def _describe(self, call: Call) -> Step:
         request, method = self.requests[call.begin], self.method(call)
-        text = f"process {call.invoke.process}'s {_METHOD_TEXTS.get(method, method)}"
+        words = []
         if call.invoke.f == "put":
-            text += f" of version {request.version}"
+            words.append(f"of version {request.version}")
         if request.variant:
-            text += f" ({request.variant})"
+            words.append(f"({request.variant})")
         if request.if_match is not None:
-            text += f" with If-Match version {request.if_match}"
+            words.append(f"with If-Match version {request.if_match}")
         if request.if_none_match is not None:
-            text += f" with If-None-Match version {request.if_none_match}"
+            words.append(f"with If-None-Match version {request.if_none_match}")
         if request.if_absent:
-            text += " with If-None-Match *"
-        return f"{text} {outcome_text(call)}"
+            words.append("with If-None-Match *")
+        words.append(outcome_text(call))
+        return process_step(
+            call.last, " ".join(words), request=_METHOD_TEXTS.get(method, method)
+        )
 
 
 def new_call(number: int, invoke: Op, end: Op | None, action: Action) -> Call:

@@ -29,9 +29,9 @@ from splitbrain.checkers.object_store.requests import (
     error_code,
 )
 from splitbrain.checkers.object_store.search import ObjectSearch
-from splitbrain.checkers.result_text import anomaly_from_steps, because, show, step
+from splitbrain.checkers.result_text import anomaly_from_steps, because, process_step, show
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Result
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Result, Step
 from splitbrain.checkers.workloads.read_after_write import (
     RegisterCalls,
     impossible_reads,
@@ -96,7 +96,7 @@ def _exercised_kinds(invoke: Op, end: Op | None, request: ListingRequest) -> lis
 def _unsorted(invoke: Op, end: Op) -> Iterator[Anomaly]:
     if end.ext and "unsorted" in end.ext:
         first, second = map(show, end.ext["unsorted"])
-        line = step(end, f"{_listing_text(invoke)} showed {first} before {second}")
+        line = _listing_step(invoke, end, f"showed {first} before {second}")
         yield anomaly_from_steps("unsorted-listing", [line], invoke, end, key=invoke.key)
 
 
@@ -162,7 +162,7 @@ class _Directory:
         listing = new_call(0, invoke, end, ())
         for entry, version in _entries(end).items():
             is_prefix = version is None
-            steps = [step(end, f"{_listing_text(invoke)} showed {show(entry)}")]
+            steps = [_listing_step(invoke, end, f"showed {show(entry)}")]
             if entry not in members or is_prefix != request.is_grouped(entry):
                 steps.append(
                     because("with these parameters, no object is listed as that entry")
@@ -174,7 +174,7 @@ class _Directory:
                 for register in objects:
                     deletion = register.latest_before(listing)
                     if deletion is not None:
-                        steps.append(step(deletion.last, register.describe(deletion)))
+                        steps.append(register.describe(deletion))
                 events = [line.op for line in steps]
                 steps.append(because("no object had that prefix during the listing"))
                 yield anomaly_from_steps("empty-prefix", steps, invoke, *events, key=self._key)
@@ -196,16 +196,17 @@ def _etags(name: str, register: RegisterCalls) -> Iterator[tuple[Call, str]]:
             yield call, etag
 
 
-def _listing_text(invoke: Op) -> str:
+def _listing_step(invoke: Op, end: Op, action: str) -> Step:
     parameters = [f"{name} {show(value)}" for name, value in (invoke.value or {}).items()]
-    text = f"process {invoke.process}'s listing"
-    return f"{text} with {', '.join(parameters)}" if parameters else text
+    if parameters:
+        action = f"with {', '.join(parameters)} {action}"
+    return process_step(end, action, request="listing")
 
 
-def _describe(name: str, call: Call) -> str:
+def _describe(name: str, call: Call) -> Step:
     version = call.action[1]
     subject = show(name) if version is NIL else f"version {version} of {show(name)}"
     if call.invoke.f == "list":
         verb = "omitted" if version is NIL else "showed"
-        return f"{_listing_text(call.invoke)} {verb} {subject}"
-    return f"process {call.invoke.process}'s {call.invoke.f} of {subject} {outcome_text(call)}"
+        return _listing_step(call.invoke, call.last, f"{verb} {subject}")
+    return process_step(call.last, f"of {subject} {outcome_text(call)}", request=call.invoke.f)

@@ -66,7 +66,7 @@ from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT, fatal_line, kee
 from splitbrain.checkers.runs.outside_files import outside_files, recovered_text
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.runs.unserved import Unserved, most_frequent_error, unserved_workers
-from splitbrain.checkers.time_text import shorten_times, when
+from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
@@ -267,7 +267,7 @@ class Earned:
         reason, summary = problems[0]
         if any(word == "no-progress" for word, _ in problems):
             stats["unrecovered"] = True
-        stats["problems"] = shorten_times([f"{word}: {text}" for word, text in problems])
+        stats["problems"] = [f"{word}: {text}" for word, text in problems]
         return Result(verdict=UNKNOWN, summary=summary, reason=reason, stats=stats)
 
     def _answered_share(

@@ -34,7 +34,7 @@ from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.result_text import step
-from splitbrain.checkers.time_text import exact, when
+from splitbrain.checkers.time_text import MILLISECONDS, when
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -216,6 +216,8 @@ def _logged_anomaly(op: Op) -> Anomaly:
         ops=(op.index,),
         picture={"node": op.node, "time_ns": op.time_ns, "log": log, "logged": True},
         steps=(step(op, f"{op.node} logged: {reason}"),),
+        hint_lines=("if this line is harmless, exempt it with the option expected-log",),
+        crash_signature=reason,
     )
 
 
@@ -231,18 +233,20 @@ def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anom
         reason = fatal = str(value_of(panic).get("reason"))
         log = [str(line) for line in value_of(panic).get("log") or ()]
     if lost_power_ns is None:
-        text = f"node {op.node} crashed at {when(op)}{status_text}: {reason}"
-        steps = (step(op, f"{op.node} crashed{status_text}: {reason}"),)
+        event, time = "crashed", when(op)
     else:
-        failure = f"{status_text}: {fatal or reason}"
-        text = f"node {op.node} failed to restart after a power loss at {exact(lost_power_ns)}{failure}"
-        steps = (step(op, f"{op.node} failed to restart after a power loss{failure}"),)
+        event, time = (
+            "failed to restart after a power loss",
+            MILLISECONDS.seconds(lost_power_ns),
+        )
+        reason = fatal or reason
     return Anomaly(
         kind=NODE_CRASH,
-        explanation=text,
+        explanation=f"node {op.node} {event} at {time}{status_text}: {reason}",
         ops=(op.index,),
         picture={"node": op.node, "time_ns": op.time_ns, "exit": status, "log": log},
-        steps=steps,
+        steps=(step(op, f"{op.node} {event}{status_text}: {reason}"),),
+        crash_signature=reason,
     )
 
 

@@ -212,7 +212,10 @@ def _loss(record: WitnessRecord, witness: Witness, lost_count: int, end: Op) -> 
     if len(record.written) > 1:
         reason += f"; {lost_count} of {len(record.written)} such keys are lost"
     steps = [*_write_and_miss(witness, end), because(reason)]
-    return anomaly_from_steps("lost-witness", steps, end, write_outcome=ACKNOWLEDGED)
+    hint = "if the system may lose or reuse keys, run with --option check-durability=false"
+    return anomaly_from_steps(
+        "lost-witness", steps, end, write_outcome=ACKNOWLEDGED, hint_lines=(hint,)
+    )
 
 
 def _stale_read(witness: Witness, reappeared_ns: int, end: Op) -> Anomaly:

@@ -41,7 +41,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.observations import all_of
-from splitbrain.checkers.result_text import because, counted, show
+from splitbrain.checkers.result_text import because, counted, process_step, show
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.transactions.evidence import (
@@ -250,18 +250,17 @@ class Inspection:
             return
         for index in sorted(set(indexes)):
             op, txn = self._history.at(index), self._by_event.get(index)
-            process = f"process {op.process}"
             if op.f == "dump":
                 yield event_line(op, f"the records on {op.value['node']} were dumped")
             elif txn is None:
                 action = "requested a timestamp"
                 action = action if op.type == "invoke" else f"received timestamp {op.value}"
-                yield event_line(op, f"{process} {action}")
+                yield process_step(op, action)
             elif index == txn.ops[-1]:
                 commit_ts = txn.foot.commit_ts if txn.fate == "committed" else 0
-                yield event_line(op, f"{txn.name} {txn.outcome_text(commit_ts)}")
+                yield txn.named_line(op, txn.outcome_text(commit_ts))
             elif name == "I8":  # only this invariant depends on when a transaction began
-                yield event_line(op, f"{txn.name} began")
+                yield txn.named_line(op, "began")
 
     def ops(self, start_ts: int, index: int, key: str) -> tuple[int, ...]:
         """Return the event indexes of the operation that left a record (if known) and of a dump."""

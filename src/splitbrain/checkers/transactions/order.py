@@ -28,11 +28,10 @@ from itertools import pairwise
 
 import msgspec
 
-from splitbrain.checkers.result_text import anomaly, because
-from splitbrain.checkers.result_text import step as event_line
+from splitbrain.checkers.result_text import anomaly, because, process_step
 from splitbrain.checkers.transactions.timelines import Timelines, Version
 from splitbrain.checkers.transactions.transactions import Gathered, Transaction, level_of
-from splitbrain.checkers.verdict import Anomaly, Step
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Step
 
 
 class Clash(msgspec.Struct, frozen=True):
@@ -200,10 +199,11 @@ def clash_anomaly(clash: Clash, gathered: Gathered, lines: Timelines) -> Anomaly
     key = clash.key
     first_line = _commit_line(first, "T1", key, first_ts)
     second_line = _commit_line(second, "T2", key, second_ts)
+    stated_outcome = None
     if clash.kind == "stale-snapshot":
-        process, start_ts = second.invoke.process, second.foot.start_ts
-        text = f"process {process} began T2, which got the older start timestamp {start_ts}"
-        second_line = event_line(second.invoke, text)
+        text = f"began T2, which got the older start timestamp {second.foot.start_ts}"
+        second_line = process_step(second.invoke, text)
+        stated_outcome = ACKNOWLEDGED
         reason = "T1 was acknowledged before T2 began, so T2's snapshot must include it"
     elif clash.kind == "duplicate-commit-ts":
         reason = "two commits of the same key must have different timestamps"
@@ -224,7 +224,7 @@ def clash_anomaly(clash: Clash, gathered: Gathered, lines: Timelines) -> Anomaly
         *second.ops,
         key=key or None,
         culprit=second.ops[-1],
-        steps=(first_line, second_line, because(reason)),
+        steps=(first_line, second_line, because(reason, stated_outcome=stated_outcome)),
     )
 
 

@@ -22,8 +22,7 @@ import msgspec
 
 from splitbrain.checkers import verdict
 from splitbrain.checkers.examples import Group
-from splitbrain.checkers.result_text import anomaly, because, show
-from splitbrain.checkers.result_text import step as event_line
+from splitbrain.checkers.result_text import anomaly, because, process_step, show
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.transactions.evidence import WRITES, TxnStep, within
 from splitbrain.checkers.transactions.timelines import Timelines, Version
@@ -289,8 +288,7 @@ class ReadClassifier:
             action += f" at timestamp {bad.at}"
         read = reader.line(action)
         if kind == "commit-below-read":  # the read's start shows that it preceded the commit
-            text = f"process {reader.invoke.process} began a transaction that {action}"
-            read = event_line(reader.invoke, text)
+            read = process_step(reader.invoke, f"began a transaction that {action}")
         events = sorted(filter(None, (write, read)), key=lambda line: line.op)
         text = f"{reader.name}, which ended at {when(reader.end or reader.invoke)}, {action}"
         source = "" if writer is None else f"; the writer was {writer.name}"

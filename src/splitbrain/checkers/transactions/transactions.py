@@ -18,8 +18,7 @@ from typing import Any, Final, Literal
 import msgspec
 
 from splitbrain.checkers import verdict
-from splitbrain.checkers.result_text import show
-from splitbrain.checkers.result_text import step as event_line
+from splitbrain.checkers.result_text import process_step, show
 from splitbrain.checkers.transactions.evidence import WRITES, Footprint, TxnStep, within
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -67,7 +66,13 @@ class Transaction(msgspec.Struct, frozen=True, eq=False):
 
     def line(self, action: str) -> verdict.Step:
         """Return a line of evidence at the transaction's last event, such as "process 3 read 5"."""
-        return event_line(self.end or self.invoke, f"process {self.invoke.process} {action}")
+        return process_step(self.end or self.invoke, action)
+
+    def named_line(self, op: Op, action: str) -> verdict.Step:
+        """Return a line of evidence that identifies the transaction by its start timestamp."""
+        return process_step(
+            op, f"(start_ts {self.foot.start_ts}) {action}", request=self.invoke.f
+        )
 
     def outcome_text(self, commit_ts: int = 0) -> str:
         """Describe the outcome as a clause.  ``commit_ts`` is the commit timestamp, if known."""

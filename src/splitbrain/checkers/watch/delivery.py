@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from splitbrain.checkers.result_text import step
 from splitbrain.checkers.verdict import Step
-from splitbrain.checkers.watch.feed import Batch, Change, Event, Watch, name_of
+from splitbrain.checkers.watch.feed import Batch, Change, Event, Watch, client_step
 from splitbrain.checkers.watch.findings import Findings
 
 
@@ -84,4 +83,4 @@ def resumption_since(index: int, batch: Batch) -> list[Step]:
     """Return a step if the watch was resumed from a token between a history event and a batch."""
     if batch.resumed is None or batch.resumed.index <= index:
         return []
-    return [step(batch.resumed, f"{name_of(batch.resumed)} resumed its watch from a token")]
+    return [client_step(batch.resumed, "resumed its watch from a token")]

@@ -31,8 +31,8 @@ from typing import Any, Final
 
 import msgspec
 
-from splitbrain.checkers.result_text import excerpt, show, step, unknown_function
-from splitbrain.checkers.verdict import Step
+from splitbrain.checkers.result_text import excerpt, show, unknown_function
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Step, WriteOutcome
 from splitbrain.errors import BadOperation
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -83,7 +83,8 @@ class Write(msgspec.Struct, eq=False, gc=False):
             self.last.type, "had an unknown outcome"
         )
         at = "" if self.reported is None else f" at revision {self.reported}"
-        return step(self.last, f"{name_of(self.invoke)} {actions}, and the write {outcome}{at}")
+        stated = ACKNOWLEDGED if self.last.type == "ok" else None
+        return client_step(self.last, f"{actions}, and the write {outcome}{at}", stated)
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
@@ -102,7 +103,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     def step(self, note: str = "") -> Step:
         """Describe the delivery of the event."""
         received = f"{describe(self.change)} at revision {self.revision}"
-        return step(self.op, f"{name_of(self.op)} received {received}{note}")
+        return client_step(self.op, f"received {received}{note}")
 
 
 class Batch(msgspec.Struct, frozen=True, gc=False):
@@ -122,7 +123,7 @@ class Batch(msgspec.Struct, frozen=True, gc=False):
     def progress_step(self) -> Step:
         """Describe the progress notification."""
         claim = f"a progress notification for revision {self.progress}"
-        return step(self.op, f"{name_of(self.op)} received {claim}")
+        return client_step(self.op, f"received {claim}")
 
 
 class Watch(msgspec.Struct, eq=False):
@@ -145,7 +146,7 @@ class Watch(msgspec.Struct, eq=False):
         """Describe the start of the watch."""
         at = "the current revision" if self.start is None else f"revision {self.start}"
         verb = "resumed its watch" if self.op.f == "resume" else "began to watch"
-        return step(self.op, f"{name_of(self.op)} {verb} at {at}")
+        return client_step(self.op, f"{verb} at {at}")
 
     def events(self) -> Iterator[Event]:
         for batch in self.batches:
@@ -290,3 +291,14 @@ def describe(change: Change) -> str:
 
 def name_of(op: Op) -> str:
     return f"process {op.process}" + (f" (via {op.node})" if op.node else "")
+
+
+def client_step(op: Op, action: str, stated_outcome: WriteOutcome | None = None) -> Step:
+    """Return a line of evidence about what a process did, which always names its node."""
+    return Step(
+        op.index,
+        op.time_ns,
+        f"{name_of(op)} {action}",
+        has_via=bool(op.node),
+        stated_outcome=stated_outcome,
+    )

@@ -10,7 +10,7 @@ from itertools import accumulate, pairwise
 from operator import attrgetter
 from typing import Any, Final
 
-from splitbrain.checkers.result_text import show, step
+from splitbrain.checkers.result_text import show
 from splitbrain.checkers.verdict import Step
 from splitbrain.checkers.watch.feed import (
     Change,
@@ -18,8 +18,8 @@ from splitbrain.checkers.watch.feed import (
     Feed,
     Write,
     changes_of,
+    client_step,
     describe,
-    name_of,
 )
 from splitbrain.checkers.watch.findings import Findings
 
@@ -260,7 +260,7 @@ class Revisions:
 
 def _began_step(write: Write) -> Step:
     change = describe(changes_of(write.invoke)[0])
-    return step(write.invoke, f"{name_of(write.invoke)} then began {change}")
+    return client_step(write.invoke, f"then began {change}")
 
 
 def _previous_step(event: Event) -> Step:

@@ -21,8 +21,8 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
-    step,
     unknown,
 )
 from splitbrain.checkers.scope import declare_scope
@@ -113,7 +113,7 @@ class BankChecker:
 
     def _problems(self, end: Op) -> Iterator[Anomaly]:
         def problem(kind: str, text: str, key: str | None = None) -> Anomaly:
-            steps = [step(end, f"process {end.process} read {text}")]
+            steps = [process_step(end, f"read {text}")]
             return anomaly_from_steps(kind, steps, end, key=key, noun="account")
 
         balances = balances_of(end.value)

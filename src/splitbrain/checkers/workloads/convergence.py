@@ -128,9 +128,12 @@ class ConvergenceChecker:
         self.settle_s, self._early_s = settle_s, early_s
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        settle_s = float(
-            CheckSettings.of(options, converge_seconds=self.settle_s).converge_seconds
+        settings = CheckSettings.of(options, converge_seconds=self.settle_s)
+        settle_s = float(settings.converge_seconds)
+        hint = (
+            f"if replicas may lag by more than {settle_s:g} s, raise --option converge-seconds"
         )
+        hints = () if settings.file else (hint,)
         last_heal_ns = healed_ns(history)
         keys = [_Key(key, part, last_heal_ns) for key, part in history.by_key().items()]
         anomalies: list[Anomaly] = []
@@ -141,7 +144,7 @@ class ConvergenceChecker:
                 compared += 1
                 slowest_ns = max(slowest_ns, key.slowness_ns())
                 if pair := _divergence(settled_reads):
-                    anomalies.append(_anomaly(key, *pair))
+                    anomalies.append(_anomaly(key, *pair, hints))
             elif self._early_s is not None and settle_s == self.settle_s:
                 early_reads = key.reads_after(self._early_s)
                 if len({read.node for read in early_reads}) > 1 and not _divergence(
@@ -261,7 +264,7 @@ def _divergence(reads: Sequence[_Read]) -> tuple[_Read, _Read] | None:
     return None
 
 
-def _anomaly(key: _Key, earlier: _Read, later: _Read) -> Anomaly:
+def _anomaly(key: _Key, earlier: _Read, later: _Read, hints: tuple[str, ...]) -> Anomaly:
     steps = [
         _read_step(earlier),
         _read_step(later),
@@ -270,7 +273,7 @@ def _anomaly(key: _Key, earlier: _Read, later: _Read) -> Anomaly:
     last_writes = [] if key.last_write is None else [key.last_write]
     return anomaly_from_steps(
         "divergence", steps, earlier.invoke, earlier.end, later.invoke, later.end, *last_writes,
-        key=key.key, culprit=later.end.index, quiet_ns=key.quiet_ns,
+        key=key.key, culprit=later.end.index, hint_lines=hints, quiet_ns=key.quiet_ns,
         answers={str(read.node): show(read.value) for read in key.reads},
     )  # fmt: skip
 

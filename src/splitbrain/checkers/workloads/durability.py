@@ -36,6 +36,7 @@ from splitbrain.checkers.result_text import (
     LISTED_MAX,
     anomaly_from_steps,
     because,
+    process_step,
     result,
     show,
     step,
@@ -235,6 +236,7 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
         final_ext: the ``ext`` that marks final reads.  If None, all reads after the last write
             count.
         name_key: formats a key for messages, such as "key 3".
+        key_noun: what a key identifies, or the first part of a key that is a tuple.
         has_stale_reads: whether a read before the final ones may skip writes because of lag.
         sim_version: the first ``sim-version`` in which a simulation repeats the final reads.
     """
@@ -245,6 +247,7 @@ class Durability(msgspec.Struct, frozen=True, kw_only=True):
     every_node: bool = False
     final_ext: Mapping[str, Any] | None = None
     name_key: Callable[[Any], str] = "key {}".format
+    key_noun: str = "key"
     has_stale_reads: bool = True
     sim_version: int = 1
 
@@ -563,9 +566,10 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     )
     node = f" on {read.invoke.node}" if read.invoke.node else ""
     steps = [
-        step(
+        process_step(
             write.end,
-            f"process {write.invoke.process} {write_text}, and the write was acknowledged",
+            f"{write_text}, and the write was acknowledged",
+            stated_outcome=ACKNOWLEDGED,
         ),
         step(read.end, f"the final read of {durability.name_key(key)}{node} {read_text}"),
     ]
@@ -581,5 +585,6 @@ def _lost_write(ledger: Ledger, entry: _MissingWrite) -> Anomaly:
     return msgspec.structs.replace(
         lost,
         explanation=f"{durability.name_key(key)}: {lost.explanation}",
+        key_noun=durability.key_noun,
         key=key[0] if isinstance(key, tuple) else key,
     )

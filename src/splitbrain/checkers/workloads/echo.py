@@ -13,9 +13,9 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
     show,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
@@ -32,8 +32,8 @@ class EchoChecker:
             anomaly_from_steps(
                 "wrong-echo",
                 [
-                    step(invoke, f"process {invoke.process} sent {show(freeze(invoke.value))}"),
-                    step(end, f"process {invoke.process} received {show(freeze(end.value))}"),
+                    process_step(invoke, f"sent {show(freeze(invoke.value))}"),
+                    process_step(end, f"received {show(freeze(end.value))}"),
                 ],
                 invoke,
                 end,

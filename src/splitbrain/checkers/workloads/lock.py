@@ -19,8 +19,8 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
@@ -50,11 +50,10 @@ class HoldersChecker:
             for begin, release, end in key_spans:
                 if begin < last_release:
                     steps = [
-                        step(last, _acquisition_text(last)),
-                        step(
+                        process_step(last, _acquisition_text(last)),
+                        process_step(
                             end,
-                            f"process {end.process} acquired the lock while process "
-                            f"{last.process} still held it",
+                            f"acquired the lock while process {last.process} still held it",
                         ),
                     ]
                     anomalies.append(
@@ -72,7 +71,7 @@ class HoldersChecker:
 
 
 def _acquisition_text(completion: Op) -> str:
-    text = f"process {completion.process} acquired the lock"
+    text = "acquired the lock"
     paused_s = (completion.ext or {}).get(PAUSED_S)
     return f"{text}, and was then paused for {paused_s} s" if paused_s else text
 

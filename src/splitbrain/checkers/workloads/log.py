@@ -39,12 +39,12 @@ from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
     counted,
+    process_step,
     result,
     show,
-    step,
 )
 from splitbrain.checkers.scope import ObservesTotals, declare_scope
-from splitbrain.checkers.verdict import Anomaly, Observation, Result, WriteOutcome
+from splitbrain.checkers.verdict import FAILED, Anomaly, Observation, Result, WriteOutcome
 from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -276,10 +276,8 @@ def _precommitted_reads(deliveries: Sequence[_Delivery]) -> Iterator[Anomaly]:
         for _, send, poll in cycle:
             sender = f"the transaction of process {send.invoke.process}"
             sender = "the same transaction" if len(cycle) == 1 else sender
-            text = (
-                f"process {poll.end.process} polled {show(send.message)}, which {sender} sent"
-            )
-            steps.append(step(poll.end, text))
+            text = f"polled {show(send.message)}, which {sender} sent"
+            steps.append(process_step(poll.end, text))
         steps.append(because("a message must not be visible before its transaction commits"))
         ends = (delivery.poll.end for delivery in cycle)
         yield anomaly_from_steps("precommitted-read", steps, *ends, key=cycle[0].key)
@@ -327,7 +325,7 @@ class _Analysis:
         self, kind: str, *lines: tuple[Op, str], write: WriteOutcome | None = None
     ) -> Anomaly:
         """Create an anomaly from events, each with a description of what its process did."""
-        steps = [step(op, f"process {op.process} {text}") for op, text in lines]
+        steps = [process_step(op, text) for op, text in lines]
         return anomaly_from_steps(
             kind, steps, *(op for op, _ in lines), key=self._key, write_outcome=write
         )
@@ -364,8 +362,14 @@ class _Analysis:
             if send is None:
                 yield self._anomaly("phantom-element", (end, f"{text}, which was never sent"))
             elif send.end is not None and send.failed:
-                failure = send.end, f"tried to send {show(message)}, but the send failed"
-                yield self._anomaly("failed-write-visible", failure, (end, text))
+                attempt = f"tried to send {show(message)}, but the send failed"
+                steps = [
+                    process_step(send.end, attempt, stated_outcome=FAILED),
+                    process_step(end, text),
+                ]
+                yield anomaly_from_steps(
+                    "failed-write-visible", steps, send.end, end, key=self._key
+                )
             elif send.invoke.index > end.index:
                 start = send.invoke, f"started to send {show(message)}"
                 yield self._anomaly("future-read", (end, text), start)

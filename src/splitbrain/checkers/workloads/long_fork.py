@@ -26,9 +26,9 @@ from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
     counted,
+    process_step,
     result,
     show,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
@@ -61,14 +61,14 @@ class LongForkChecker:
                     first_key = min(fewer_keys - more_keys, key=str)
                     second_key = min(more_keys - fewer_keys, key=str)
                     steps = [
-                        step(
+                        process_step(
                             first,
-                            f"process {first.process} saw the write to key {first_key}, but not "
+                            f"saw the write to key {first_key}, but not "
                             f"the one to key {second_key}",
                         ),
-                        step(
+                        process_step(
                             second,
-                            f"process {second.process} saw the write to key {second_key}, but "
+                            f"saw the write to key {second_key}, but "
                             f"not the one to key {first_key}",
                         ),
                         because("the two reads disagree on which write happened first"),
@@ -144,9 +144,9 @@ def _unwritten_values(history: History) -> Iterator[Anomaly]:
                 continue
             reported.add(name)
             shown = show(freeze(value))
-            steps = [step(end, f"process {end.process} read {shown} from key {key}, {reason}")]
+            steps = [process_step(end, f"read {shown} from key {key}, {reason}")]
             if write is not None:
-                steps.append(step(write, f"process {write.process} started to write {shown}"))
+                steps.append(process_step(write, f"started to write {shown}"))
             yield anomaly_from_steps(
                 kind, steps, write or end, end, key=invoke.key, noun="group", culprit=end.index
             )

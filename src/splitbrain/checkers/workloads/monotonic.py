@@ -24,8 +24,8 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
@@ -75,7 +75,7 @@ class MonotonicChecker:
 def _violations(key: Any, increments: list[Increment]) -> Iterator[Anomaly]:
     def violation(kind: str, *lines: tuple[Op, str]) -> Anomaly:
         steps = [
-            step(op, f"process {op.process} incremented the counter to {op.value}{remark}")
+            process_step(op, f"incremented the counter to {op.value}{remark}")
             for op, remark in lines
         ]
         return anomaly_from_steps(

@@ -24,7 +24,13 @@ from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of
-from splitbrain.checkers.result_text import anomaly_from_steps, counted, result, show, step
+from splitbrain.checkers.result_text import (
+    anomaly_from_steps,
+    counted,
+    process_step,
+    result,
+    show,
+)
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import (
     ACKNOWLEDGED,
@@ -206,7 +212,7 @@ class _Queue:
         self, kind: str, *lines: tuple[Op, str], write: WriteOutcome | None = None
     ) -> Anomaly:
         """Create an anomaly from events, each with a description of what its process did."""
-        steps = [step(op, f"process {op.process} {text}") for op, text in lines]
+        steps = [process_step(op, text) for op, text in lines]
         return anomaly_from_steps(
             kind,
             steps,
@@ -237,8 +243,14 @@ class _Queue:
                 start = attempt, f"started to enqueue {show(element)}"
                 yield self._anomaly("future-read", (end, text), start)
             elif attempt is None and failure is not None:
-                failed = failure, f"tried to enqueue {show(element)}, but the enqueue failed"
-                yield self._anomaly("failed-write-visible", failed, (end, text))
+                failed = f"tried to enqueue {show(element)}, but the enqueue failed"
+                steps = [
+                    process_step(failure, failed, stated_outcome=FAILED),
+                    process_step(end, text),
+                ]
+                yield anomaly_from_steps(
+                    "failed-write-visible", steps, failure, end, key=self.key, noun="queue"
+                )
             elif attempt is None:
                 yield self._anomaly(
                     "phantom-element", (end, f"{text}, which was never enqueued")

@@ -26,9 +26,16 @@ from splitbrain.checkers.linearizable.classify import call_text
 from splitbrain.checkers.linearizable.model import NIL, OBSERVING, as_state, make_model
 from splitbrain.checkers.linearizable.prepare import Call, Calls, calls_of
 from splitbrain.checkers.observations import successful_reads
-from splitbrain.checkers.result_text import anomaly_from_steps, because, result, step
+from splitbrain.checkers.result_text import anomaly_from_steps, because, process_step, result
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.verdict import ACKNOWLEDGED, FAILED, Anomaly, Result, WriteOutcome
+from splitbrain.checkers.verdict import (
+    ACKNOWLEDGED,
+    FAILED,
+    Anomaly,
+    Result,
+    Step,
+    WriteOutcome,
+)
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -51,7 +58,7 @@ class RegisterCalls:
 
     Args:
         failed_writes: the completions of the writes that failed, by value.
-        describe: returns a clause such as ``process 3 wrote 5``.
+        describe: returns the line of evidence for a call, such as ``process 3 wrote 5``.
     """
 
     def __init__(
@@ -59,7 +66,7 @@ class RegisterCalls:
         key: Any,
         calls: Calls,
         failed_writes: Mapping[Any, Op],
-        describe: Callable[[Call], str],
+        describe: Callable[[Call], Step],
     ) -> None:
         self.key = key
         self.calls = calls
@@ -104,14 +111,16 @@ class RegisterCalls:
         calls: Iterable[Call | None],
         conclusion: str,
         write_outcome: WriteOutcome | None = None,
+        *,
+        stated_outcome: WriteOutcome | None = None,
     ) -> Anomaly:
         """Return an anomaly with a line of evidence for each call."""
         shown = {call.begin: call for call in calls if call is not None}.values()
-        steps = [step(call.last, self.describe(call)) for call in shown]
+        steps = [self.describe(call) for call in shown]
         events = [event for call in shown for event in (call.invoke, call.last)]
         return anomaly_from_steps(
             kind,
-            [*steps, because(conclusion)],
+            [*steps, because(conclusion, stated_outcome=stated_outcome)],
             *events,
             key=self.key,
             write_outcome=write_outcome,
@@ -145,7 +154,12 @@ def impossible_reads(register: RegisterCalls) -> Iterator[tuple[Call, Anomaly]]:
             kind = "stale-read" if has_survived else "lost-write"
             calls = (None if value is NIL else origin, register.latest_before(read), read)
             conclusion = "the read missed a change that was acknowledged before the read began"
-            yield read, register.anomaly(kind, calls, conclusion, ACKNOWLEDGED)
+            yield (
+                read,
+                register.anomaly(
+                    kind, calls, conclusion, ACKNOWLEDGED, stated_outcome=ACKNOWLEDGED
+                ),
+            )
         else:
             yield read, _unwritten(register, read, origin)
 
@@ -158,8 +172,8 @@ def _unwritten(register: RegisterCalls, read: Call, later_write: Call | None) ->
     if failure is None:
         return register.anomaly("garbage-read", (read,), "no operation wrote that value")
     steps = [
-        step(failure, f"process {failure.process}'s {failure.f} failed ({failure.error})"),
-        step(read.last, register.describe(read)),
+        process_step(failure, f"failed ({failure.error})", request=failure.f),
+        register.describe(read),
         because(f"only the failed {failure.f} had that value"),
     ]
     return anomaly_from_steps(

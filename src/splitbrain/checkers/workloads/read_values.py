@@ -16,11 +16,11 @@ from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
     excerpt,
+    process_step,
     result,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Result
 from splitbrain.checkers.workloads.durability import Access
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import NEMESIS, Op
@@ -190,10 +190,14 @@ class ReadValuesChecker:
         writes = [write] if write else []
         steps = [
             *(
-                step(op, f"process {op.process} changed {key}, and the write was acknowledged")
+                process_step(
+                    op,
+                    f"changed {key}, and the write was acknowledged",
+                    stated_outcome=ACKNOWLEDGED,
+                )
                 for op in writes
             ),
-            step(end, f"process {end.process} read {excerpt(value)} from {key}"),
+            process_step(end, f"read {excerpt(value)} from {key}"),
             because(why),
         ]
         return anomaly_from_steps(

@@ -41,7 +41,7 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
-from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
+from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, CheckSettings, Result
 from splitbrain.checkers.workloads.convergence import FinalReads, healed_ns, nodes_read
 from splitbrain.checkers.workloads.set_full import (
     NEVER,
@@ -191,7 +191,11 @@ def _anomaly(observations: SetObservations, number: int, nodes: Mapping[Any, Rea
     adder = f"process {attempt.invoke.process}"
     add = step(attempt.invoke, f"{adder} started to add {added}, and a read later returned it")
     if attempt.completion is not None and attempt.acknowledged:
-        add = step(attempt.completion, f"{adder} added {added}, and the add was acknowledged")
+        add = step(
+            attempt.completion,
+            f"{adder} added {added}, and the add was acknowledged",
+            stated_outcome=ACKNOWLEDGED,
+        )
         ops.append(attempt.completion)
     singular, plural = ("node", "nodes") if reads[0].invoke.node else ("process", "processes")
     names = f"{plural if len(nodes) > 1 else singular} {', '.join(map(str, nodes))}"

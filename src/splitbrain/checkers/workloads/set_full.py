@@ -49,15 +49,17 @@ from splitbrain.checkers.observations import (
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     counted,
+    process_step,
     quantiles,
     seconds,
     show,
-    step,
     total_stats,
     unknown_function,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import (
+    ACKNOWLEDGED,
+    FAILED,
     INVALID,
     UNKNOWN,
     VALID,
@@ -454,9 +456,7 @@ class _Outcomes:
             invoke, end = reads[present]
             if end.index != steps[-1].op:
                 element = show(self.elements[number])
-                steps.append(
-                    step(end, f"process {invoke.process} was the last to read {element}")
-                )
+                steps.append(process_step(end, f"was the last to read {element}"))
             ops += [invoke, end]
         steps.append(self._missed_step(number, missing, remark))
         ops += [*missing, *reads[self._last_miss(number)]]
@@ -468,11 +468,8 @@ class _Outcomes:
         # All reads that began after the last miss returned the element.
         position = self._last_miss(number)
         missing, again = self.observations.reads[position : position + 2]
-        text = (
-            f"process {again.invoke.process} started a read that returned "
-            f"{show(self.elements[number])}"
-        )
-        steps += [self._missed_step(number, missing), step(again.invoke, text)]
+        text = f"started a read that returned {show(self.elements[number])}"
+        steps += [self._missed_step(number, missing), process_step(again.invoke, text)]
         attempts = self._missed_attempts(number)
         return self._anomaly(
             "stale-element", steps, [*ops, *missing, *again], missing, attempts
@@ -480,8 +477,8 @@ class _Outcomes:
 
     def _missed_step(self, number: int, read: Read, remark: str = "") -> Step:
         element = show(self.elements[number])
-        text = f"process {read.invoke.process} started a read that did not return {element}"
-        return step(read.invoke, text + remark)
+        text = f"started a read that did not return {element}"
+        return process_step(read.invoke, text + remark)
 
     def unexpected_elements(self) -> Sequence[Anomaly]:
         """Report elements that reads returned too often, or should not have returned at all."""
@@ -505,16 +502,20 @@ class _Outcomes:
         element, attempts = show(self.elements[number]), self._missed_attempts(number)
         for invoke, end in attempts:
             if end is not None and end.index == self.observations.known[number]:
-                text = f"process {invoke.process} added {element}, and the add was acknowledged"
-                return [step(end, text)], [invoke, end]
+                text = f"added {element}, and the add was acknowledged"
+                return [process_step(end, text, stated_outcome=ACKNOWLEDGED)], [invoke, end]
         first = self.observations.reads[int(self.observations.first_seen[number])]
-        outcome = _ADD_OUTCOMES[add_outcome(attempts)]
+        outcome = add_outcome(attempts)
         add = attempts[0].invoke
         steps = [
-            step(add, f"process {add.process} started to add {element}; {outcome}"),
-            step(
+            process_step(
+                add,
+                f"started to add {element}; {_ADD_OUTCOMES[outcome]}",
+                stated_outcome=outcome,
+            ),
+            process_step(
                 first.completion,
-                f"process {first.invoke.process} read a set that contained {element}",
+                f"read a set that contained {element}",
             ),
         ]
         return steps, [add, *first]
@@ -524,11 +525,8 @@ class _Outcomes:
     ) -> Anomaly:
         read = extra.read
         copies = f"{extra.count} copies of " if kind == "duplicate-element" else ""
-        text = (
-            f"process {read.invoke.process} read a set that contained "
-            f"{copies}{show(extra.element)}{remark}"
-        )
-        steps = [step(read.completion, text), *([cause] if cause else [])]
+        text = f"read a set that contained {copies}{show(extra.element)}{remark}"
+        steps = [process_step(read.completion, text), *([cause] if cause else [])]
         attempted_ops = [
             op for attempt in extra.attempts[:5] for op in attempt if op is not None
         ]
@@ -584,13 +582,13 @@ def _classify_phantom(extra: Extra) -> tuple[str, Step | None]:
     if not extra.attempts:
         return "phantom-element", None
     invoke, end = extra.attempts[0]
-    process, element = f"process {invoke.process}", show(extra.element)
+    element = show(extra.element)
     if invoke.index > extra.read.completion.index:
-        return "future-read", step(invoke, f"{process} started the first add of {element}")
+        return "future-read", process_step(invoke, f"started the first add of {element}")
     error = "" if end is None or not end.error else f" ({end.error})"
     more = "" if len(extra.attempts) == 1 else ", as did every other attempt before the read"
-    text = f"{process} tried to add {element}, but the add failed{error}{more}"
-    return "failed-write-visible", step(end or invoke, text)
+    text = f"tried to add {element}, but the add failed{error}{more}"
+    return "failed-write-visible", process_step(end or invoke, text, stated_outcome=FAILED)
 
 
 def _counts_text(stats: Mapping[str, Any]) -> str:

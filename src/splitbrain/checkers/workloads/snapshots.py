@@ -25,9 +25,9 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
     show,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
@@ -86,7 +86,7 @@ def _fractures(invoke: Op, end: Op) -> Iterator[Anomaly]:
     passes = [freeze(read) for read in end.value]
 
     def violation(kind: str, text: str) -> Anomaly:
-        steps = [step(end, f"process {end.process} read {text}")]
+        steps = [process_step(end, f"read {text}")]
         return anomaly_from_steps(kind, steps, end, key=invoke.key, noun="group")
 
     for values in passes:
@@ -114,9 +114,7 @@ class VersionedChecker:
             first_value, other = first.setdefault((invoke.key, version), (freeze(value), end))
             if first_value != freeze(value):
                 steps = [
-                    step(
-                        op, f"process {op.process} read {show(read)} as of timestamp {version}"
-                    )
+                    process_step(op, f"read {show(read)} as of timestamp {version}")
                     for op, read in ((other, first_value), (end, freeze(value)))
                 ]
                 anomalies.append(

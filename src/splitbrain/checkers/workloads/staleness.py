@@ -43,6 +43,7 @@ from splitbrain.checkers.observations import (
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
+    process_step,
     quantiles,
     result,
     seconds,
@@ -51,7 +52,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.time_text import exact
+from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.history import History, freeze
@@ -246,22 +247,26 @@ def _overwritten(writes: Mapping[Any, _Write]) -> dict[Any, _Write]:
 
 def _beyond_bound(read: StaleRead, bound: Any) -> Anomaly:
     old, new = show(freeze(read.end.value)), show(freeze(read.newer.value))
+    bound_ns = int(float(bound) * 1e9)
+    times = TimeFormat([read.since.time_ns, read.invoke.time_ns, read.age_ns, bound_ns])
+    effect = f"of {new} had taken effect by this time"
+    if read.since.process == read.newer.process:
+        write = process_step(read.since, effect, request="write")
+    else:  # another process read the new value
+        write = step(read.since, f"process {read.newer.process}'s write {effect}")
     steps = [
-        step(
-            read.since,
-            f"process {read.newer.process}'s write of {new} had taken effect by this time",
-        ),
-        step(
+        write,
+        process_step(
             read.invoke,
-            f"process {read.invoke.process} started a read that returned the older value {old}",
+            f"started a read that returned the older value {old}",
         ),
         because(
-            f"the value was stale by {exact(read.age_ns)}, but the maximum allowed staleness is "
-            f"{exact(int(float(bound) * 1e9))}"
+            f"the value was stale by {times.seconds(read.age_ns)}, but the maximum allowed "
+            f"staleness is {times.seconds(bound_ns)}"
         ),
     ]
     ops = (read.newer, read.since, read.invoke, read.end)
-    return anomaly_from_steps("stale-beyond-bound", steps, *ops, key=read.key)
+    return anomaly_from_steps("stale-beyond-bound", steps, *ops, key=read.key, times=times)
 
 
 def _phantom(key: Any, invoke: Op, end: Op, attempts: Sequence[Op]) -> Anomaly:
@@ -272,8 +277,8 @@ def _phantom(key: Any, invoke: Op, end: Op, attempts: Sequence[Op]) -> Anomaly:
     elif attempts:
         kind, remark = "failed-write-visible", ", although every write of that value had failed"
     steps = [
-        step(end, f"process {invoke.process} read {value}{remark}"),
-        *(step(op, f"process {op.process} started to write {value}") for op in attempts[:1]),
+        process_step(end, f"read {value}{remark}"),
+        *(process_step(op, f"started to write {value}") for op in attempts[:1]),
     ]
     return anomaly_from_steps(
         kind, steps, invoke, end, *attempts[:5], key=key, culprit=end.index

@@ -28,9 +28,9 @@ from splitbrain.checkers.observations import (
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     counted,
+    process_step,
     result,
     show,
-    step,
     unknown_function,
 )
 from splitbrain.checkers.scope import declare_scope
@@ -99,8 +99,8 @@ def _duplicate(pairs: Sequence[Generated]) -> Anomaly:
     value = show(freeze(first.value))
     more = "" if len(pairs) == 2 else f"; it was returned {len(pairs):,} times in total"
     steps = [
-        step(first, f"process {first.process} received the ID {value}"),
-        step(second, f"process {second.process} received the same ID{more}"),
+        process_step(first, f"received the ID {value}"),
+        process_step(second, f"received the same ID{more}"),
     ]
     ops = tuple(op.index for pair in pairs[:OPS_MAX] for op in pair)
     duplicate = anomaly_from_steps("duplicate-id", steps, *ops, culprit=second.index)

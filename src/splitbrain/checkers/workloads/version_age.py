@@ -37,13 +37,13 @@ from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
     counted,
+    process_step,
     quantiles,
     result,
     seconds,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
-from splitbrain.checkers.time_text import exact
+from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -157,22 +157,30 @@ def stale_versions(history: History) -> Sequence[StaleVersion]:
 
 def _beyond_bound(read: StaleVersion, bound: Any) -> Anomaly:
     assert read.past is not None, "only an outdated version has an age"
+    bound_ns = int(float(bound) * 1e9)
+    times = TimeFormat([read.past.time_ns, read.invoke.time_ns, read.age_ns, bound_ns])
     steps = [
-        step(
+        process_step(
             read.past,
-            f"process {read.past.process} completed an operation at a certain timestamp",
+            "completed an operation at a certain timestamp",
         ),
-        step(
+        process_step(
             read.invoke,
-            f"process {read.invoke.process} started a read at an older timestamp than that operation",
+            "started a read at an older timestamp than that operation",
         ),
         because(
-            f"the version was stale by {exact(read.age_ns)}, but the maximum allowed staleness is "
-            f"{exact(int(float(bound) * 1e9))}"
+            f"the version was stale by {times.seconds(read.age_ns)}, but the maximum allowed "
+            f"staleness is {times.seconds(bound_ns)}"
         ),
     ]
     return anomaly_from_steps(
-        "stale-beyond-bound", steps, read.past, read.invoke, read.end, key=read.invoke.key
+        "stale-beyond-bound",
+        steps,
+        read.past,
+        read.invoke,
+        read.end,
+        key=read.invoke.key,
+        times=times,
     )
 
 

@@ -22,8 +22,8 @@ from splitbrain.checkers.result_text import (
     acknowledged,
     anomaly_from_steps,
     counted,
+    process_step,
     result,
-    step,
 )
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Result
@@ -53,16 +53,16 @@ class WriteSkewChecker:
                 ]
                 steps = [
                     *(
-                        step(
+                        process_step(
                             op,
-                            f"process {op.process} committed a transaction to switch off one "
+                            "committed a transaction to switch off one "
                             "of the two flags in the pair",
                         )
                         for op in leaves
                     ),
-                    step(
+                    process_step(
                         end,
-                        f"process {end.process} read that both flags in the pair were off, but "
+                        "read that both flags in the pair were off, but "
                         "at least one must always stay on",
                     ),
                 ]

@@ -33,7 +33,7 @@ from splitbrain.results.report.page import abbreviate_band
 from splitbrain.results.report.tables import label
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.stored_result import tried_faults_of
-from splitbrain.results.text import key_text, plural, shorten, shorten_clauses
+from splitbrain.results.text import key_text, plural, shorten, shorten_middle
 from splitbrain.results.verdict_text import EXPLANATION_MAX, verdict_text
 
 _NO_VERDICT: Final = (
@@ -216,7 +216,7 @@ def anomaly_differences(first: StoredRun, second: StoredRun) -> tuple[AnomalyDif
             second=len(second_anomalies),
             only_first=tuple(key for key in first_keys if key not in second_keys),
             only_second=tuple(key for key in second_keys if key not in first_keys),
-            example=shorten_clauses(
+            example=shorten_middle(
                 (first_anomalies or second_anomalies)[0].explanation,
                 EXPLANATION_MAX,
             ),

@@ -22,6 +22,6 @@ def upgraded(result: StoredResult) -> StoredResult:
 def _upgrade(result: Result) -> Result:
     return msgspec.structs.replace(
         result,
-        anomalies=tuple(map(upgrade_anomaly, result.anomalies)),
+        anomalies=tuple(upgrade_anomaly(anomaly, result) for anomaly in result.anomalies),
         checkers={name: _upgrade(part) for name, part in result.checkers.items()},
     )

@@ -1,6 +1,6 @@
 """What each kind of anomaly means, and what may have caused it.
 
-Kinds that are not listed get no advice.
+A kind that is not listed has only the description that its checker provides.
 
     >>> advice_for("stale-read").means.split(".")[0]
     'A read missed a write that had taken effect before the read began'
@@ -14,6 +14,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.checkers.kinds import NODE_INVARIANTS, VANISHED_WRITE, is_ranked, kind_id
+from splitbrain.checkers.verdict import Anomaly
 
 
 class Advice(msgspec.Struct, frozen=True):
@@ -294,3 +295,10 @@ def advice_for(kind: str, checker: str = "", write: str | None = None) -> Advice
         return _STALE  # the cycle exists only with session or real-time order
     is_invariant = checker == NODE_INVARIANTS and not is_ranked(kind)
     return _ADVICE.get(kind, _PROTOCOL if is_invariant else None)
+
+
+def advice_on(anomaly: Anomaly, checker: str) -> Advice | None:
+    """Return the checker's own description of an anomaly, or else the advice for its kind."""
+    if anomaly.kind_description:
+        return Advice(anomaly.kind_description, ())
+    return advice_for(anomaly.kind, checker, anomaly.write_outcome)

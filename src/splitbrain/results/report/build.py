@@ -41,7 +41,7 @@ from splitbrain.results.report.size_limits import (
 )
 from splitbrain.results.report.tables import sites_section
 from splitbrain.results.report.template import environment, page_assets, resource
-from splitbrain.results.text import shorten_clauses, visible
+from splitbrain.results.text import shorten_middle, visible
 from splitbrain.results.verdict_text import VerdictText, verdict_text
 
 _STYLES = ("report.css", "cards.css", "transactions.css")
@@ -155,7 +155,7 @@ def _context(page: Page) -> dict[str, Any]:
         "word": result.verdict.upper(),
         "headline": cut(text.headline, VALUE_MAX),
         "details": text.details,
-        "title": shorten_clauses(text.sentence, _LINE_MAX),
+        "title": shorten_middle(text.sentence, _LINE_MAX),
         "spec": data.spec,
         **{
             name: str(facts.get(name) or "")
@@ -192,7 +192,7 @@ def _cards(page: Page, budget: int) -> dict[str, Any]:
         f.anomaly for f in page.findings[page.card_count : page.card_count + _LISTED_MAX]
     ]
     listed_anomalies, _ = fit(
-        (cut(a.kind, NAME_MAX), shorten_clauses(a.explanation, _LINE_MAX))
+        (cut(a.kind, NAME_MAX), shorten_middle(a.explanation, _LINE_MAX))
         for a in next_anomalies
     )
     return {

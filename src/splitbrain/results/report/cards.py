@@ -28,7 +28,7 @@ import msgspec
 import numpy as np
 from markupsafe import Markup
 
-from splitbrain.checkers.time_text import exact, shorten_times
+from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.edn_ops import line_of_op, unmarked
 from splitbrain.history.op import Op
@@ -36,7 +36,7 @@ from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.bands import Application, describe
 from splitbrain.results.logs import windows_of
 from splitbrain.results.report import picture
-from splitbrain.results.report.advice import Advice, advice_for
+from splitbrain.results.report.advice import Advice, advice_on
 from splitbrain.results.report.embed import script_json
 from splitbrain.results.report.frame import Interval, Ints, members_near
 from splitbrain.results.report.page import Page
@@ -308,12 +308,12 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     operations = [*shown_operations, *case.evidence[:_COPIED_MAX]]
     events = {op.index for i in operations for op in (i.begin, i.end) if op is not None}
     ops = list(pick(history, sorted(events.union(anomaly.ops[:_COPIED_MAX]))).values())
-    times = shorten_times([exact(interval.begin.time_ns) for interval in shown_operations])
+    times = TimeFormat.of(*(interval.begin for interval in shown_operations))
     order = [index for index, _ in drawn_order(case.data)]
     diagrams = _diagrams(case, shown_operations, page, limits)
     return Card(
         number=number,
-        kind=kind_text(anomaly.kind),
+        kind=anomaly.kind_title or kind_text(anomaly.kind),
         key=None if anomaly.key is None else key_text(anomaly.key),
         checker=checker,
         explanation=cut(anomaly.explanation, limits.sentence),
@@ -322,8 +322,13 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         around=_CAUSE_NOTE if has_cause else "",
         faults=tuple(cut(fault, limits.sentence) for fault in _faults(case, page)),
         rows=tuple(
-            row_of(interval, "" if page.timeless else time, anomaly.blamed, limits)
-            for interval, time in zip(shown_operations, times, strict=True)
+            row_of(
+                interval,
+                "" if page.timeless else times.seconds(interval.begin.time_ns),
+                anomaly.blamed,
+                limits,
+            )
+            for interval in shown_operations
         ),
         more_rows=len(case.evidence)
         - len(shown_operations)
@@ -339,7 +344,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
         messages=messages,
         more_messages=more_messages,
         answers=_answers(data.get("answers"), limits),
-        advice=advice_for(anomaly.kind, checker, anomaly.write_outcome),
+        advice=advice_on(anomaly, checker),
         node=None if node is None else cut(node, NAME_MAX),
         log=tuple(cut(str(line), _LINE_MAX) for line in log[-40:]),
         extra=tuple(
@@ -557,7 +562,9 @@ def card_text(card: Card) -> str:
     """Format a card as plain text, with a heading for each section."""
     lines = [card.headline, *card.details, "", card.explanation, *filter(None, [card.around])]
     if card.advice is not None:
-        lines += [f"Meaning: {card.advice.means}", "Possible causes include:"]
+        lines.append(f"Meaning: {card.advice.means}")
+        if card.advice.causes:
+            lines.append("Possible causes include:")
         lines += [f"  {cause}" for cause in card.advice.causes]
     sections = (
         ("Operations", [_row_line(row) for row in card.rows]),

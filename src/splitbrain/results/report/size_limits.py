@@ -308,6 +308,9 @@ def _abbreviate_anomaly(anomaly: Anomaly) -> Anomaly:
     return msgspec.structs.replace(
         anomaly,
         kind=cut(anomaly.kind, NAME_MAX),
+        kind_title=cut(anomaly.kind_title, NAME_MAX),
+        kind_description=cut(anomaly.kind_description, _SENTENCE_MAX),
+        key_noun=cut(anomaly.key_noun, NAME_MAX),
         explanation=cut(anomaly.explanation, _SENTENCE_MAX),
         key=abbreviate(anomaly.key, NAME_MAX),
     )

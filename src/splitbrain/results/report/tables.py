@@ -12,7 +12,6 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.bands import NO_TRIGGER
-from splitbrain.checkers.time_text import shorten_times
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
@@ -270,9 +269,7 @@ def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fiel
         if inner.verdict == "unknown":
             problems = inner.stats.get("problems")
             further_problems = (
-                shorten_times(list(map(str, problems))[1:])
-                if isinstance(problems, list | tuple)
-                else []
+                list(map(str, problems))[1:] if isinstance(problems, list | tuple) else []
             )
             reasons.append(
                 {

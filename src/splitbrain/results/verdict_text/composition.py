@@ -32,7 +32,6 @@ from splitbrain.results.verdict_text.evidence import (
     anomaly_lines,
     crash_lines,
     level_lines,
-    option_lines,
     shared_endpoint_lines,
     traceback_lines,
 )
@@ -94,27 +93,23 @@ def verdict_text(
         nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
         hints = hints_of(result)
-        lines += anomaly_lines(anomalies[0], history, hints)
+        lines += anomaly_lines(anomalies[0], history)
         if len(lead.writes) > 1:  # otherwise the list of kinds states the outcome
             lines += write_lines(anomalies[0])
-        lines += level_lines(result, anomalies[0])
+        lines += level_lines(anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
         lines += context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
         if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
         lines += pod_lines
-        lines += shared_endpoint_lines(spec, lines)
+        lines += shared_endpoint_lines(spec, anomalies[0], history)
         lines += crash_lines(anomalies)
         lines += traceback_lines(anomalies[:2], history)
         lines += kinds_lines(kinds, unclassified_count(result))
         if spec is None:  # a run has a report that lists every key
             lines += other_keys_lines(result, anomalies)
-        if " logged a failure at " in anomalies[0].explanation:
-            lines.append(
-                ("hint", "if this line is harmless, exempt it with the option expected-log")
-            )
-        lines += option_lines(result, anomalies[0], spec)
+        lines += [("hint", hint) for hint in anomalies[0].hint_lines]
         lines += undecided_lines(result)
         lines += [("hint", hint) for hint in hints]
     elif result.verdict == VALID:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -20,7 +19,6 @@ from splitbrain.results.text import (
     shorten,
     value_text,
 )
-from splitbrain.results.verdict_text.evidence import split_object
 from splitbrain.results.verdict_text.lines import (
     HEADLINE_MAX,
     KEY_MAX,
@@ -57,12 +55,6 @@ _MIXED_WRITE_TEXTS: Final = {
     "failed": "failed",
     "unknown": "have an unknown outcome",
 }
-_STATED_OUTCOMES: Final = {
-    "acknowledged": re.compile(r"\bwas acknowledged"),
-    "failed": re.compile(r"\b(but|;) the \w+ failed"),
-    "unknown": re.compile(r"\boutcome is unknown"),
-}
-"""The phrases with which a checker's own evidence states each outcome."""
 
 
 def write_lines(anomaly: Anomaly) -> list[Line]:
@@ -70,7 +62,7 @@ def write_lines(anomaly: Anomaly) -> list[Line]:
     outcome = write_outcome_of(anomaly)
     if outcome not in _WRITE_TEXTS:
         return []
-    is_stated = any(_STATED_OUTCOMES[outcome].search(step.text) for step in anomaly.steps)
+    is_stated = any(step.stated_outcome == outcome for step in anomaly.steps)
     return [] if is_stated else [("write", _WRITE_TEXTS[outcome][0])]
 
 
@@ -107,7 +99,7 @@ def other_keys_lines(result: Result, anomalies: Sequence[Anomaly]) -> list[Line]
     if anomalies[0].key is None or not names:
         return []
     has_more = not lists_all(result, anomalies) and len(names) > NAMES_MAX
-    noun = split_object(anomalies[0])[0]
+    noun = anomalies[0].key_noun
     if len(names) > 1:
         noun += "s"
     return [("also", f"anomalies on {noun} {name_list(names, has_more=has_more)}")]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
@@ -33,6 +34,9 @@ KEY_MAX: Final = 40
 """The maximum number of characters of a key."""
 NAMES_MAX: Final = 10
 """The maximum number of keys in a list of keys."""
+_WRAP_WIDTH: Final = 120
+_WRAPPED_LINES_MAX: Final = 24
+"""Wrapped text gets at least as much room as ``LINES_MAX`` lines of ``LINE_MAX`` characters."""
 Line = tuple[str, str]
 """A line of evidence: its label and its text."""
 
@@ -123,6 +127,20 @@ def labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Li
     """Return a group of lines of which only the first has the label."""
     lines = [("" if number else label, text) for number, text in enumerate(texts)]
     return elided(lines, limit)
+
+
+def wrapped(label: str, texts: Iterable[str]) -> list[Line]:
+    """Return a group of lines for free-form texts.  A text that exceeds a line is wrapped."""
+    lines: list[str] = []
+    limit = LINES_MAX
+    for text in texts:
+        line = one_line(shorten(text, _TEXT_MAX))
+        if len(line) <= LINE_MAX:
+            lines.append(line)
+        else:
+            lines += textwrap.wrap(line, _WRAP_WIDTH, break_on_hyphens=False)
+            limit = _WRAPPED_LINES_MAX
+    return labeled(label, lines, limit)
 
 
 def elided(lines: Sequence[Line], limit: int) -> list[Line]:

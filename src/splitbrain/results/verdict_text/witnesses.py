@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.result_text import key_prefix
-from splitbrain.checkers.time_text import exact, shorten_times
+from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.text import (
     and_list,
@@ -48,7 +48,7 @@ def _order_lines(witnesses: Sequence[Mapping[str, Any]], keys: int) -> list[str]
     lines: list[str] = []
     for witness in sorted(witnesses, key=lambda witness: not witness["uncertain"])[:KEYS_MAX]:
         order = key_prefix(witness["key"]) + _order_text(witness)
-        lines += shorten_times([order, *_uncertain_lines(witness["uncertain"])])
+        lines += [order, *_uncertain_lines(witness["uncertain"])]
     unlisted, unexplained = len(witnesses) - KEYS_MAX, keys - len(witnesses)
     if unlisted > 0:
         lines.append(
@@ -88,23 +88,25 @@ def _order_text(witness: Mapping[str, Any]) -> str:
 def _uncertain_lines(operations: Sequence[Mapping[str, Any]]) -> Iterator[str]:
     needed = [operation for operation in operations if operation["needed"]]
     optional = [operation for operation in operations if not operation["needed"]]
+    named = [*needed[:UNCERTAIN_MAX], *optional[:UNCERTAIN_MAX]]
+    times = TimeFormat(operation["begin_ns"] for operation in named)
     if needed:
-        yield f"  valid only if {_operations_text(needed)} took effect"
+        yield f"  valid only if {_operations_text(needed, times)} took effect"
     if optional:
         yield (
-            f"  {_operations_text(optional)} took effect in the order shown, but another valid "
+            f"  {_operations_text(optional, times)} took effect in the order shown, but another valid "
             "order may exist in which that is not required"
         )
 
 
-def _operations_text(operations: Sequence[Mapping[str, Any]]) -> str:
-    names = [_operation_text(operation) for operation in operations[:UNCERTAIN_MAX]]
+def _operations_text(operations: Sequence[Mapping[str, Any]], times: TimeFormat) -> str:
+    names = [_operation_text(operation, times) for operation in operations[:UNCERTAIN_MAX]]
     unnamed = len(operations) - len(names)
     return and_list([*names, f"{unnamed} more"] if unnamed else names)
 
 
-def _operation_text(operation: Mapping[str, Any]) -> str:
+def _operation_text(operation: Mapping[str, Any], times: TimeFormat) -> str:
     begin_ns, error = operation["begin_ns"], operation["error"]
-    when = f"event {operation['op']}" if begin_ns < 0 else exact(begin_ns)
+    when = times.time_or_event(begin_ns, operation["op"])
     error_text = f" ({error.partition(':')[0]})" if error else ""
     return f"{operation['what']} by process {operation['process']} at {when}{error_text}"

@@ -355,7 +355,14 @@ def evaluate_history(
 def _with_hint(result: Result, hint: str) -> Result:
     """Append a hint to the summary and to the first anomaly, which the verdict displays."""
     first = [
-        msgspec.structs.replace(anomaly, explanation=f"{anomaly.explanation}; {hint}")
+        msgspec.structs.replace(
+            anomaly,
+            explanation=f"{anomaly.explanation}; {hint}",
+            # The verdict prints the hint on a line of its own.
+            detail_lines=()
+            if anomaly.steps
+            else anomaly.detail_lines or (anomaly.explanation,),
+        )
         for anomaly in result.anomalies[:1]
     ]
     return msgspec.structs.replace(

@@ -138,7 +138,9 @@ def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
 
 
 def _cause_of_kind(kind: AnomalyKind, workload: str) -> Cause:
-    reason = kind.example.explanation.partition(": ")[2] if kind.name == NODE_CRASH else ""
+    reason = ""
+    if kind.name == NODE_CRASH:
+        reason = kind.example.crash_signature or kind.example.explanation
     return Cause(kind.name, kind.checker, workload, without_numbers(reason))
 
 

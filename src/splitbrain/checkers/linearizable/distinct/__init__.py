@@ -62,7 +62,8 @@ def check_distinct(
             verdict=INVALID,
             engine="distinct",
             blamed=blamed,
-            reason=contradiction.reason,
+            reason=contradiction.reason.sentence(),
+            conclusions=contradiction.reason.conclusions(),
             explored=len(calls),
         )
     if order is None:

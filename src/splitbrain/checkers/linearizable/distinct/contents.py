@@ -22,26 +22,23 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import when
 
 
 class Contradictory(Exception):
-    """Raised with calls that are not linearizable together, and a sentence that explains why.
+    """Raised with calls that are not linearizable together, and the reason why."""
 
-    The sentence must mention times only in the form " at TIME", which the verdict removes.
-    """
-
-    def __init__(self, reason: str, *calls: Call) -> None:
-        super().__init__(reason)
+    def __init__(self, reason: Reason, *calls: Call) -> None:
+        super().__init__()
         self.reason = reason
         self.calls = calls
 
 
-def origin(call: Call) -> str:
+def origin(call: Call) -> Reason:
     """Describe the process and the completion time of a call."""
-    return f"by process {call.invoke.process} at {when(call.last)}"
+    return Reason(f"by process {call.invoke.process}", call.last)
 
 
 NAMED_MAX: Final = 3
@@ -122,21 +119,26 @@ def contents_of(calls: Calls, put: str) -> Contents | None:
     for call in repeated_takes:
         value, first = call.action[2], takes[call.action[2]]
         known_puts = [puts[value]] if value in puts else []
-        text = f"{show(value)} was removed twice, {origin(first)} and {origin(call)}"
+        text = Reason(
+            f"{show(value)} was removed twice, ", origin(first), " and ", origin(call)
+        )
         raise Contradictory(text, *known_puts, first, call)
     elements = []
     for value, take in takes.items():
         put_call = puts.pop(value, None)
         if put_call is None:
-            text = (
-                f"{show(value)} was removed {origin(take)}, but no {put} of it can have "
-                "succeeded"
+            text = Reason(
+                f"{show(value)} was removed ",
+                origin(take),
+                f", but no {put} of it can have succeeded",
             )
             raise Contradictory(text, take)
         if take.end < put_call.begin:
-            text = (
-                f"{show(value)} was removed {origin(take)} before it was inserted "
-                f"{origin(put_call)}"
+            text = Reason(
+                f"{show(value)} was removed ",
+                origin(take),
+                " before it was inserted ",
+                origin(put_call),
             )
             raise Contradictory(text, put_call, take)
         elements.append(make_element(put_call, take))
@@ -207,8 +209,11 @@ def _never_empty(elements: Iterable[Element], call: Call) -> Contradictory:
     others = f" or one of {len(chain) - NAMED_MAX} others" if len(chain) > NAMED_MAX else ""
     calls = [observed for item in chain for observed in item.calls]
     return Contradictory(
-        f"the {call.invoke.f} {origin(call)} found nothing, although {names}{others} was "
-        "present throughout that operation",
+        Reason(
+            f"the {call.invoke.f} ",
+            origin(call),
+            f" found nothing, although {names}{others} was present throughout that operation",
+        ),
         *(*calls, call),
     )
 
@@ -225,8 +230,8 @@ def explain_unknown_takes(contradiction: Contradictory, contents: Contents) -> C
     takes_text = f"{begun_count} {contents.unknown_takes[0].invoke.f}"
     if begun_count > 1:
         takes_text += "s"
-    text = (
-        f"{contradiction.reason}; {takes_text} with an unknown outcome had begun, but that "
+    text = contradiction.reason.adding(
+        f"{takes_text} with an unknown outcome had begun, but that "
         "only accounts for other missing elements"
     )
     return Contradictory(text, *contradiction.calls)

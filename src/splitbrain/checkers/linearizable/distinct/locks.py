@@ -17,10 +17,10 @@ from typing import Any, NamedTuple
 
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, events_of
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.linearizable.zones import Cluster, cluster_order, conflict
 from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import when
 
 
 def lock_order(calls: Calls) -> list[Call] | None:
@@ -85,11 +85,11 @@ def _holdings(calls: list[Call]) -> list[Cluster] | None:
 
 
 def _not_alternating(call: Call, earlier: Sequence[Call]) -> Contradictory:
-    text = f"owner {show(call.action[1])} {call.action[0]}d the lock at {when(call.last)}"
+    text = Reason(f"owner {show(call.action[1])} {call.action[0]}d the lock", call.last)
     if not earlier:
-        return Contradictory(f"{text}, but had never acquired it", call)
-    previous_text = f"but had already {call.action[0]}d it at {when(earlier[-1].last)}"
-    return Contradictory(f"{text}, {previous_text}", earlier[-1], call)
+        return Contradictory(Reason(text, ", but had never acquired it"), call)
+    previous_text = Reason(f"but had already {call.action[0]}d it", earlier[-1].last)
+    return Contradictory(Reason(text, ", ", previous_text), earlier[-1], call)
 
 
 def _held_twice(first: Cluster, second: Cluster) -> Contradictory:
@@ -98,20 +98,21 @@ def _held_twice(first: Cluster, second: Cluster) -> Contradictory:
     assert acquire is not None
     assert second.first_ended is not None
     function, other_owner, _ = second.first_ended.action
-    action_text = (
-        f"owner {show(other_owner)} {function}d the lock at {when(second.first_ended.last)}"
+    action_text = Reason(
+        f"owner {show(other_owner)} {function}d the lock", second.first_ended.last
     )
     until = (
         "never released it"
         if release is None
-        else f"started to release it only later at {when(release.invoke)}"
+        else Reason("started to release it only later", release.invoke)
     )
-    holding_text = (
-        f"owner {show(acquire.action[1])} had acquired it at {when(acquire.last)} and {until}"
+    holding_text = Reason(
+        f"owner {show(acquire.action[1])} had acquired it", acquire.last, " and ", until
     )
     calls = (acquire, release, second.write, second.last_begun)
     return Contradictory(
-        f"{action_text}, although {holding_text}", *(call for call in calls if call is not None)
+        Reason(action_text, ", although ", holding_text),
+        *(call for call in calls if call is not None),
     )
 
 
@@ -124,12 +125,19 @@ def _mutex_order(calls: Calls) -> list[Call]:
     if call.action[0] == "release" or last_change is None:
         calls = (call,) if last_change is None else (last_change, call)
         raise Contradictory(
-            f"the mutex was released {origin(call)}, although it was not held", *calls
+            Reason("the mutex was released ", origin(call), ", although it was not held"),
+            *calls,
         )
     raise Contradictory(
-        f"the mutex was acquired {origin(call)}, although it had already been acquired "
-        f"{origin(last_change)}; it cannot have been released in between, because every "
-        "release that had begun by then is already paired with an earlier acquire",
+        Reason(
+            "the mutex was acquired ",
+            origin(call),
+            ", although it had already been acquired ",
+            origin(last_change),
+        ).adding(
+            "it cannot have been released in between, because every release that had begun by "
+            "then is already paired with an earlier acquire"
+        ),
         *(last_change, call),
     )
 

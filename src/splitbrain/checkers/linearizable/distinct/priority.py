@@ -30,6 +30,7 @@ from splitbrain.checkers.linearizable.distinct.contents import (
     origin,
 )
 from splitbrain.checkers.linearizable.prepare import Call, Calls, drain_steps
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.result_text import counted, show
 
 _ASSIGNMENTS_MAX: Final = 8
@@ -193,12 +194,12 @@ def _check_deadlines(
     for count, (put, removal) in enumerate(_by_deadline(blocked)):
         if count < len(takes) and takes[count].begin < removal.deadline:
             continue
-        text = (
-            f"{_result(removal)}, although {show(put.action[1])} was present and never dequeued"
+        text = Reason(
+            _result(removal), f", although {show(put.action[1])} was present and never dequeued"
         )
         if count:
-            text += (
-                f"; {counted(count, 'dequeue')} with an unknown outcome had begun, but that only "
+            text = text.adding(
+                f"{counted(count, 'dequeue')} with an unknown outcome had begun, but that only "
                 "accounts for other missing elements"
             )
         raise Contradictory(text, put, *_causes(removal, known, put.end))
@@ -207,16 +208,16 @@ def _check_deadlines(
 def _blocked_throughout(late: _Removal, known: Sequence[_Removal]) -> Contradictory:
     blocker = "an element" if late.put is None else "an element with a smaller priority"
     return Contradictory(
-        f"{_result(late)}, although {blocker} was present throughout that operation",
+        Reason(_result(late), f", although {blocker} was present throughout that operation"),
         *_causes(late, known, late.deadline),
     )
 
 
-def _result(removal: _Removal) -> str:
+def _result(removal: _Removal) -> Reason:
     result = (
         "found nothing" if removal.put is None else f"returned {show(removal.put.action[1])}"
     )
-    return f"the {removal.take.invoke.f} {origin(removal.take)} {result}"
+    return Reason(f"the {removal.take.invoke.f} ", origin(removal.take), f" {result}")
 
 
 def _causes(late: _Removal, known: Sequence[_Removal], until: int) -> list[Call]:

@@ -37,6 +37,7 @@ from splitbrain.checkers.linearizable.distinct.contents import (
     split_elements,
 )
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls, drain_steps
+from splitbrain.checkers.linearizable.reasons import Reason
 
 
 def queue_order(calls: Calls) -> list[Call] | None:
@@ -98,11 +99,15 @@ def _check_order(elements: Sequence[Element]) -> None:
             end = (
                 "never dequeued"
                 if item.take is None
-                else f"dequeued only later {origin(item.take)}"
+                else Reason("dequeued only later ", origin(item.take))
             )
             raise Contradictory(
-                f"{item.name} was enqueued before {other.name}, but {other.name} was "
-                f"dequeued {origin(other.take)} and {item.name} was {end}",
+                Reason(
+                    f"{item.name} was enqueued before {other.name}, but {other.name} was dequeued ",
+                    origin(other.take),
+                    f" and {item.name} was ",
+                    end,
+                ),
                 *item.calls,
                 *other.calls,
             )
@@ -331,8 +336,11 @@ class _Placement:
         first, taken = self.element_of[put.number], self.element_of.get(take.number)
         if taken is not None and first.inside_until == take.begin and put.end < taken.put.begin:
             return Contradictory(
-                f"{first.name} was enqueued before {taken.name}, but the drain {origin(take)} "
-                f"returned {taken.name} first",
+                Reason(
+                    f"{first.name} was enqueued before {taken.name}, but the drain ",
+                    origin(take),
+                    f" returned {taken.name} first",
+                ),
                 *first.calls,
                 *taken.calls,
             )
@@ -343,8 +351,12 @@ class _Placement:
             for call in item.calls
         }
         return Contradictory(
-            f"the {take.invoke.f} {origin(take)} is impossible if each drain removes its "
-            "elements one by one and then finds the queue empty",
+            Reason(
+                f"the {take.invoke.f} ",
+                origin(take),
+                " is impossible if each drain removes its elements one by one and then finds the "
+                "queue empty",
+            ),
             take,
             *calls.values(),
         )

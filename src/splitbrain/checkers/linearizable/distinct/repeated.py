@@ -23,6 +23,7 @@ from msgspec.structs import replace
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
 from splitbrain.checkers.linearizable.prepare import Call, Calls
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
 
@@ -121,12 +122,15 @@ def _check_count(value: Any, element: _Repeated) -> None:
     takes = sorted(element.takes, key=lambda call: call.end)
     for count, take in enumerate(takes):
         if count == len(element.puts) or take.end < element.puts[count].begin:
-            text = f"{show(value)} was removed {origin(take)} before it was inserted"
+            text = Reason(
+                f"{show(value)} was removed ", origin(take), " before it was inserted"
+            )
             if count:
-                text = (
-                    f"{show(value)} was removed {count + 1} times, most recently "
-                    f"{origin(take)}, but by then it had been inserted at most "
-                    f"{'once' if count == 1 else f'{count} times'}"
+                text = Reason(
+                    f"{show(value)} was removed {count + 1} times, most recently ",
+                    origin(take),
+                    ", but by then it had been inserted at most "
+                    f"{'once' if count == 1 else f'{count} times'}",
                 )
             raise Contradictory(text, *element.puts[: count + 1], *takes[: count + 1])
 
@@ -262,8 +266,10 @@ class _Search:
         if len(names) > NAMED_MAX:
             listed += ", ..."
         return Contradictory(
-            f"{causes[0].reason}; {listed} {'was' if len(names) == 1 else 'were'} inserted "
-            "more than once, but no other choice among the copies works either",
+            causes[0].reason.adding(
+                f"{listed} {'was' if len(names) == 1 else 'were'} inserted "
+                "more than once, but no other choice among the copies works either"
+            ),
             *(call for cause in causes for call in cause.calls),
             *(call for value in values for side in repeated[value] for call in side),
         )

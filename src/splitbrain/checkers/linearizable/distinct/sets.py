@@ -25,9 +25,9 @@ import msgspec
 from splitbrain.checkers.linearizable.distinct.contents import Contradictory, origin
 from splitbrain.checkers.linearizable.distinct.locks import Stuck, alternating
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sequential_object import ANY
 from splitbrain.checkers.result_text import show
-from splitbrain.checkers.time_text import when
 from splitbrain.history.history import Frozen
 
 Point = tuple[int, int, Call]
@@ -114,8 +114,10 @@ def _points_of_one_add(element: Element) -> list[Point]:
     if not element.adds:
         raise _never_added(element, [*element.hits, *sure_removes][0])
     if len(sure_removes) > 1:
-        times = f"{origin(sure_removes[0])} and {origin(sure_removes[1])}"
-        text = f"{show(element.value)} was removed twice, {times}, but added only once"
+        times = Reason(origin(sure_removes[0]), " and ", origin(sure_removes[1]))
+        text = Reason(
+            f"{show(element.value)} was removed twice, ", times, ", but added only once"
+        )
         raise Contradictory(text, *element.adds, *sure_removes)
     (add,) = element.adds
     first_to_end = min([add, *element.hits, *sure_removes], key=lambda call: call.end)
@@ -128,8 +130,12 @@ def _points_of_one_add(element: Element) -> list[Point]:
     )
     if sure_removes and remove is None:
         raise Contradictory(
-            f"{show(element.value)} was found {origin(last_to_begin)}, although it had been removed "
-            f"{origin(sure_removes[0])}",
+            Reason(
+                f"{show(element.value)} was found ",
+                origin(last_to_begin),
+                ", although it had been removed ",
+                origin(sure_removes[0]),
+            ),
             *(add, last_to_begin, *sure_removes),
         )
     remove_event = OPEN if remove is None else max(remove.begin, last_to_begin.begin)
@@ -142,7 +148,7 @@ def _points_of_one_add(element: Element) -> list[Point]:
                 element, first_to_end, call, last_to_begin, *element.removes
             )
             more = "" if remove is None else ", and it was not removed until after that"
-            raise Contradictory(contradiction.reason + more, *contradiction.calls)
+            raise Contradictory(Reason(contradiction.reason, more), *contradiction.calls)
     points = [(call.begin, RANK_FIRST, call) for call in misses if call.begin <= add_event]
     points.append((add_event, 0, add))
     points += [(max(add_event, call.begin), 1, call) for call in element.hits]
@@ -163,12 +169,15 @@ def _points_of_many_adds(element: Element) -> list[Point]:
         raise _late_add(element, call, element.adds[0])
     name = show(element.value)
     if last_change.action[0] == "add":
-        text = (
-            f"the {call.action[0]} {origin(call)} did not find {name}, although it had been "
-            "added"
+        text = Reason(
+            f"the {call.action[0]} ",
+            origin(call),
+            f" did not find {name}, although it had been added",
         )
     else:
-        text = f"{name} was {_participle(call)} {origin(call)}, although it had been removed"
+        text = Reason(
+            f"{name} was {_participle(call)} ", origin(call), ", although it had been removed"
+        )
     missing_function = "remove" if last_change.action[0] == "add" else "add"
     begun_calls = [other for other in calls if other.begin <= call.end]
     few_calls, count = [last_change, call], 1
@@ -180,8 +189,10 @@ def _points_of_many_adds(element: Element) -> list[Point]:
             if n >= len(begun_calls) or c in (last_change, call)
         ]
     raise Contradictory(
-        f"{text} {origin(last_change)}; no {missing_function} can explain this, because each "
-        f"one that had begun by then must have taken effect before that {last_change.action[0]}",
+        Reason(text, " ", origin(last_change)).adding(
+            f"no {missing_function} can explain this, because each one that had begun by then "
+            f"must have taken effect before that {last_change.action[0]}"
+        ),
         *few_calls,
     )
 
@@ -235,11 +246,13 @@ def _staged_points(stages: Sequence[Stage], elements: Mapping[Any, Element]) -> 
                 raise _never_added(element, [*element.hits, *stage.reads][0])
             sure_adds = [call for call in element.adds if call.action[2] is Frozen.TRUE]
             if len(sure_adds) > 1:
-                text = (
-                    f"{show(element.value)} was reported as newly added twice, "
-                    f"{origin(sure_adds[0])} and {origin(sure_adds[1])}"
+                text = Reason(
+                    f"{show(element.value)} was reported as newly added twice, ",
+                    origin(sure_adds[0]),
+                    " and ",
+                    origin(sure_adds[1]),
                 )
-                raise Contradictory(f"{text}, but it was never removed", *sure_adds)
+                raise Contradictory(Reason(text, ", but it was never removed"), *sure_adds)
             last_to_begin = max(
                 [*(sure_adds or element.adds)[:1], *element.misses], key=lambda c: c.begin
             )
@@ -284,9 +297,15 @@ def _out_of_stage(
         read = next(stage for stage in stages if first in stage.elements).reads[0]
         present, absent = show(first.value), show(second.value)
         return Contradictory(
-            f"the read {origin(read)} returned {present} but not {absent}, although {absent} "
-            f"had been {_participle(early)} {origin(early)} before "
-            f"{_begin_text(late, first.value)}",
+            Reason(
+                "the read ",
+                origin(read),
+                f" returned {present} but not {absent}, although {absent} had been "
+                f"{_participle(early)} ",
+                origin(early),
+                " before ",
+                _begin_text(late, first.value),
+            ),
             *(read, early, late, *first.adds, *second.adds),
         )
     if late.action[0] != "read":
@@ -311,9 +330,14 @@ def _incomparable_reads(
         for add in elements[value].adds
     ]
     return Contradictory(
-        f"the read {origin(small)} returned {show(only_small)} but not {show(only_large)}, "
-        f"and the read {origin(large)} returned {show(only_large)} but not "
-        f"{show(only_small)}, although nothing was removed",
+        Reason(
+            "the read ",
+            origin(small),
+            f" returned {show(only_small)} but not {show(only_large)}, and the read ",
+            origin(large),
+            f" returned {show(only_large)} but not {show(only_small)}, although nothing was "
+            "removed",
+        ),
         *(small, large, *adds),
     )
 
@@ -321,17 +345,22 @@ def _incomparable_reads(
 def _late_add(element: Element, early: Call, late: Call, *others: Call) -> Contradictory:
     """Build the contradiction that one call found an element before another shows it still absent."""
     late_text = _begin_text(late, element.value)
-    text = (
-        f"{show(element.value)} had already been {_participle(early)} {origin(early)} before "
-        f"{late_text}"
+    text = Reason(
+        f"{show(element.value)} had already been {_participle(early)} ",
+        origin(early),
+        " before ",
+        late_text,
     )
     return Contradictory(text, *(early, late, *element.adds, *others))
 
 
 def _never_added(element: Element, call: Call) -> Contradictory:
     return Contradictory(
-        f"{show(element.value)} was {_participle(call)} {origin(call)}, but no add of it can have "
-        "succeeded",
+        Reason(
+            f"{show(element.value)} was {_participle(call)} ",
+            origin(call),
+            ", but no add of it can have succeeded",
+        ),
         call,
     )
 
@@ -344,10 +373,10 @@ def _participle(call: Call) -> str:
     return "read" if f == "read" else "found"
 
 
-def _begin_text(call: Call, value: Any) -> str:
+def _begin_text(call: Call, value: Any) -> Reason:
     """Describe the start of a call that shows that the value was not yet present."""
     f, _, result = call.action
     action_text = f"to add {show(value)}"
     if f != "add" or result is Frozen.TRUE:
         action_text = f"{'an' if f == 'add' else 'a'} {f} that did not find {show(value)}"
-    return f"process {call.invoke.process} began {action_text} at {when(call.invoke)}"
+    return Reason(f"process {call.invoke.process} began {action_text}", call.invoke)

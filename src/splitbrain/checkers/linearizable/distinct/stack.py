@@ -45,6 +45,7 @@ from splitbrain.checkers.linearizable.distinct.contents import (
     origin,
 )
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.reasons import Reason
 
 
 def stack_order(calls: Calls) -> list[Call] | None:
@@ -236,13 +237,18 @@ def _not_nested(part: Sequence[Element]) -> Contradictory:
     calls = [call for item in chain for call in item.calls]
     if len(chain) == 2 and first.take is not None:
         return Contradictory(
-            f"{first.name} was popped {origin(first.take)}, although {longest.name} had been pushed on "
-            "top of it and was still there",
+            Reason(
+                f"{first.name} was popped ",
+                origin(first.take),
+                f", although {longest.name} had been pushed on top of it and was still there",
+            ),
             *calls,
         )
     names = ", ".join(item.name for item in chain[:-1])
     return Contradictory(
-        f"the stack always held {names} or {longest.name}, so one of them must have been "
-        "pushed first and popped last, but none can have been",
+        Reason(
+            f"the stack always held {names} or {longest.name}, so one of them must have been "
+            "pushed first and popped last, but none can have been"
+        ),
         *calls,
     )

@@ -21,6 +21,7 @@ from typing import Final
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.prepare import Calls, Limits, Outcome, advance
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sums.beam import Beam
 from splitbrain.checkers.linearizable.sums.bounds import out_of_bounds
 from splitbrain.checkers.linearizable.sums.problem import ObservedSum, SumProblem, problem_of
@@ -135,12 +136,20 @@ def _unexplained(calls: Calls, misfit: ObservedSum, steps: int) -> Outcome:
     earlier = sorted(
         (other for other in calls if other.end < call.end), key=lambda other: other.end
     )
-    reason = f"{misfit.text()}, but no order of the adds explains both this result and those around it"
+    reason = Reason(
+        misfit.text(),
+        ", but no order of the adds explains both this result and those around it",
+    )
     return _invalid(reason, (*earlier[-_NEIGHBORS_SHOWN:], call), explored=steps)
 
 
-def _invalid(reason: str, calls: Calls, explored: int) -> Outcome:
+def _invalid(reason: Reason, calls: Calls, explored: int) -> Outcome:
     blamed = tuple(sorted({call.number for call in calls}))
     return Outcome(
-        verdict=INVALID, engine="sums", blamed=blamed, reason=reason, explored=explored
+        verdict=INVALID,
+        engine="sums",
+        blamed=blamed,
+        reason=reason.sentence(),
+        conclusions=reason.conclusions(),
+        explored=explored,
     )

@@ -18,9 +18,10 @@ from operator import attrgetter
 from typing import Final
 
 from splitbrain.checkers.linearizable.prepare import OPEN, Call
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sums.problem import Add, ObservedSum, SumProblem
 
-Violation = tuple[str, tuple[Call, ...]]
+Violation = tuple[Reason, tuple[Call, ...]]
 """The reason, and the calls to show."""
 
 _ADDS_SHOWN: Final = 3
@@ -97,9 +98,10 @@ class _Records:
 
 def _outside(observation: ObservedSum, least: int, most: int, adds: list[Add]) -> Violation:
     possible = f"{least}" if least == most else f"between {least} and {most}"
-    reason = (
-        f"{observation.text()}, but the sum could only be {possible}, given the adds that completed "
-        "before this operation or overlapped it"
+    reason = Reason(
+        observation.text(),
+        f", but the sum could only be {possible}, given the adds that completed before this "
+        "operation or overlapped it",
     )
     earlier = sorted(
         (add for add in adds if add.end < observation.begin), key=attrgetter("end")
@@ -110,9 +112,11 @@ def _outside(observation: ObservedSum, least: int, most: int, adds: list[Add]) -
 def _too_close(
     earlier: ObservedSum, later: ObservedSum, between: int, direction: int
 ) -> Violation:
-    reason = f"{later.text()}, but {earlier.text()}, before that operation started"
+    reason = Reason(later.text(), ", but ", earlier.text(), ", before that operation started")
     if between:
         change = "raised" if direction > 0 else "lowered"
-        reason += f"; the adds between the two {change} the sum by at least {between}"
-    reason += f"; no add is {'negative' if direction > 0 else 'positive'}"
+        reason = reason.adding(
+            f"the adds between the two {change} the sum by at least {between}"
+        )
+    reason = reason.adding(f"no add is {'negative' if direction > 0 else 'positive'}")
     return reason, (earlier.call, later.call)

@@ -9,8 +9,8 @@ import msgspec
 from splitbrain.checkers.linearizable.model import Model
 from splitbrain.checkers.linearizable.objects.counter import Counter
 from splitbrain.checkers.linearizable.prepare import OPEN, Call, Calls
+from splitbrain.checkers.linearizable.reasons import Reason
 from splitbrain.checkers.linearizable.sequential_object import ANY
-from splitbrain.checkers.time_text import when
 
 
 class Add(msgspec.Struct, frozen=True, gc=False):
@@ -31,11 +31,11 @@ class ObservedSum(msgspec.Struct, frozen=True, gc=False):
     after: int
     call: Call
 
-    def text(self) -> str:
+    def text(self) -> Reason:
         """Describe the call as a clause that ends with its time."""
         f, amount, _ = self.call.action
         what = f"read {self.after}" if f == "read" else f"added {amount} and got {self.after}"
-        return f"process {self.call.invoke.process} {what} at {when(self.call.last)}"
+        return Reason(f"process {self.call.invoke.process} {what}", self.call.last)
 
     def as_add(self) -> Add:
         """Return the call without its result."""

@@ -40,7 +40,7 @@ from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, quantiles, result, step, unknown
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.time_text import when
-from splitbrain.checkers.verdict import Anomaly, Result, Step, sort_anomalies
+from splitbrain.checkers.verdict import INDETERMINATE, Anomaly, Result, Step, sort_anomalies
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -294,11 +294,10 @@ def _anomaly(
 
 def _write_step(write: _Write) -> Step:
     outcomes = {"ok": "its proxy accepted it", "fail": "its proxy rejected it"}
-    outcome = outcomes.get(
-        "" if write.end is None else write.end.type, "the outcome is unknown"
-    )
+    last = write.end or write.invoke
+    outcome = outcomes.get(last.type, "the outcome is unknown")
     text = f"device {write.invoke.key} wrote {write.element}, and {outcome}"
-    return step(write.end or write.invoke, text)
+    return step(last, text, stated_outcome=None if last.type in outcomes else INDETERMINATE)
 
 
 CHECKERS = {"edge": EdgeChecker}
