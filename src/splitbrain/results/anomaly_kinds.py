@@ -46,6 +46,7 @@ from splitbrain.results.anomalies import (
     leaves,
     pick,
 )
+from splitbrain.results.text import kind_text
 
 
 class AnomalyKind(msgspec.Struct, frozen=True, kw_only=True):
@@ -200,7 +201,13 @@ def examples_first(kinds: Sequence[AnomalyKind]) -> tuple[ReportedAnomaly, ...]:
     )
 
 
+def kind_label(anomaly: Anomaly) -> str:
+    """Return the short name of an anomaly's kind, such as ``G1a``."""
+    return anomaly.kind_title or kind_text(anomaly.kind)
+
+
 def title_of_kind(anomaly: Anomaly) -> str:
+    """Return the full name of an anomaly's kind, such as ``aborted read (G1a)``."""
     return anomaly.kind_title or title_of(anomaly.kind)
 
 

@@ -33,6 +33,7 @@ from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.edn_ops import line_of_op, unmarked
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
+from splitbrain.results.anomaly_kinds import kind_label
 from splitbrain.results.bands import Application, describe
 from splitbrain.results.logs import windows_of
 from splitbrain.results.report import picture
@@ -67,7 +68,6 @@ from splitbrain.results.text import (
     clock,
     count,
     key_text,
-    kind_text,
     plural,
     span,
     value_text,
@@ -313,7 +313,7 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     diagrams = _diagrams(case, shown_operations, page, limits)
     return Card(
         number=number,
-        kind=anomaly.kind_title or kind_text(anomaly.kind),
+        kind=kind_label(anomaly),
         key=None if anomaly.key is None else key_text(anomaly.key),
         checker=checker,
         explanation=cut(anomaly.explanation, limits.sentence),

@@ -18,7 +18,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, pick
-from splitbrain.results.anomaly_kinds import examples_first, kinds_of
+from splitbrain.results.anomaly_kinds import examples_first, kind_label, kinds_of
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import plays_of
@@ -33,7 +33,6 @@ from splitbrain.results.report.size_limits import (
     cut,
 )
 from splitbrain.results.stored_result import tried_faults_of
-from splitbrain.results.text import kind_text
 from splitbrain.results.verdict_text import with_witness_text
 
 T = TypeVar("T")
@@ -195,7 +194,7 @@ class Page:
         findings = self.findings[:limit]
         ops = pick(self.data.history, {i for finding in findings for i in finding.anomaly.ops})
         return [
-            (number, kind_text(finding.anomaly.kind), self._time_ns(operation[1]))
+            (number, kind_label(finding.anomaly), self._time_ns(operation[1]))
             for number, finding in enumerate(findings, start=1)
             if (operation := failing_operation(finding.anomaly, ops)) is not None
         ]
@@ -211,7 +210,7 @@ class Page:
             steps.append(
                 {
                     "number": number,
-                    "kind": cut(kind_text(finding.anomaly.kind), _STEP_NAME_MAX),
+                    "kind": cut(kind_label(finding.anomaly), _STEP_NAME_MAX),
                     "key": cut(self.frame.keys[key], _STEP_NAME_MAX) if key >= 0 else "",
                     "ops": [self.frame.events_of(row)[0].index for row in rows],
                 }
