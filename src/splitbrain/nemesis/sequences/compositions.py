@@ -7,6 +7,25 @@ makes each move before the cluster has finished the previous one.
 The draws depend on the speed of the links. On slow links, a strike can fall between two messages of
 an election or a log repair. On fast links, a new leader acknowledges writes while the old one still
 responds, so those plays concentrate on outages that an old leader notices late.
+
+A play has these parts:
+
+    transition  A failover, a restart, a catch-up, a leader transfer or a membership change. Some
+                followers may already be behind.
+    conditions  Fast or slow links, slow disks, and late messages.
+    strikes     One to five. Each takes the leader or some followers out of the majority, and lets
+                the previous ones back. It may also compact the logs, restart the nodes that belong
+                to both majorities, or interrupt a further transfer.
+    their kind  An isolation, a one-way or partial cut, late replies, a crash, a restart in
+                isolation, or a pause. The target of a transfer may be paused until the leader has
+                abandoned that transfer.
+    their time  During an election, when a new leader is reported, a few message delays later, while
+                disks stall, or at the acknowledgment of a write.
+    probes      Reads and writes through the majority, followed at once by reads through the other
+                nodes. A deposed leader also receives writes.
+
+At the end, the play reads through the nodes that it struck last. If the system supports
+``transfer``, it makes each of them the leader first.
 """
 
 from __future__ import annotations

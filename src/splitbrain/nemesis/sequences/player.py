@@ -2,6 +2,10 @@
 
 The next play begins only when the nodes serve reads and acknowledge writes again. Otherwise, its
 faults would add to the damage of the previous play, and could exceed the fault model.
+
+Every wait of a play is limited. The limit grows after a slow recovery. Except on Kubernetes, it is
+halved after a play that reached it although the cluster was healthy. Real nodes with slow elections
+get fewer election timeouts, and each of their plays first waits until all nodes pass ``is_ready``.
 """
 
 from __future__ import annotations

@@ -5,8 +5,20 @@
 3. each fault sequence that applies, starting with those for systems without a leader
 4. each kind of fault, alternating with the same sequences on the other lead workloads
 
-A single server with transactions starts with two of its runs at full load. On Kubernetes, the
-runs with faults start first, and alternate with those of steps 1 and 2.
+Step 1 includes a run with only two clients, at full speed. In step 3, sequences share a cluster if
+their presets have the same effect on the system. A system with both transactions and single-key
+operations plays them with one workload of each kind, and an object store with ``listing`` and
+``objects``.
+
+Some systems get another order:
+
+- A single server with transactions has four runs at full load, and starts with two of them.
+- If each workload needs a new cluster, only the first few precede step 2, and the others alternate
+  with the later steps. The simulator and existing servers start no cluster, so all come first.
+- With slow elections (``SLOW_ELECTION_S``), step 4 alternates with step 3 itself. The sequences
+  begin with a single play of ``divergent-log``, so that the first verdict comes early.
+- On Kubernetes, the hunt begins with that play, and the runs with faults alternate with those of
+  steps 1 and 2.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
 """Learns an application's idle calls, such as polls and heartbeats. It does no I/O.
 
 A heartbeat may have the same signature as a write, so idle calls are recognized by their values. As
-much of the values is compared as has stayed the same while the application was watched.
+much of the values is compared as has stayed the same while the application was watched. The
+comparison ignores first timestamps, then IDs, all numbers and all of JSON's values, and finally uses
+only the signature.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 A program that migrates its schema then does so only once. But a later start may differ from the
 first one in other ways, such as a lock that was left behind. The snapshot is therefore used only if
 it saves work, and the test passes from it with the same calls.
+
+A first start is worth saving if it makes ``_MANY_WRITES`` kinds of writes, if a program still writes
+``_LONG_S`` after its first call, or if it takes that long and leaves files.
 """
 
 from __future__ import annotations

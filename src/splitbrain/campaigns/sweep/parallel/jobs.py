@@ -2,6 +2,9 @@
 
 Each copy has a thread, which takes attempts from the batch and waits for their results. Another thread
 starts the copies. One lock protects the plan, the findings and the records for as long as a batch runs.
+
+With ``jobs="auto"``, a copy starts only if enough work remains to repay its start. No more copies
+start once ``_BROKEN_MAX`` have crashed, or have failed without a fault.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""Shares the machine's CPU between the attempts of a sweep, and between sweeps under pytest-xdist."""
+"""Shares the machine's CPU between the attempts of a sweep, and between sweeps under pytest-xdist.
+
+With ``jobs="auto"``, an attempt or a copy starts only while the CPUs are less busy than ``BUSY_MAX``,
+and attempts begin at intervals of about their CPU time per core. Each job needs twice the memory
+that the application has taken.
+"""
 
 from __future__ import annotations
 

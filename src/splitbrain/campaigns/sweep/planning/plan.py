@@ -350,7 +350,8 @@ class SweepPlan:
         """Plan faults at a call that only a fault causes, once for each stage of the work.
 
         A recovery that loses a job does no harm if the job has already had its effect. The services
-        that have been written to distinguish such cases.
+        that have been written to distinguish such cases. A mere retry gets further faults after only
+        one of the faults that cause it, and only if it is the second call of its kind.
         """
         if self.scope_reason(call):
             return

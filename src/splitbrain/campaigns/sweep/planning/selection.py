@@ -1,4 +1,8 @@
-"""Compares the recordings, so that ``decisions`` can select their calls. It does no I/O."""
+"""Compares the recordings, so that ``decisions`` can select their calls. It does no I/O.
+
+An idle call that may write counts as a copy once the same request and reply have occurred
+``_FLUSHES_MAX`` times since the last other write to its callee.
+"""
 
 from __future__ import annotations
 
