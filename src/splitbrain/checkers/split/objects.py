@@ -2,6 +2,9 @@
 
 Their checkers need each object's final reads, so the verdict comes from a pass over the archive at
 the end. With the option ``live``, each object is also searched for anomalies when it is retired.
+
+The checkers compare only operations on the same object. The one fact that parts share is the newest
+write that each node has, which distinguishes a lagging node from one that lost data.
 """
 
 from __future__ import annotations

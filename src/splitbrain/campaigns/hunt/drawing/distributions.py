@@ -1,7 +1,7 @@
 """The values from which a hunt draws the runs of a program, on real nodes and in the simulator.
 
-Workloads whose checkers detect more anomalies, such as ``append``, are more likely. Partitions and
-pauses usually outlast an election timeout, and kills leave a slow system time to start.
+Partitions and pauses usually outlast an election timeout, and kills leave a slow system time to
+start.
 """
 
 from __future__ import annotations

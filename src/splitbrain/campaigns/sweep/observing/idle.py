@@ -1,9 +1,8 @@
 """Learns an application's idle calls, such as polls and heartbeats. It does no I/O.
 
 A heartbeat may have the same signature as a write, so idle calls are recognized by their values. As
-much of the values is compared as has stayed the same while the application was watched. The
-comparison ignores first timestamps, then IDs, all numbers and all of JSON's values, and finally uses
-only the signature.
+much of the values is compared as has stayed the same while the application was watched. See
+``digests_of`` for what can be ignored.
 """
 
 from __future__ import annotations
