@@ -11,11 +11,13 @@ from pathlib import Path
 
 import pytest
 from click.testing import Result
+from msgspec.structs import replace
 
+from splitbrain import Server, SystemUnderTest
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.env.install_hints import missing_package
-from splitbrain.errors import SplitbrainError
+from splitbrain.errors import HostError, RequestError, SplitbrainError, Unsupported
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.doctor import diagnose, summarize
 from splitbrain.runner.resolve import resolve
@@ -174,3 +176,26 @@ def test_an_interpreter_that_cannot_be_executed_is_reported(tmp_path: Path) -> N
     for feature in ("python", "local: vdso"):
         assert statuses[feature][0] == "no"
         assert f"cannot execute {python}" in statuses[feature][1]
+
+
+@pytest.mark.parametrize(
+    ("program", "error", "status"),
+    [
+        ("no-such-server", RequestError("too few nodes"), "no"),
+        ("sh", Unsupported("the server is too old"), "no"),
+        ("sh", HostError("the server cannot be executed"), "no"),
+        ("sh", RequestError("an option is missing"), "yes"),
+    ],
+)
+def test_another_error_does_not_make_a_system_available(
+    program: str, error: SplitbrainError, status: str
+) -> None:
+    class Store(SystemUnderTest):
+        client = dict
+        server = Server(requires={program: "store"})
+
+        def validate(self, spec: TestSpec) -> None:
+            raise error
+
+    catalog = replace(builtin(), systems={"store": Store}, substrates={})
+    assert diagnose(catalog)[-1][:2] == ("--system store", status)

@@ -9,6 +9,8 @@ import shutil
 import textwrap
 from collections.abc import Mapping, Sequence
 
+from msgspec.structs import replace
+
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
@@ -18,6 +20,7 @@ from splitbrain.contracts.substrate_capabilities import (
     provides,
 )
 from splitbrain.contracts.testbed import Substrate
+from splitbrain.contracts.variation import node_counts
 from splitbrain.env.install_hints import install_hint
 from splitbrain.env.platforms import current_platform, is_linux, platform_problem
 from splitbrain.errors import NotInstalled, RequestError, SplitbrainError
@@ -27,7 +30,7 @@ from splitbrain.runner.platforms import substrate_problem
 from splitbrain.runner.resolve import abilities
 from splitbrain.substrates.interpreter import interpreter_problem
 from splitbrain.systems.lifecycle import validate_system
-from splitbrain.systems.requirements import require_packages
+from splitbrain.systems.requirements import require_packages, require_server
 from splitbrain.version import full_version
 
 Row = tuple[str, str, str]
@@ -39,11 +42,10 @@ _SEE_DETAILS = "For reasons and remedies, run 'splitbrain doctor --details'."
 
 def diagnose(catalog: Catalog) -> Sequence[Row]:
     """Return a row of feature, "yes" or "no", and a note for everything that a test may need."""
-    python = f"{platform.python_version()} on {current_platform()} {platform.release()}"
     problem = interpreter_problem()
     rows: list[Row] = [
         ("splitbrain", "yes", full_version()),
-        ("python", "no", f"{python}: {problem}") if problem else ("python", "yes", python),
+        ("python", "no", problem) if problem else ("python", "yes", _python_version()),
         ("cores", "yes", str(os.cpu_count())),
     ]
     for package in _PACKAGES:
@@ -64,6 +66,10 @@ def diagnose(catalog: Catalog) -> Sequence[Row]:
     return rows
 
 
+def _python_version() -> str:
+    return f"{platform.python_version()} on {current_platform()} {platform.release()}"
+
+
 def summarize(rows: Sequence[Row]) -> list[str]:
     """Condense the rows of ``diagnose`` to one screen of at most 24 lines and 80 columns."""
     notes = {feature: note for feature, _, note in rows}
@@ -76,11 +82,10 @@ def summarize(rows: Sequence[Row]) -> list[str]:
             if feature.startswith(flag)
         }
 
-    python, _, problem = notes["python"].partition(": ")
-    machine = f"Python {python}, {notes['cores']} cores"
+    machine = f"Python {_python_version()}, {notes['cores']} cores"
     lines = _wrap("", f"splitbrain {notes['splitbrain']}, {machine}")
-    if problem:
-        lines += _wrap("", f"Nodes cannot start, because {problem}")
+    if not is_available["python"]:
+        lines += _wrap("", f"Nodes cannot start, because {notes['python']}")
     if missing_packages := [name for name in _PACKAGES if not is_available[name]]:
         lines += _wrap("", f"Missing Python packages: {', '.join(missing_packages)}")
     if not is_linux():
@@ -177,11 +182,19 @@ def _system_row(name: str, catalog: Catalog) -> Row:
     spec = TestSpec(workload="register", system=name, substrate="local", nodes=("n1",))
     try:
         spec = with_variant(spec, catalog)
-        validate_system(make_system(spec, catalog), spec)
-    except NotInstalled as error:
-        return (row_name, "no", str(error))
+        system = make_system(spec, catalog)
+        require_packages(system.driver.requires)
+        require_server(system, spec)
     except SplitbrainError as error:
+        return (row_name, "no", str(error))
+    count = min(node_counts(system.variations, spec))
+    nodes = tuple(f"n{number + 1}" for number in range(count))
+    try:
+        validate_system(system, replace(spec, nodes=nodes))
+    except RequestError as error:  # it is installed, but needs a setting such as --endpoints
         return (row_name, "yes", str(error))
+    except SplitbrainError as error:
+        return (row_name, "no", str(error))
     return (row_name, "yes", "")
 
 
@@ -205,7 +218,9 @@ def _substrate_rows(name: str, catalog: Catalog) -> list[Row]:
         impossible = substrate.impossible(spec)
         if provides(substrate, ChangesProgramClocks):
             impossible = {**substrate.impossible_clock_faults(spec), **impossible}
-    except RequestError:
+    except SplitbrainError as error:
+        if not (isinstance(error, RequestError) and spec.traits.node_settings):
+            return [(f"--on {name}", "no", str(error))]
         impossible = {}  # the hosts' capabilities are unknown until a test names them
     available, why_not = abilities(catalog, substrate, impossible)
     for fault in Fault:

@@ -67,11 +67,7 @@ def validate_deployment(system: SystemUnderTest, spec: TestSpec) -> None:
     require_packages(system.driver.requires)
     system.validate(spec)
     if is_started:
-        if spec.uses_local_programs:
-            if system.server.check_installation:
-                system.server.check_installation(spec)
-            else:
-                require_programs(system, spec)
+        require_server(system, spec)
     elif spec.has_endpoints or capabilities.is_external:
         _validate_endpoints(system, spec, is_unconfined=is_unconfined)
 
@@ -170,6 +166,16 @@ def require_simulator(system: SystemUnderTest, spec: TestSpec, *, is_allowed: bo
     from splitbrain.systems.simulated.client_process import require_python  # slow to import
 
     require_python(system.program, tuple(system.server.ports), spec)
+
+
+def require_server(system: SystemUnderTest, spec: TestSpec) -> None:
+    """Raise Unsupported if the nodes run on this machine, which has no suitable server."""
+    if not spec.uses_local_programs:
+        return
+    if system.server.check_installation:
+        system.server.check_installation(spec)
+    else:
+        require_programs(system, spec)
 
 
 def require_programs(system: SystemUnderTest, spec: TestSpec) -> None:

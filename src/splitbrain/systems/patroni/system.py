@@ -144,8 +144,6 @@ class PatroniSystem(PostgresSystem):
                 option="upgrade-binaries",
             )
         if len(spec.nodes) == 1 and not spec.has_endpoints:
-            if spec.uses_local_programs:
-                _check_installation(spec)  # ``doctor`` validates a single node
             raise Unsupported(
                 "Patroni needs a standby. Use --nodes 2 or more, or test a "
                 "single server with --system postgres"
