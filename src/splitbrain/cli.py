@@ -26,8 +26,11 @@ from splitbrain.commands.help import COMMAND_GROUPS, CommandGroup
 from splitbrain.commands.output import EXIT_CANNOT, EXIT_USAGE, error_row, explain
 from splitbrain.env.platforms import is_linux
 
-_MODULES = {name: name for names in COMMAND_GROUPS.values() for name in names} | {
-    "list": "listing"
+_LISTED = [name for names in COMMAND_GROUPS.values() for name in names]
+_MODULES = {name: name for name in _LISTED} | {
+    "list": "listing",
+    "operator": "kubernetes",
+    "kubernetes": "kubernetes",  # the older name of ``operator``
 }
 """Maps each command to its module in ``splitbrain.commands``."""
 
@@ -94,9 +97,14 @@ class Group(CommandGroup):
 
         click.echo(respond(self, COMPLETE_VARIABLE, instruction))
 
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        """Return the names to suggest and complete, which excludes the older ones."""
+        older_names = _MODULES.keys() - _LISTED
+        return sorted(self.commands.keys() - older_names)
+
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the commands under their headings, with all summaries in the same column."""
-        width = max(map(len, _MODULES))
+        width = max(map(len, _LISTED))
         for heading, names in COMMAND_GROUPS.items():
             with formatter.section(heading):
                 formatter.write_dl(
@@ -195,8 +203,9 @@ def _print_version(ctx: click.Context, _option: click.Parameter, is_given: bool)
     commands=_LazyCommands(_MODULES),
     examples=(
         "splitbrain demo",
+        "splitbrain hunt --system etcd",
         "splitbrain run register --on sim --nemesis partition --time-limit 20",
-        "splitbrain run --help",
+        "splitbrain sweep --help",
     ),
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
 )
@@ -209,8 +218,9 @@ def _print_version(ctx: click.Context, _option: click.Parameter, is_given: bool)
     help="Show the version and exit.",
 )
 def main() -> None:
-    """Test whether a distributed system keeps its guarantees under faults.
+    """Find the bugs that appear only when a process crashes, a reply is lost or the network fails.
 
-    splitbrain runs clients against a cluster while it partitions the network, kills nodes and skews
-    clocks, then checks the recorded history for consistency violations.
+    For an application, 'sweep' repeats one of your tests with a fault at each call to a database, a
+    queue or another service. For a database or a replicated service, 'hunt' and 'run' inject faults
+    while clients use it, and check the recorded history for consistency violations.
     """

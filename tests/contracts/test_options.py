@@ -15,6 +15,7 @@ from click.testing import CliRunner
 
 import splitbrain
 from splitbrain.cli import main
+from splitbrain.commands.option_listing import COMMON
 from splitbrain.contracts.declarations import Timeouts
 from splitbrain.contracts.option import Option, Options, option
 from splitbrain.contracts.spec import TestSpec
@@ -160,10 +161,24 @@ def test_the_listing_has_every_option_under_its_owner() -> None:
         "owner": "run", "type": "number", "minimum": 0, "maximum": 1, "default": 0.9
     }.items()  # fmt: skip
     assert rows["keys"]["default"] is None
-    text = CliRunner().invoke(main, ["list", "options"]).stdout
+    text = CliRunner().invoke(main, ["list", "options", "--all"]).stdout
     assert text.startswith("run:\n")
     assert "\n  min-response-fraction  (number from 0 to 1; default: 0.9)\n" in text
     assert "\n  keys  (integer from 1 to 1000000; default: depends on the workload)\n" in text
+
+
+def test_the_overview_has_the_common_options_and_those_that_were_selected(
+    tmp_path: Path,
+) -> None:
+    text = CliRunner().invoke(main, ["list", "options"]).stdout
+    assert [line.split()[0] for line in text.splitlines() if line[:1] == " "] == [*COMMON]
+    assert len(text.splitlines()) <= 24
+    plugin = tmp_path / "mine.py"
+    plugin.write_text("OPTIONS = {'flavour': 'Of my fork.'}")
+    arguments = ["list", "options", "--system", "postgres", "--load", str(plugin)]
+    text = CliRunner().invoke(main, arguments).stdout
+    assert text.index("  keys  ") < text.index("  fsync  ") < text.index("  flavour  ")
+    assert "log-bin" not in text
 
 
 def test_the_listing_for_a_system_omits_the_options_of_others(tmp_path: Path) -> None:

@@ -13,13 +13,12 @@ import click
 from splitbrain.env.platforms import ONLY_LINUX, Platforms, require_platform
 
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "Test": ("run", "demo", "drill", "hunt", "sweep", "experiment", "mark"),
-    "Analyze": (
-        "check", "report", "serve", "replay", "shrink", "compare", "trends", "export",
-    ),
+    "Find bugs": ("sweep", "hunt", "run", "check"),
+    "More ways to test": ("demo", "drill", "experiment", "mark"),
+    "Analyze": ("report", "serve", "replay", "shrink", "compare", "trends", "export"),
     "Set up": ("list", "doctor", "new", "image", "completion", "heal", "prune"),
-    "minitikv": ("up", "edge", "kubernetes", "selftest"),
-}  # fmt: skip
+    "minitikv": ("up", "edge", "operator", "selftest"),
+}
 """All commands by heading, in the order in which ``splitbrain --help`` lists them."""
 
 VERDICT_EXIT_CODES: Final[Mapping[int, str]] = {

@@ -1,4 +1,4 @@
-"""``splitbrain kubernetes``: prints the manifests that install minitikv's operator."""
+"""``splitbrain operator``: prints the manifests that install minitikv's operator."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from splitbrain.errors import NotInstalled
 
 
 @click.command(
-    "kubernetes",
+    "operator",
     cls=Command,
     short_help="Print the manifests of minitikv's Kubernetes operator.",
     platforms=LINUX_AND_MACOS,
-    examples=("splitbrain kubernetes --image registry.example/minitikv | kubectl apply -f -",),
+    examples=("splitbrain operator --image registry.example/minitikv | kubectl apply -f -",),
 )
 @click.option(
     "--image",
@@ -32,7 +32,8 @@ from splitbrain.errors import NotInstalled
 def command(image: str, namespace: str) -> None:
     """Print the Kubernetes manifests that install the minitikv operator.
 
-    Pipe the output to 'kubectl apply -f -'.
+    Pipe the output to 'kubectl apply -f -'. This command is also available as 'splitbrain
+    kubernetes'. To test a database that runs on Kubernetes, use 'splitbrain run --on kubernetes'.
     """
     try:
         import yaml

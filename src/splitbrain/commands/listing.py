@@ -83,13 +83,25 @@ _HUNT_DIRECTORY = Path("store", "hunt")
     "--system",
     metavar="NAME",
     shell_complete=completers.names("systems"),
-    help="With 'list options', show only the options that apply to this system. Default: all "
-    "systems.",
+    help="With 'list options', show this system's own options, and omit those of other systems. "
+    "Default: none.",
+)
+@click.option(
+    "--all",
+    "show_all",
+    is_flag=True,
+    help="With 'list options', describe every option instead of only the common ones. "
+    "--json implies this.",
 )
 @JSON
 @LOAD
 def command(
-    kind: str, directory: Path | None, system: str | None, as_json: bool, load: tuple[str, ...]
+    kind: str,
+    directory: Path | None,
+    system: str | None,
+    show_all: bool,
+    as_json: bool,
+    load: tuple[str, ...],
 ) -> None:
     """List the available names of one KIND, with a description of each.
 
@@ -103,13 +115,15 @@ def command(
     rows = listing(kind, catalog)
     if system is not None and kind != "options":
         raise RequestError("--system applies only to 'list options'; remove it")
+    if show_all and kind != "options":
+        raise RequestError("--all applies only to 'list options'; remove it")
     if _OLD_KINDS.get(kind, kind) == "coverage-points":
         _print_coverage(rows, directory, catalog, json_key=kind if as_json else None)
         return
     if directory is not None:
         raise RequestError("--directory applies only to 'list coverage-points'; remove it")
     if kind == "options":
-        _print_options(catalog, system, as_json=as_json)
+        _print_options(catalog, system, show_all=show_all, as_json=as_json)
         return
     if kind == "sequences":
         _print_sequences(rows, catalog, as_json=as_json)
@@ -130,15 +144,19 @@ def command(
         click.echo(f"{row[0]:{width}}  {row[1]}".rstrip())
 
 
-def _print_options(catalog: Catalog, system: str | None, *, as_json: bool) -> None:
-    from splitbrain.commands.option_listing import entries, lines
+def _print_options(
+    catalog: Catalog, system: str | None, *, show_all: bool, as_json: bool
+) -> None:
+    from splitbrain.commands.option_listing import entries, lines, overview
 
     found = entries(catalog, system)
     if as_json:
         rows = [entry.to_json() for entry in sorted(found, key=lambda entry: entry.name)]
         click.echo(json.dumps({"options": rows}, default=str))
-    else:
+    elif show_all:
         click.echo("\n".join(lines(found)))
+    else:
+        click.echo("\n".join(overview(found, is_for_system=system is not None)))
 
 
 def _print_sequences(

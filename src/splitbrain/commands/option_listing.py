@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import textwrap
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
-from typing import Any
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any, Final
 
 import msgspec
 
@@ -17,6 +17,24 @@ from splitbrain.runner.catalog import Catalog, builtin_options
 from splitbrain.runner.old_plugins import base_classes
 
 _TYPE_NAMES = {bool: "boolean", int: "integer", float: "number", str: "text", tuple: "list"}
+
+COMMON: Final = {
+    "keys": "Number of keys in use at the same time",
+    "read-share": "Fraction of operations that are reads",
+    "txn-length": "Maximum number of steps in a transaction",
+    "isolation": "Isolation level that transactions request",
+    "read-from": "Which replica serves reads, such as leader or follower",
+    "guarantee": "Consistency model to check, such as linearizable or eventual",
+    "op-timeout": "Timeout for each client operation, in seconds",
+    "driver-retries": "Whether the database driver may resend requests",
+    "targets": "Nodes that faults target, such as leader or minority",
+    "shapes": "How partitions split the network, such as isolate-leader",
+    "binaries": "Directory that contains the server's programs",
+    "expected-log": "Regular expression for log lines that are not failures",
+    "check-seconds": "Time limit for the checkers",
+    "keep-data": "Whether to keep the nodes' data after the run",
+}
+"""The options that most users need, each with a summary that fits on one line."""
 
 
 class Entry(msgspec.Struct, frozen=True):
@@ -32,6 +50,7 @@ class Entry(msgspec.Struct, frozen=True):
     option: Option
     systems: tuple[str, ...] = ()
     varies: bool = False
+    is_from_plugin: bool = False
 
     @property
     def default_text(self) -> str:
@@ -71,7 +90,7 @@ def entries(catalog: Catalog, system: str | None = None) -> list[Entry]:
         option = catalog.options[name]
         if option not in declarations[name]:
             own = msgspec.structs.replace(option, owner=option.owner or "plugins")
-            found.append(Entry(catalog.option_name(name), own))
+            found.append(Entry(catalog.option_name(name), own, is_from_plugin=True))
             continue
         users = [systems_of[package] for package in packages[name]]
         systems = set[str]().union(*users) if all(users) and name not in flags else set()
@@ -104,8 +123,27 @@ def by_owner(found: Iterable[Entry]) -> dict[str, list[Entry]]:
     return {owner: sorted(group, key=lambda each: each.name) for owner, group in groups.items()}
 
 
+def overview(found: Sequence[Entry], *, is_for_system: bool) -> Iterator[str]:
+    """Summarize the common options, and describe those of plugins and of the selected system."""
+    specific = [
+        entry for entry in found if entry.is_from_plugin or (is_for_system and entry.systems)
+    ]
+    general_names = {entry.name for entry in found} - {entry.name for entry in specific}
+    yield "Common options (set them with --option NAME=VALUE):"
+    width = max(map(len, COMMON))
+    for name, summary in COMMON.items():
+        if name in general_names:
+            yield f"  {name:{width}}  {summary}"
+    if specific:
+        yield ""
+        yield from lines(specific)
+    yield f"\nAdd --all for all {len(found)} options, with their values and defaults."
+    if not is_for_system:
+        yield "Add --system NAME for the options of one system."
+
+
 def lines(found: Iterable[Entry]) -> Iterator[str]:
-    """Yield the lines of ``splitbrain list options``."""
+    """Describe each option in full, under the name of its owner."""
     for number, (owner, group) in enumerate(by_owner(found).items()):
         yield f"\n{owner}:" if number else f"{owner}:"
         for entry in group:

@@ -62,7 +62,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     group.addoption(
         "--splitbrain-on",
         metavar="SUBSTRATE",
-        help="run every test on this substrate: sim, local, netns, docker or ssh",
+        help="run every test on this substrate: sim, local, netns, docker, ssh or kubernetes",
     )
     group.addoption(
         "--splitbrain-seed",
