@@ -103,7 +103,8 @@ class UnknownName(RequestError):
     """A name is not in the catalog. The message suggests similar names.
 
     Pass ``loaded``, the plugin files that were loaded, if a plugin could define the name. Pass
-    ``if_empty`` to explain why there are no ``known`` names.
+    ``if_empty`` to explain why there are no ``known`` names. A ``suggestion`` replaces the
+    similar names.
     """
 
     def __init__(
@@ -114,16 +115,19 @@ class UnknownName(RequestError):
         *,
         loaded: Sequence[str] | None = None,
         if_empty: str = "none are available",
+        suggestion: str = "",
     ) -> None:
         names = sorted(known)
         near_names = difflib.get_close_matches(name, names, n=3, cutoff=0.5)
-        if near_names:
+        if suggestion:
+            hint = f"did you mean {suggestion}?"
+        elif near_names:
             hint = f"did you mean {' or '.join(near_names)}?"
         else:
             hint = f"choose from {', '.join(names)}" if names else if_empty
         is_misspelt = difflib.get_close_matches(name, names, n=1, cutoff=0.8)
         if loaded is not None and not is_misspelt:
-            plugin_hint = f"{'' if near_names else '.'} If a plugin defines it, "
+            plugin_hint = f"{'' if suggestion or near_names else '.'} If a plugin defines it, "
             if not loaded:
                 hint += f"{plugin_hint}load the plugin with --load FILE.py"
             elif kind in _PLUGIN_TABLES:

@@ -22,8 +22,9 @@ UNGROUPED_OPTIONS_MAX = 5
 def walk(command: click.Command, *path: str) -> Iterator[tuple[str, Command]]:
     assert isinstance(command, Command)
     yield " ".join(path), command
-    for name, subcommand in getattr(command, "commands", {}).items():
-        yield from walk(subcommand, *path, name)
+    if isinstance(command, click.Group):
+        for name in command.list_commands(click.Context(command)):
+            yield from walk(command.commands[name], *path, name)
 
 
 COMMANDS = dict(walk(main))
@@ -37,12 +38,17 @@ def help_of(path: str) -> str:
     return result.stdout
 
 
-def test_commands_are_grouped_with_run_first_and_complete_summaries() -> None:
+def test_commands_are_grouped_with_the_main_ones_first_and_complete_summaries() -> None:
     text = help_of("")
-    assert re.findall(r"^(\w[\w ]*):$", text, re.MULTILINE)[:4] == list(COMMAND_GROUPS)
-    assert "\nTest:\n  run  " in text
-    for name, command in main.commands.items():
-        assert f"\n  {name:10}  {command.short_help}\n" in text
+    assert re.findall(r"^(\w[\w ]*):$", text, re.MULTILINE)[:5] == list(COMMAND_GROUPS)
+    assert re.findall(r"^  (\w+)  ", text, re.MULTILINE)[:4] == [
+        "sweep",
+        "hunt",
+        "run",
+        "check",
+    ]
+    for command in main.commands.values():
+        assert f"\n  {command.name:10}  {command.short_help}\n" in text
 
 
 @each_command
@@ -67,8 +73,14 @@ def test_each_option_states_its_format_and_default(path: str) -> None:
             if option.is_flag:
                 continue
             assert option.metavar or isinstance(option.type, click.Choice | click.Path), option
-            has_default = option.show_default or "Default: " in (option.help or "")
-            assert has_default or option.required or option.multiple, option
+            defaults = bool(option.show_default) + (option.help or "").count("Default: ")
+            assert defaults <= 1, option
+            assert defaults or option.required or option.multiple, option
+
+
+@pytest.mark.parametrize("name", ["sweep", "hunt", "run", "check"])
+def test_the_main_commands_list_all_exit_codes(name: str) -> None:
+    assert list(COMMANDS[name].exit_codes) == [0, 1, 2, 3, 4]
 
 
 @pytest.mark.parametrize(

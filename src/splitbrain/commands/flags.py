@@ -163,16 +163,19 @@ def setting_option(setting: RunSetting) -> Callable[[Any], Any]:
     names_faults = setting.name in ("nemesis", "faults")
     if names_faults and default is not None:
         default = (default,)
+    help_text = setting.help
+    if setting.default_text:
+        help_text += f" Default: {setting.default_text}."
 
     return click.option(
         *names,
         type=kind,
         multiple=names_faults or setting.default in ((), {}),
         default=default,
-        show_default=bool(setting.default),
+        show_default=bool(setting.default) and not setting.default_text,
         callback=join_faults if names_faults else callback,
         metavar=setting.metavar or None,
-        help=setting.help or None,
+        help=help_text or None,
         shell_complete=_COMPLETERS.get(setting.name),
     )
 

@@ -22,9 +22,8 @@ from splitbrain.commands.flags import (
     SHRINK,
     STORE,
     setting_option,
-    shown_default,
 )
-from splitbrain.commands.help import Command
+from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.kubernetes_context import confirmed_context
 from splitbrain.commands.output import (
     LiveScreen,
@@ -60,9 +59,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     """Add the test settings as flags without defaults, so that unset flags can be detected."""
     for setting in reversed(_TEST_SETTINGS):
         default = setting.default if setting.default in ((), {}) else None
-        shown = _DEFAULTS.get(setting.name, shown_default(setting))
-        help_text = f"{setting.help} Default: {shown}." if shown else setting.help
-        optional_setting = msgspec.structs.replace(setting, default=default, help=help_text)
+        text = _DEFAULTS.get(setting.name, setting.default_text)
+        optional_setting = msgspec.structs.replace(setting, default=default, default_text=text)
         command = setting_option(optional_setting)(command)
     return command
 
@@ -85,12 +83,14 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     exit_codes={
         0: "No failure was found.",
         1: "A run failed.",
+        2: VERDICT_EXIT_CODES[2],
         3: "Clients still failed after the faults were healed, every run was "
             "inconclusive, a client crashed, or a failure could not be confirmed.",
         4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(
         "splitbrain hunt --minutes 5",
+        "splitbrain hunt --system etcd",
         "splitbrain hunt register --bug ack-on-append --first",
     ),
 )  # fmt: skip
@@ -166,6 +166,7 @@ def command(
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
     from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.specify import options_of, with_numeric_durations
+    from splitbrain.runner.system_choice import with_endpoint_system
     from splitbrain.substrates.docker.options import reject_compose_path
     from splitbrain.systems.installation import remembered_versions
 
@@ -180,6 +181,7 @@ def command(
         if value not in (None, ()) and value is not False  # keep 0, although 0 == False
     }
     catalog = catalogs.of(arguments["load"])
+    settings = with_endpoint_system(settings, catalog)
     if "options" in settings:
         given = options_of(settings["options"])
         stored = with_numeric_durations(catalog.stored_options(given), catalog)

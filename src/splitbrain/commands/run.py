@@ -27,7 +27,7 @@ from splitbrain.commands.output import (
     run_row,
     verdict_counts,
 )
-from splitbrain.contracts.settings import SETTINGS
+from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.results.text import plural
 
@@ -118,16 +118,22 @@ def command(
 
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
     settings["context"] = confirmed_context(settings, is_dry_run=dry_run)
-    source = click.get_current_context().get_parameter_source("time_limit")
-    if source is click.core.ParameterSource.DEFAULT:
-        del settings["time_limit"]  # the default depends on the test
-    request = Request(settings, dry_run=dry_run, spec=stored)
+    source_of = click.get_current_context().get_parameter_source
+    for name in ("system", "on", "time_limit"):  # their defaults depend on the test
+        if source_of(name) is click.core.ParameterSource.DEFAULT:
+            del settings[name]
+    request = Request(
+        settings, dry_run=dry_run, spec=stored, choose_substrate="on" not in settings
+    )
     test = request.test(request.spec.seed)
     if not (as_json or dry_run):
         is_plugin = test.spec.system in request.catalog.plugin_systems
         announce(test.spec, _outside_model(test), is_plugin=is_plugin)
     if stored is None:
         print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
+        if test.spec.substrate != settings.get("on", DEFAULTS["on"]):
+            note = f"using --on {test.spec.substrate}, because local does not support this test"
+            click.echo(f"note    {note}", err=as_json or dry_run)
     omitted = [name for name in request.catalog.sequences if name not in test.spec.sequences]
     if omitted and "all" in settings["sequences"]:
         note = f"these sequences do not apply (name one to see why): {', '.join(omitted)}"

@@ -69,6 +69,8 @@ class Driver(msgspec.Struct, frozen=True, kw_only=True):
             ``proxied``. The faults between clients and servers require this.
         login: the environment variables with which a client program logs in to servers that
             splitbrain started.
+        schemes: the URL schemes in ``--endpoints`` that select this system if ``--system`` is
+            omitted, such as ``("redis", "rediss")``.
     """
 
     requires: Mapping[str, str] = {}
@@ -78,6 +80,7 @@ class Driver(msgspec.Struct, frozen=True, kw_only=True):
     sticky: bool = False
     proxied: bool = True
     login: Mapping[str, str] = {}
+    schemes: tuple[str, ...] = ()
 
 
 class Timeouts(msgspec.Struct, frozen=True, kw_only=True):

@@ -54,6 +54,7 @@ class RunSetting(msgspec.Struct, frozen=True):
         field: the TestSpec field that stores the value unchanged, if any.
         scope: where the setting is accepted. ``run`` means only ``splitbrain run``, ``python`` adds
             the pytest marker, and ``files`` also adds drills and experiments.
+        default_text: describes a default that depends on the test, for the help.
     """
 
     name: str
@@ -64,6 +65,7 @@ class RunSetting(msgspec.Struct, frozen=True):
     metavar: str = ""
     field: str = ""
     scope: Literal["run", "python", "files"] = "files"
+    default_text: str = ""
 
     def __post_init__(self) -> None:
         if not self.flag:
@@ -87,6 +89,7 @@ _ROWS = (
         "System under test, such as minitikv, etcd or postgres (see 'splitbrain list systems').",
         _SPEC.system,
         metavar="NAME",
+        default_text=f"the system for the URL scheme of --endpoints, otherwise {_SPEC.system}",
     ),
     RunSetting(
         "on",
@@ -96,6 +99,7 @@ _ROWS = (
         "kubernetes (existing pods).",
         _SPEC.substrate,
         metavar="SUBSTRATE",
+        default_text="local, or netns or sim if the test's faults require it",
     ),
     RunSetting(
         "nodes",
@@ -216,11 +220,11 @@ _ROWS = (
         "time_limit",
         Seconds,
         "How long each run performs operations and injects faults, in seconds or as a "
-        "duration such as 30m or 8h. Must be greater than 0. On Kubernetes, the default is raised "
-        "so that each fault occurs.",
+        "duration such as 30m or 8h. Must be greater than 0.",
         _SPEC.time_limit_s,
         metavar="SECONDS",
         field="time_limit_s",
+        default_text=f"{_SPEC.time_limit_s:g}, raised on Kubernetes so that each fault occurs",
     ),
     RunSetting(
         "nemesis",
@@ -233,10 +237,10 @@ _ROWS = (
     RunSetting(
         "nemesis_interval",
         Seconds,
-        "Mean time between faults, in seconds or as a duration such as 500ms. "
-        "Default: 5 times the system's election timeout.",
+        "Mean time between faults, in seconds or as a duration such as 500ms.",
         metavar="SECONDS",
         field="nemesis_interval_s",
+        default_text="5 times the system's election timeout",
     ),
     RunSetting(
         "sequences",

@@ -130,6 +130,22 @@ class Catalog(msgspec.Struct, frozen=True, kw_only=True):
             f"instead, add {choices}"
         )
 
+    def unknown(self, kind: str, name: str, known: Iterable[str]) -> UnknownName:
+        """Return the error for an unknown name. If it is a name of another kind, suggest that."""
+        selectors: dict[str, tuple[Collection[str], str]] = {
+            "workload": (self.workloads, "the workload"),
+            "system": (self.systems, "--system"),
+            "substrate": (self.substrates, "--on"),
+            "fault": (self.nemeses, "--nemesis"),
+            "sequence": (self.sequences, "--sequence"),
+        }
+        suggestion = " or ".join(
+            f"{selector} {name}"
+            for other_kind, (names, selector) in selectors.items()
+            if other_kind != kind and name in names
+        )
+        return UnknownName(kind, name, known, loaded=self.loaded, suggestion=suggestion)
+
     def require_substrate(self, name: str, *, has_endpoints: bool = False) -> None:
         """Raise Unsupported if the substrate exists, but requires another operating system."""
         problem = substrate_problem(name, has_endpoints=has_endpoints)
@@ -397,7 +413,9 @@ def make_workload(spec: TestSpec, catalog: Catalog) -> Workload:
     from splitbrain.runner.client_state import with_client_state  # imports the checkers
 
     spec = catalog.scoped(spec)
-    workload: Workload = _make("workload", spec.workload, catalog.workloads, spec.load, spec)
+    workload: Workload = _make(
+        catalog, "workload", spec.workload, catalog.workloads, spec.load, spec
+    )
     reserved_names = sorted(COMMON_CHECKERS & workload.checkers.keys())
     if reserved_names:
         raise RequestError(
@@ -442,7 +460,7 @@ def make_system(spec: TestSpec, catalog: Catalog) -> SystemUnderTest:
     # A simulation pickles the system, and pickle finds classes by the name of their module. Another
     # catalog may have loaded a file with the same name since.
     sys.modules.update(catalog.modules)
-    made = _make("system", spec.system, catalog.systems, spec.load)
+    made = _make(catalog, "system", spec.system, catalog.systems, spec.load)
     if isinstance(made, Stack):
         from splitbrain.systems.stack.system import StackSystem
 
@@ -538,16 +556,23 @@ def with_variant(spec: TestSpec, catalog: Catalog) -> TestSpec:
 
 def make_substrate(spec: TestSpec, catalog: Catalog) -> Substrate:
     catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
-    substrate: Substrate = _make("substrate", spec.substrate, catalog.substrates, spec.load)
+    substrate: Substrate = _make(
+        catalog, "substrate", spec.substrate, catalog.substrates, spec.load
+    )
     return substrate
 
 
 def _make(
-    kind: str, name: str, table: Mapping[str, Factory], load: Sequence[str], *arguments: Any
+    catalog: Catalog,
+    kind: str,
+    name: str,
+    table: Mapping[str, Factory],
+    load: Sequence[str],
+    *arguments: Any,
 ) -> Any:
     """Call the named factory. An error in a plugin is reported with its file and line."""
     if name not in table:
-        raise UnknownName(kind, name, table, loaded=load)
+        raise catalog.unknown(kind, name, table)
     try:
         return table[name](*arguments)
     except SplitbrainError:

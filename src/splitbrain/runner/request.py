@@ -12,6 +12,7 @@ import re
 from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -35,6 +36,8 @@ from splitbrain.runner.plugins import NAME
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult, WatchedResult
 from splitbrain.runner.specify import faults_of, make_spec
+from splitbrain.runner.substrate_choice import choose_for_run
+from splitbrain.runner.system_choice import with_endpoint_system
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},
@@ -98,7 +101,9 @@ def run(
             f"invalid value {results_dir!r} for 'results_dir': expected the path of a "
             "directory, or None"
         )
-    request = Request.from_python({**settings, "workload": workload}, DEFAULTS)
+    request = Request.from_python(
+        {**settings, "workload": workload}, DEFAULTS, choose_substrate="on" not in settings
+    )
     directory = None if results_dir is None else Path(results_dir)
     return request.run(request.test(request.spec.seed), store=directory, progress=progress)
 
@@ -157,6 +162,7 @@ class Request:
         catalog: the catalog in which to look up names. Defaults to the built-in catalog plus the
             plugin files.
         spec: the spec of a stored run, to use instead of the one that ``settings`` describes.
+        choose_substrate: ignore the setting ``on``, and choose a substrate that supports the test.
 
     Attributes:
         spec: the test's spec, with the given seed or a random one.
@@ -172,13 +178,26 @@ class Request:
         dry_run: bool = False,
         catalog: Catalog | None = None,
         spec: TestSpec | None = None,
+        choose_substrate: bool = False,
     ) -> None:
         self._settings = {**DEFAULTS, **settings}
         self._is_from_python = self._has_objects = False
         load = spec.load if spec else self._settings["load"]
         catalog = catalog or catalogs.load(load, catalogs.builtin())
         self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
+        self._prepared: dict[int, Test] = {}
+        """The test that the choice of a substrate has resolved, by its seed, until it is used."""
+        settings = with_endpoint_system(settings, self.catalog)
+        if spec is None and choose_substrate:
+            spec, test = choose_for_run(
+                settings, self.catalog, partial(self._prepare, settings)
+            )
+            self._prepared[spec.seed] = test
         self.spec = spec or make_spec(settings, self.catalog)
+
+    def _prepare(self, settings: Mapping[str, Any], substrate: str) -> tuple[TestSpec, Test]:
+        spec = make_spec({**settings, "on": substrate}, self.catalog)
+        return spec, self._resolve(spec)
 
     @classmethod
     def from_python(
@@ -187,6 +206,7 @@ class Request:
         defaults: Mapping[str, Any],
         *,
         beside: Path | None = None,
+        choose_substrate: bool = False,
     ) -> Request:
         """Create a request from keyword arguments. Only the names in ``defaults`` are accepted."""
         _reject_running_loop()
@@ -195,6 +215,8 @@ class Request:
         for name in ("faults", "operations"):
             if isinstance(settings[name], str | Path):
                 settings[name] = _resolve_path(settings[name], beside)
+            elif isinstance(settings[name], Iterator):  # the rows are read for each substrate
+                settings[name] = list(settings[name])
             elif not isinstance(settings[name], Iterable | None):
                 raise RequestError(
                     f"invalid value {settings[name]!r} for '{name}': expected a file or a list "
@@ -204,13 +226,19 @@ class Request:
         catalog, has_objects = _with_objects(settings, catalog)
         if traits_of(settings["on"]).delays.restart_s and "time_limit" not in given:
             del settings["time_limit"]  # the default depends on the test
-        request = cls(settings, catalog=catalog)
+        if "system" not in given:
+            del settings["system"]  # the default depends on the endpoints
+        request = cls(settings, catalog=catalog, choose_substrate=choose_substrate)
         request._is_from_python, request._has_objects = True, has_objects
         return request
 
     def test(self, seed: int) -> Test:
         """Return the test for a seed, including the options that ``--nemesis all`` randomizes."""
-        spec = msgspec.structs.replace(self.spec, seed=seed)
+        if seed in self._prepared:
+            return self._prepared.pop(seed)
+        return self._resolve(msgspec.structs.replace(self.spec, seed=seed))
+
+    def _resolve(self, spec: TestSpec) -> Test:
         names = faults_of(self._settings["nemesis"])
         if isinstance(self._settings["faults"], str) and not spec.schedule:
             names += faults_of(self._settings["faults"])

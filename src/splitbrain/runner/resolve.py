@@ -155,7 +155,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if not_installed is None:
         check_sql_options(spec, system)
     substrate = make_substrate(spec, catalog)
-    wanted_kinds = _wanted_kinds(spec, faults)
+    wanted_kinds = _wanted_kinds(spec, faults, catalog)
     fault_model = system.faults(spec).kinds
     named_kinds = wanted_kinds.union(*(each.kinds for each in _scheduled(spec, faults)))
     has_own_clocks = spec.is_simulated or spec.system == "minitikv"
@@ -489,7 +489,7 @@ def _not_installed(system: SystemUnderTest, spec: TestSpec) -> NotInstalled | No
     return None
 
 
-def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
+def _wanted_kinds(spec: TestSpec, faults: FaultSet, catalog: Catalog) -> frozenset[Fault]:
     kinds: set[Fault] = set()
     for name in spec.nemesis:
         if name not in faults.nemeses:
@@ -499,7 +499,7 @@ def _wanted_kinds(spec: TestSpec, faults: FaultSet) -> frozenset[Fault]:
                     "declare. See docs/reference/routine-operations.md"
                 )
             names = [*faults.nemeses, "all", "none"]
-            raise UnknownName("fault", name, names, loaded=spec.load)
+            raise catalog.unknown("fault", name, names)
         kinds |= faults.nemeses[name].kinds
     return frozenset(kinds | {Fault.ONE_WAY} if requirements.wants_one_way(spec) else kinds)
 

@@ -50,7 +50,7 @@ class SequenceSupport:
         self._faults = faults_of(spec, system, catalog.families)
         for name in spec.nemesis:
             if name not in self._faults.nemeses:
-                raise UnknownName("fault", name, self._faults.nemeses, loaded=spec.load)
+                raise catalog.unknown("fault", name, self._faults.nemeses)
         named = {name: self._faults.nemeses[name] for name in spec.nemesis}
         withstood = withstood_faults(spec, catalog, system) if all_withstood else {}
         unsuitable = self._faults.system.unsuitable(spec)

@@ -9,7 +9,7 @@ from splitbrain.contracts.fault import STOPPING_FAULTS, Fault, minority_kinds
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
-from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.errors import RequestError, Unsupported
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.nemesis.faults.partition import PartitionOptions
 from splitbrain.nemesis.rotation import RotationOptions
@@ -33,7 +33,7 @@ _NOT_MAINTENANCE = frozenset(
 
 def sequence_named(name: str, catalog: Catalog) -> FaultSequence:
     if name not in catalog.sequences:
-        raise UnknownName("sequence", name, catalog.sequences, loaded=catalog.loaded)
+        raise catalog.unknown("sequence", name, catalog.sequences)
     sequence: FaultSequence = catalog.sequences[name]
     return sequence
 

@@ -295,14 +295,16 @@ def _location_options(values: Mapping[str, Any], catalog: Catalog) -> dict[str, 
         options["hosts"] = choose_hosts(hosts, file, own=is_owner)
     if not values["endpoints"]:
         return options
-    if not takes_endpoints(catalog.systems.get(values["system"])):
+    if values["system"] not in catalog.systems:
+        raise catalog.unknown("system", values["system"], catalog.systems)
+    if not takes_endpoints(catalog.systems[values["system"]]):
         supporting_systems = [
             name for name, make in catalog.systems.items() if takes_endpoints(make)
         ]
         default = " (the default system)" if values["system"] == DEFAULTS["system"] else ""
         raise RequestError(
             f"--endpoints is not supported for {values['system']}{default}; use --system "
-            f"{' or '.join(supporting_systems)}",
+            f"with one of {', '.join(supporting_systems)}",
             setting="endpoints",
         )
     if values["topology"]:

@@ -70,7 +70,12 @@ class EtcdSystem(SystemUnderTest):
         data_files=("member/wal/*.wal", "member/snap/db"),
         native=True,
     )
-    driver = Driver(isolation_levels=("serializable",), retries=("kv",), sticky=True)
+    driver = Driver(
+        isolation_levels=("serializable",),
+        retries=("kv",),
+        sticky=True,
+        schemes=("http", "https"),
+    )
     faults = FaultModel(
         (*FaultModel.DEFAULT, Fault.POWER, *DISK_FAULTS),
         also=("clock", "change-members", "transfer", "compact", "defragment", "upgrade"),

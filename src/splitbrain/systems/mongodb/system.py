@@ -78,6 +78,7 @@ class MongoDBSystem(SystemUnderTest):
         requires={"pymongo": "splitbrain[mongodb]"},
         isolation_levels=("snapshot",),
         retries=vocabularies,
+        schemes=("mongodb", "mongodb+srv"),
     )
     faults = FaultModel(
         (*FaultModel.DEFAULT, Fault.POWER),

@@ -207,7 +207,7 @@ class MySqlSystem(SqlDatabase):
         native=True,
         drops_root=True,
     )
-    driver = Driver(requires={"pymysql": "splitbrain[mysql]"})
+    driver = Driver(requires={"pymysql": "splitbrain[mysql]"}, schemes=("mysql", "mariadb"))
     options: type[Options] = MySqlOptions
     Deployment: type[MySqlDeployment] = MySqlDeployment
     variations = Variations(

@@ -125,7 +125,9 @@ class PostgresSystem(SqlDatabase):
         launcher=True,
         drops_root=True,
     )
-    driver = Driver(requires={"psycopg": "splitbrain[postgres]"})
+    driver = Driver(
+        requires={"psycopg": "splitbrain[postgres]"}, schemes=("postgresql", "postgres")
+    )
     options: type[Options] = PostgresOptions
     Deployment = PostgresDeployment
     variations = Variations(

@@ -74,7 +74,7 @@ class RabbitMQSystem(SystemUnderTest):
         data_files=("mnesia/*/quorum/*/*.wal",),
         native=True,
     )
-    driver = Driver(requires={"aiormq": "splitbrain[rabbitmq]"})
+    driver = Driver(requires={"aiormq": "splitbrain[rabbitmq]"}, schemes=tuple(SCHEMES))
     options = RabbitOptions
     Deployment = RabbitMQDeployment
     variations = Variations(

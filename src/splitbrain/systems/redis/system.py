@@ -73,6 +73,7 @@ class RedisSystem(SystemUnderTest):
         requires={"redis": "splitbrain[redis]"},
         isolation_levels=("serializable",),
         retries=("kv", "lock"),  # redis-py does not retry after WATCH
+        schemes=("redis", "rediss"),
     )
     options: type[Options] = RedisOptions
     Deployment: type[RedisDeployment] = SentinelDeployment

@@ -174,7 +174,9 @@ class S3System(SystemUnderTest):
 
     name = "s3"
     vocabularies = frozenset({"objects"})
-    driver = Driver(requires={"boto3": "splitbrain[s3]"}, retries=("objects",))
+    driver = Driver(
+        requires={"boto3": "splitbrain[s3]"}, retries=("objects",), schemes=("http", "https")
+    )
     Deployment: type[S3Deployment] = S3Deployment
 
     def validate(self, spec: TestSpec) -> None:

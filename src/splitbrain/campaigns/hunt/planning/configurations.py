@@ -9,7 +9,6 @@ settings. The draws themselves are in ``simulated_scope`` and ``draws``.
 
 from __future__ import annotations
 
-import contextlib
 import math
 from collections.abc import Mapping, Sequence
 from functools import cached_property
@@ -30,16 +29,14 @@ from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
 from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.instrumented import instruments_of
-from splitbrain.contracts.services import services_of
-from splitbrain.contracts.settings import DEFAULTS, SETTINGS
+from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_traits import node_settings, traits_of
-from splitbrain.contracts.system import SystemUnderTest
-from splitbrain.errors import RequestError, UnknownName, Unsupported
+from splitbrain.contracts.substrate_traits import traits_of
+from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.specify import options_of
-from splitbrain.systems.lifecycle import validate_system
+from splitbrain.runner.substrate_choice import hunt_candidates, prepared_on, simulated_system
 from splitbrain.workloads.object_store.traffic import hunt_estimate
 
 _SAMPLES = 20
@@ -80,14 +77,13 @@ class Target:
         self.simulates_program = False
         for name in workloads:
             if name not in catalog.workloads:
-                raise UnknownName("workload", name, catalog.workloads)
-        substrates = self._substrates()
+                raise catalog.unknown("workload", name, catalog.workloads)
+        substrates = hunt_candidates(settings, catalog)
         if not all(traits_of(name).is_simulated for name in substrates):
             self._scope = self.real = self._best_scope(substrates)
             return
-        if capabilities_of(self._simulated_system()[0]).has_program or settings.get(
-            "client_program"
-        ):
+        system, _ = simulated_system(settings, catalog)
+        if capabilities_of(system).has_program or settings.get("client_program"):
             self._scope = HuntScope(workloads, settings, catalog)
             self.simulates_program = True
             return
@@ -188,50 +184,15 @@ class Target:
         )
         return list(filter(None, estimates))
 
-    def _substrates(self) -> tuple[str, ...]:
-        """Return the substrates to consider."""
-        settings = self._settings
-        if "on" in settings:
-            return (settings["on"],)
-        if settings.get("endpoints"):  # pods are never tested without --on
-            return ("local",)
-        for setting, substrate in node_settings().items():
-            if settings.get(setting):
-                return (substrate,)
-        system, spec = self._simulated_system()
-        if services_of(system, spec):
-            return ("local",)  # only its proxies can lose the replies between services
-        if settings.get("client_program") or capabilities_of(system).is_external:
-            return "local", "netns"
-        try:
-            with contextlib.suppress(RequestError):  # it is raised again for a complete spec
-                validate_system(system, spec)
-        except Unsupported:
-            return "local", "netns"
-        return ("sim",)
-
-    def _simulated_system(self) -> tuple[SystemUnderTest, TestSpec]:
-        """Return the system, and the incomplete spec from which it was created."""
-        spec = TestSpec(
-            workload="",
-            system=self._settings.get("system", DEFAULTS["system"]),
-            substrate="sim",
-            options=options_of(self._settings.get("options", {})),
-            load=self.load,
-        )
-        return make_system(spec, self._catalog), spec
-
     def _best_scope(self, substrates: Sequence[str]) -> HuntScope:
         """Use the substrate that can inject the most of the faults that the system withstands."""
-        candidates, errors = [], []
-        for substrate in substrates:
-            settings = {**self._settings, "on": substrate}
-            try:
-                candidates.append(HuntScope(self._workloads, settings, self._catalog))
-            except (RequestError, Unsupported) as error:
-                errors.append(error)
-        if not candidates:
-            raise errors[0]
+
+        def scope_on(substrate: str) -> HuntScope:
+            return HuntScope(
+                self._workloads, {**self._settings, "on": substrate}, self._catalog
+            )
+
+        candidates = prepared_on(substrates, scope_on, self._catalog)
         return max(candidates, key=lambda scope: scope.fault_kinds)
 
     @property
