@@ -237,7 +237,8 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
         simulated_seconds: the total length of all runs, in simulated time (real time on real
             nodes).
         processor_seconds: the CPU time of all runs, including that of their local nodes.
-        undecided: the number of undecided runs, by reason.
+        undecided: the number of undecided runs, by reason. The key ``an error that did not recur``
+            counts each error that needed confirmation, whatever the outcome.
         places: the number of runs that reached each coverage point.
         never_reached: the coverage points that no hunt in this directory has reached.
         findings: failures grouped by cause, starting with the most harmful. They include those of

@@ -215,11 +215,12 @@ def _sort_by_time(entries: Iterable[Entry]) -> tuple[Entry, ...]:
 
 def _values_in(path: Path) -> Iterator[tuple[int | None, Any]]:
     """Yield each JSON value of a file with its line number, if it has one."""
-    data = read_utf8(path)
     try:
         with reject_deep_nesting(path):
-            yield from limit_depth(entries(data, path), path)
+            yield from limit_depth(entries(read_utf8(path), path), path)
     except MalformedFile as error:
+        if isinstance(error.__cause__, OSError):  # the content is not at fault
+            raise
         problem = f"not a scheduled fault: {error.problem}"
         raise MalformedFile(path, error.line or 1, problem) from error
 

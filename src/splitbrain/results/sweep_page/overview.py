@@ -25,6 +25,8 @@ from splitbrain.results.attempts import FAULT_NOUNS, call_result
 _FIRST_SCREEN_ROWS: Final = 13
 _REQUEST_ROWS: Final = 4
 _REQUESTS: Final = "test's request"
+_FAULTS: Final = "fault"
+_STYLES: Final = {_FAULTS: "fault", MISSING: "missing"}
 _NOT_MADE: Final = "not made"
 _GROUP_MAX: Final = 300
 _REPLIES_MAX: Final = 6
@@ -47,6 +49,11 @@ class LineGroup(msgspec.Struct, kw_only=True):
     total: int
     shown: int = 0
 
+    @property
+    def style(self) -> str:
+        """Its class in the style sheet, if it has one."""
+        return _STYLES.get(self.heading, "")
+
 
 def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> list[LineGroup]:
     """Return the groups that have lines. Among the differences, writes come first."""
@@ -60,7 +67,7 @@ def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> l
         )
         for call in struck
     ]
-    groups = {_REQUESTS: requests, "fault": faults}
+    groups = {_REQUESTS: requests, _FAULTS: faults}
     struck_names = {call.name for call in struck}
     for mark in (MISSING, REPEATED, NEW, OTHER_REPLY):
         marked = (call for call, call_mark in comparison.marks.items() if call_mark == mark)
