@@ -44,7 +44,9 @@ TOPICS = {
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Object stores": "StoredObject ObjectPage",
     "Workloads": "Workload KvClient kv_ops bundled Options option",
-    "Checkers": "Checker checker_scope History Op Result Anomaly Step Observation Budget",
+    "Checkers": (
+        "Checker checker_scope History Op Result Statement Note Anomaly Step Observation Budget"
+    ),
     "Models": "SequentialObject ANY LinearizableChecker",
     "Faults": "fault FaultInjector RunContext Injection Proof Shape Harm Stream",
     "Fault sequences": "sequence Play",

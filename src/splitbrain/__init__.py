@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from splitbrain.checkers.linearizable.checker import LinearizableChecker
     from splitbrain.checkers.linearizable.sequential_object import ANY, SequentialObject
     from splitbrain.checkers.scope import checker_scope
+    from splitbrain.checkers.statement import Note, Statement
     from splitbrain.checkers.transactions.evidence import Footprint
     from splitbrain.checkers.verdict import Anomaly, Checker, Observation, Result, Step
     from splitbrain.contracts.clients import DriverOptions, proxied
@@ -140,6 +141,7 @@ __all__ = [
     "NamespacedSystem",
     "Node",
     "NotInstalled",
+    "Note",
     "ObjectPage",
     "Observation",
     "OnlyIf",
@@ -163,6 +165,7 @@ __all__ = [
     "SqlSystem",
     "Stack",
     "StandardOptions",
+    "Statement",
     "Step",
     "StoredObject",
     "Stream",
@@ -252,6 +255,8 @@ _HOMES = {
     "NotInstalled": "splitbrain.errors",
     "OTHER_VERSION": "splitbrain.systems.common.sessions",
     "ObjectPage": "splitbrain.contracts.objects",
+    "Note": "splitbrain.checkers.statement",
+    "Statement": "splitbrain.checkers.statement",
     "Observation": "splitbrain.checkers.verdict",
     "OnlyIf": "splitbrain.contracts.variation",
     "Op": "splitbrain.history.op",

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
@@ -25,6 +26,7 @@ from splitbrain.checkers.kind_descriptions import (
 )
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.result_text import because
+from splitbrain.checkers.statement import ran_out_of
 from splitbrain.checkers.transactions.invariants import NAMES as INVARIANTS
 from splitbrain.checkers.verdict import Anomaly, Result, Step
 from splitbrain.checkers.workloads.lock import HoldersChecker
@@ -36,6 +38,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import bands_of
+from splitbrain.results.legacy import read_result
 from splitbrain.results.report import ReportData
 from splitbrain.results.report import advice as report_advice
 from splitbrain.results.runs import read_run
@@ -60,6 +63,11 @@ PARTITIONED = "n2 was partitioned from the other nodes"
 
 def invalid(*anomalies: Anomaly, **fields: Any) -> Result:
     return Result(verdict="invalid", summary="", anomalies=anomalies, **fields)
+
+
+def as_old(result: Result) -> Result:
+    """Read the result from a file of a version that stored only sentences."""
+    return read_result(msgspec.json.encode(result))
 
 
 def check(script: str, model: str = "cas-register", **options: Any) -> VerdictText:
@@ -386,7 +394,7 @@ def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
     ]
 
     def details(count: int, *undecided: str, **stats: int) -> tuple[Any, ...]:
-        result = invalid(*anomalies[:count], undecided=undecided, stats=stats)
+        result = as_old(invalid(*anomalies[:count], undecided=undecided, stats=stats))
         text = verdict_text(result)
         assert verdict_text(merge({"linearizable": result})) == text
         return *(
@@ -407,14 +415,18 @@ def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
     )
 
 
-def test_hint_in_the_summary_gets_its_own_line() -> None:
+def test_hint_in_an_old_summary_gets_its_own_line() -> None:
     result, history = lost_write()
     hint = "if the values are [key value] pairs, use --independent"
-    text = verdict_text(replace(result, summary=f"{result.summary}; {hint}"), history)
+    text = verdict_text(as_old(replace(result, summary=f"{result.summary}; {hint}")), history)
     assert text.evidence[-1] == ("hint", hint)
     merged = merge({"linearizable": result})
     merged = replace(merged, summary=f"{merged.summary}. The clocks may be wrong")
-    assert verdict_text(merged, history).evidence[-1] == ("hint", "the clocks may be wrong")
+    assert "The clocks may be wrong" in " ".join(str(verdict_text(merged, history)).split())
+    assert verdict_text(as_old(merged), history).evidence[-1] == (
+        "hint",
+        "the clocks may be wrong",
+    )
 
 
 @pytest.mark.parametrize("length", [2, 3, 5, 8, 20, 60])
@@ -457,11 +469,11 @@ def test_valid_verdict_lists_its_assumptions() -> None:
 
 def test_old_summary_does_not_add_a_second_count() -> None:
     history = scripted("write 1, read! 1")
-    old = Result(verdict="valid", summary="linearizable: 1 operations on 1 key")
+    old = as_old(Result(verdict="valid", summary="linearizable: 1 operations on 1 key"))
     assert str(verdict_text(old, history)) == "VALID: the history is linearizable\n2 operations"
     summary = "the run was interrupted; no anomaly in 2 operations"
     unfinished = Result(verdict="unknown", reason="unfinished", summary=summary)
-    assert_well_formed(verdict_text(unfinished, history, SPEC), history)
+    assert_well_formed(verdict_text(as_old(unfinished), history, SPEC), history)
 
 
 def test_valid_verdict_lists_only_faults_that_took_effect() -> None:
@@ -500,8 +512,8 @@ def test_valid_verdict_lists_only_faults_that_took_effect() -> None:
          "UNKNOWN: the checker ran out of memory"),
     ],
 )  # fmt: skip
-def test_headline_of_each_verdict(result: Result, sentence: str) -> None:
-    assert verdict_sentence(result) == sentence
+def test_headline_of_each_old_verdict(result: Result, sentence: str) -> None:
+    assert verdict_sentence(as_old(result)) == sentence
 
 
 @pytest.mark.parametrize("spec", [None, SPEC])
@@ -514,10 +526,10 @@ def test_every_unknown_reason_has_advice(reason: str, spec: TestSpec | None) -> 
 
 
 def test_budget_advice_names_the_flag_that_applies() -> None:
-    time = Result(verdict="unknown", summary="the search ran out of time", reason="budget")
+    time = Result.of("unknown", ran_out_of("time"), reason="budget")
     assert "--option check-seconds" in advice_for(time, SPEC)
     assert advice_for(time).startswith("raise --budget-seconds")
-    assert "--budget-mb" in advice_for(replace(time, summary="the search ran out of memory"))
+    assert "--budget-mb" in advice_for(replace(time, statement=ran_out_of("memory")))
     assert advice_for(Result(verdict="valid", summary="")) == ""
 
 

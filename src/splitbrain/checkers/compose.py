@@ -21,13 +21,18 @@ from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
+import msgspec
+from msgspec.structs import replace
+
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.observations import (
     observed_too_little,
     require_observed,
 )
+from splitbrain.checkers.restating import redefines_statement, statement_of
 from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.scope import computed_scope, scope_of_inner
+from splitbrain.checkers.statement import Note, Statement, ran_out_of
 from splitbrain.checkers.verdict import (
     INVALID,
     UNKNOWN,
@@ -130,6 +135,9 @@ def merge(results: Mapping[str, Result]) -> Result:
         verdict=verdict,
         summary=summary,
         reason=decider.reason,
+        statement=replace(statement_of(decider), notes=(), undecided=())
+        if verdict == UNKNOWN
+        else None,
         anomalies=anomalies,
         kernel="+".join(dict.fromkeys(r.kernel for r in results.values() if r.kernel)) or None,
         assumed=tuple(dict.fromkeys(a for r in results.values() for a in r.assumed)),
@@ -147,7 +155,7 @@ def _check_safely(
         raise
     except BudgetExhausted as spent:
         text = f"checker {name} was stopped because it ran out of {spent}"
-        return unknown("budget", text)
+        return unknown("budget", ran_out_of(str(spent), text))
     except Exception as error:  # noqa: BLE001 (any bug in a checker or plugin)
         mistake = mistake_in(error) or f"{type(error).__name__}: {error}"
         trace = traceback.format_exc()[-TRACEBACK_MAX:]
@@ -251,11 +259,39 @@ def _problems(result: Result, history: History) -> Iterator[str]:
         map(_is_observation, result.observations)
     ):
         yield "observations must be a tuple of Observation objects with integer counts"
+    else:
+        yield from _statement_problems(result)
     problem = unwritable("stats", result.stats)
     if problem is not None:
         yield problem
     for name, part in result.checkers.items():
         yield from (f"part {name}: {problem}" for problem in result_problems(part, history))
+
+
+def _statement_problems(result: Result) -> Iterator[str]:
+    has_statement = result.statement is not None and not redefines_statement(result)
+    if has_statement and (problem := _type_problem(result.statement, Statement)):
+        yield f"the statement is malformed: {problem}"
+    for entry in result.observations:
+        # A subclass may have its own fields with these names.
+        has_parts = type(entry) is Observation and (
+            entry.statement or entry.predicate or entry.extent
+        )
+        if has_parts and (problem := _type_problem(entry, Observation)):
+            yield f"an observation is malformed: {problem}"
+
+
+def _type_problem(value: Any, kind: type) -> str | None:
+    """Describe the first field that does not have its declared type."""
+    if not isinstance(value, kind):
+        return f"expected {kind.__name__}, not {type(value).__name__}"
+    try:
+        msgspec.convert(msgspec.to_builtins(value), kind)
+    except (msgspec.ValidationError, TypeError) as error:
+        return str(error)
+    if isinstance(value, Statement) and not all(isinstance(note, Note) for note in value.notes):
+        return "notes must be a tuple of Note objects"
+    return None
 
 
 def _is_observation(entry: Any) -> bool:

@@ -12,9 +12,6 @@ from splitbrain.checkers.bands import Band, proofs_of, removes_pod
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
-NO_WRITE: Final = "no write was acknowledged"
-"""The start of the summary of a run whose crashes came too early."""
-
 CRASHES: Final = {"kill": "kill", "power": "power loss", "oom": "out-of-memory kill"}
 """The faults that test whether written data survives, with their names in messages."""
 POD_CRASHES: Final = {"delete": "pod deletion", "evict": "eviction"}

@@ -9,7 +9,10 @@ from __future__ import annotations
 from typing import TypeVar
 
 import msgspec
+from msgspec.structs import replace
 
+from splitbrain.checkers.restating import restated, statement_of
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Observation, Result
 
 R = TypeVar("R", bound=Result)
@@ -38,13 +41,41 @@ def all_of(
         subject=subject,
         expected=expected,
         observed=expected - missed,
-        problem=f"{missed:,} of {expected:,} {subject} {problem}" if missed else "",
+        problem=shortfall_text(subject, expected, missed, problem) if missed else "",
         reason=reason,
+        predicate=problem if missed else msgspec.UNSET,
     )
 
 
+def shortfall_text(subject: str, expected: int, missed: int, predicate: str) -> str:
+    return f"{missed:,} of {expected:,} {subject} {predicate}"
+
+
+def all_nodes(
+    subject: str, expected: int, missed: int, problem: str, reason: str | None = None
+) -> Observation:
+    """Return ``all_of`` for nodes, which every part of a long history counts again."""
+    return replace(all_of(subject, expected, missed, problem, reason), extent="cluster")
+
+
+def explained(entry: Observation, statement: Statement) -> Observation:
+    """Give a shortfall a statement.  If that has any text, it replaces the problem."""
+    if entry.observed >= entry.expected:
+        return entry
+    if not statement.clauses:
+        return replace(entry, statement=statement)
+    statement = replace(statement, summary=str(statement))
+    return replace(entry, problem=statement.summary, statement=statement)
+
+
+def some_read(subject: str, observed: int, problem: str, *details: str) -> Observation:
+    """Return ``at_least_one`` for something that a test without reads cannot observe."""
+    statement = Statement(headline=problem, details=details, conditions=("no-read",))
+    return explained(at_least_one(subject, observed, problem), statement)
+
+
 def successful_reads(count: int) -> Observation:
-    return at_least_one("successful reads", count, "no read succeeded")
+    return some_read("successful reads", count, "no read succeeded")
 
 
 def shortfalls(result: Result) -> list[Observation]:
@@ -63,14 +94,12 @@ def require_observed(result: R, *observations: Observation) -> R:
     """Add observations to a result, and change valid to unknown if a required one fell short."""
     if observations:
         combined = (*result.observations, *observations)
-        result = msgspec.structs.replace(result, observations=combined)
+        result = replace(result, observations=combined)
     if result.verdict != VALID:
         return result
     for entry in shortfalls(result):
         if entry.reason is not None:
-            return msgspec.structs.replace(
-                result, verdict=UNKNOWN, reason=entry.reason, summary=_text(entry)
-            )
+            return restated(result, _statement(entry), verdict=UNKNOWN, reason=entry.reason)
     return result
 
 
@@ -82,3 +111,10 @@ def unchecked(result: Result) -> list[str]:
 def _text(entry: Observation) -> str:
     default = f"only {entry.observed:,} of {entry.expected:,} {entry.subject} were observed"
     return entry.problem or default
+
+
+def _statement(entry: Observation) -> Statement:
+    declared = entry.statement if isinstance(entry.statement, Statement) else None
+    return statement_of(
+        Result(verdict=UNKNOWN, reason=entry.reason, summary=_text(entry), statement=declared)
+    )

@@ -10,6 +10,8 @@ from splitbrain.checkers.examples import keep_examples, represented
 from splitbrain.checkers.observations import (
     require_observed,
 )
+from splitbrain.checkers.restating import restated
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import (
     INVALID,
@@ -26,6 +28,8 @@ from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
 LISTED_MAX: Final = 50
+NAMES_MAX: Final = 10
+"""The maximum number of names in a list."""
 _EXCERPT_MAX: Final = 80
 
 
@@ -130,6 +134,18 @@ def counted(number: int, noun: str, nouns: str | None = None) -> str:
     return f"{number:,} {noun if number == 1 else nouns or noun + 's'}"
 
 
+def name_list(names: Sequence[str], *, has_more: bool = False) -> str:
+    """List the first names, and count the others.
+
+    >>> name_list(["a", "b"]), name_list(["a", "b"], has_more=True)
+    ('a and b', 'a, b and others')
+    """
+    shown, unlisted = list(names[:NAMES_MAX]), len(names) - NAMES_MAX
+    if has_more or unlisted > 0:
+        shown.append("others" if has_more else f"{unlisted:,} more")
+    return f"{', '.join(shown[:-1])} and {shown[-1]}" if len(shown) > 1 else "".join(shown)
+
+
 def anomaly(
     kind: str,
     text: str,
@@ -170,7 +186,7 @@ def result(
     kernel: str,
     anomalies: Sequence[Anomaly],
     stats: Mapping[str, Any],
-    summary: str,
+    summary: str | Statement,
     *,
     more: str | None = None,
     count: int = 0,
@@ -190,16 +206,20 @@ def result(
         summary = f"{listed[0].explanation}{more}"
     outcome = Result(
         verdict=INVALID if listed else VALID,
-        summary=summary,
+        summary=str(summary),
         anomalies=listed,
         stats={**stats, **total_stats(count, len(listed))},
         kernel=kernel,
         assumed=assumed,
     )
+    if isinstance(summary, Statement):
+        outcome = restated(outcome, summary)
     return require_observed(outcome, *observations)
 
 
-def unknown(reason: str, summary: str, **more: Any) -> Result:
+def unknown(reason: str, summary: str | Statement, **more: Any) -> Result:
+    if isinstance(summary, Statement):
+        return Result.of(UNKNOWN, summary, reason=reason, **more)
     return Result(verdict=UNKNOWN, summary=summary, reason=reason, **more)
 
 

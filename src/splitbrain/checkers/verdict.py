@@ -20,9 +20,10 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, rank
+from splitbrain.checkers.statement import Statement
+from splitbrain.checkers.statement import Verdict as Verdict
 from splitbrain.history.history import History
 
-Verdict = Literal["valid", "invalid", "unknown"]
 VALID: Verdict = "valid"
 INVALID: Verdict = "invalid"
 UNKNOWN: Verdict = "unknown"
@@ -162,6 +163,11 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
         problem: a description of the shortfall.  By default, it is made from the counts.
         reason: the reason for the unknown verdict that a shortfall causes.  If it is None, the
             verdict stays valid and states the shortfall.
+        predicate: if ``problem`` starts with counts, such as ``3 of 10 keys``, the words that follow.
+            The counts of the parts of a long history can then be added up.
+        extent: ``key`` if the counts concern one key, or ``cluster`` if every part of a long history
+            counts the same things, such as nodes.  Such counts are not added up.
+        statement: the details and the advice of the unknown verdict that a shortfall causes.
     """
 
     subject: str
@@ -169,6 +175,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     observed: int
     problem: str = ""
     reason: str | None = "unread"
+    predicate: str | msgspec.UnsetType = msgspec.UNSET
+    extent: Literal["key", "cluster"] | msgspec.UnsetType = msgspec.UNSET
+    statement: Statement | msgspec.UnsetType = msgspec.UNSET
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -176,8 +185,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         verdict: valid, invalid or unknown.
-        summary: a short description.  For a valid verdict, its first clause becomes the headline if
-            it has at most 14 words.
+        summary: a short description, which is printed unchanged.  It is the headline of a valid
+            verdict if it has at most 14 words.
         reason: for an unknown verdict, a fixed name such as ``budget``, ``vacuous`` or
             ``no-effect``.
         anomalies: the evidence.  An invalid result needs at least one anomaly.
@@ -187,6 +196,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         undecided: the parts that could not be decided, such as keys that exceeded their budget.
         checkers: the results of the individual checkers by name, if this result combines several.
         observations: what the checker had to observe, and what it did observe.
+        statement: the headline, details, advice and notes that the verdict prints.
     """
 
     verdict: Verdict
@@ -199,6 +209,13 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     undecided: tuple[str, ...] = ()
     checkers: Mapping[str, Result] = {}
     observations: tuple[Observation, ...] = ()
+    statement: Statement | None = None
+
+    @classmethod
+    def of(cls, verdict: Verdict, statement: Statement, **fields: Any) -> Self:
+        """Create a result whose summary consists of the statement's headline and details."""
+        statement = msgspec.structs.replace(statement, summary=str(statement))
+        return cls(verdict=verdict, summary=statement.summary, statement=statement, **fields)
 
     @property
     def evidence(self) -> tuple[Anomaly, ...]:

@@ -339,10 +339,10 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
     if lines and not is_brief:
         lines += checked.details
         if is_valid:  # the details already list the assumptions
-            assumed = checked.result.assumed
-            notes = tuple(
-                n for n in notes if n not in assumed and not n.startswith("assumed: ")
-            )
+            from splitbrain.runner.checking.check import assumptions_note
+
+            listed = (*checked.result.assumed, assumptions_note(checked.result))
+            notes = tuple(note for note in notes if note not in listed)
     elif lines:
         if skipped := unchecked(checked.result):
             lines[0] += f" (skipped: {skipped[0]})"

@@ -18,21 +18,21 @@ class ReportedAnomaly(NamedTuple):
     anomaly: Anomaly
 
 
-def _all_results(result: Result, name: str = "") -> Iterator[tuple[str, Result]]:
+def all_results(result: Result, name: str = "") -> Iterator[tuple[str, Result]]:
     yield name, result
     for checker, inner in result.checkers.items():
-        yield from _all_results(inner, f"{name}/{checker}" if name else checker)
+        yield from all_results(inner, f"{name}/{checker}" if name else checker)
 
 
 def leaves(result: Result) -> list[tuple[str, Result]]:
     """Return the results that have no nested checkers, named by path, such as ``keys/linear``."""
-    return [(name, inner) for name, inner in _all_results(result) if not inner.checkers]
+    return [(name, inner) for name, inner in all_results(result) if not inner.checkers]
 
 
 def findings(result: Result) -> tuple[ReportedAnomaly, ...]:
     """Return all anomalies, most harmful first, each with its innermost checker."""
     by_identity: dict[tuple[str, str, str, tuple[int, ...]], ReportedAnomaly] = {}
-    for name, inner in sorted(_all_results(result), key=lambda item: bool(item[1].checkers)):
+    for name, inner in sorted(all_results(result), key=lambda item: bool(item[1].checkers)):
         for anomaly in inner.anomalies:
             identity = (
                 anomaly.kind,

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.attempts import ACT, DURING_STARTUP, UNHEALTHY
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.history.history import History
@@ -63,8 +64,7 @@ def attempt_text(
 ) -> tuple[str, tuple[str, ...]]:
     """Return the headline of an attempt's verdict, and the lines of its evidence."""
     calls = [event for event in events if event.get("kind") == CALL]
-    first_line, _, _ = result.summary.partition("\n")
-    headline = with_verdict(first_line, result.verdict)
+    headline = with_verdict(statement_of(result).headline, result.verdict)
     headline = visible(shorten(headline, _WIDTH))
     if result.verdict in (VALID, INVALID):
         headline += f" {_circumstances(calls, is_invalid=result.verdict == INVALID)}"

@@ -37,6 +37,7 @@ from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import Op
+from splitbrain.results.legacy import read_result
 from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.upgrades import describe_upgrade
@@ -300,6 +301,7 @@ def with_overview(result: Result, run: StoredRun) -> StoredResult:
 
 
 def write_result(directory: Path, result: Result) -> None:
+    result = with_fields(result, typed_text=True)
     write_bytes(
         directory / "result.json", msgspec.json.format(msgspec.json.encode(result)) + b"\n"
     )
@@ -492,7 +494,7 @@ def _read_result(path: Path, notes: list[str]) -> StoredResult | None:
     if not path.exists():
         return None
     try:
-        return decode_record(path.read_bytes(), StoredResult)
+        return read_result(path.read_bytes())
     except NestedTooDeeply as error:
         raise MalformedFile(path, None, str(error)) from error
     except msgspec.MsgspecError as error:

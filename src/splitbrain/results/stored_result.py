@@ -10,19 +10,23 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import msgspec
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import site_of
+from splitbrain.env.nesting import decode_record
 from splitbrain.history.history import History
 
 if TYPE_CHECKING:
     from splitbrain.contracts.system import SystemUnderTest
+
+R = TypeVar("R", bound=Result)
 
 SHARD_FIELD: Final = "region"
 """The JSON key of a shard's number, in events and in ``result.json``."""
@@ -137,6 +141,26 @@ class StoredResult(Result, frozen=True, kw_only=True):
     server: str = ""
     figures: Mapping[str, float] = {}
     typed_text: bool = False
+
+
+def decode_result(data: bytes, kind: type[R]) -> R:
+    """Decode a result.  Like its other fields, a plugin's own field ``statement`` is ignored."""
+    try:
+        return decode_record(data, kind)
+    except msgspec.ValidationError:
+        fields = decode_record(data, dict[str, Any])
+        _remove_foreign_statements(fields)
+        return msgspec.convert(fields, kind)
+
+
+def _remove_foreign_statements(fields: dict[str, Any]) -> None:
+    try:
+        msgspec.convert(fields.get("statement", {}), Statement)
+    except msgspec.ValidationError:
+        del fields["statement"]
+    for part in msgspec.convert(fields.get("checkers", {}), dict[str, Any]).values():
+        if isinstance(part, dict):
+            _remove_foreign_statements(part)
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:

@@ -16,6 +16,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import MalformedFile, NewerStore, RequestError
 from splitbrain.results.attempts import WORKLOAD, attempt_text
+from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import StoredRun, is_at_work, is_run, read_spec
 from splitbrain.results.stored_result import StoredResult, with_fields
 from splitbrain.results.sweeps import (
@@ -168,7 +169,7 @@ def _anomalies(record: SweepRecord, directory: Path) -> tuple[Anomaly, ...]:
         return ()
     path = attempt_directory(directory, record.failure) / "result.json"
     try:
-        return decode_record(path.read_bytes(), StoredResult).anomalies
+        return read_result(path.read_bytes()).anomalies
     except (OSError, msgspec.MsgspecError):
         return ()  # the verdict holds even if only sweep.json was copied
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.pod_events import PODS
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.capabilities import capabilities_of
@@ -84,8 +85,7 @@ def _link_diagnosis(run: StoredRun, result: Result) -> str:
     earned = result.checkers.get("earned")
     if result.verdict != UNKNOWN or earned is None:
         return ""
-    reasons = {problem.partition(":")[0] for problem in earned.stats.get("problems", ())}
-    if "unfinished" in reasons or reasons.isdisjoint(("vacuous", "refused", "no-progress")):
+    if "failing-clients" not in statement_of(earned).conditions:
         return ""
     return next((e["text"] for e in run.events if e.get("kind") == LINK_DIAGNOSIS), "")
 

@@ -26,10 +26,12 @@ from splitbrain.checkers.file_models.base import (
 from splitbrain.checkers.isolation.levels import level_of
 from splitbrain.checkers.observations import (
     at_least_one,
+    explained,
     require_observed,
 )
 from splitbrain.checkers.result_text import acknowledged, excerpt
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Result
 from splitbrain.checkers.workloads.bank import BankChecker, balances_of
 from splitbrain.checkers.workloads.final_reads import with_keys_read
@@ -148,11 +150,12 @@ class Bank(FileModel):
         result = with_keys_read(result, history)
         if self._total is not None:
             return result
-        problem = (
-            "the only read has nothing to be compared with: specify the total with --total"
+        problem = summarize("the only read has nothing to be compared with").with_detail(
+            "specify the total with --total", ": "
         )
         further = max(0, sum(map(bool, reads)) - 1)
-        return require_observed(result, at_least_one("reads after the first", further, problem))
+        observed = at_least_one("reads after the first", further, str(problem))
+        return require_observed(result, explained(observed, problem))
 
 
 def _describes(details: Any, transfer: Mapping[str, Any]) -> bool:

@@ -8,7 +8,7 @@ from functools import cached_property
 from itertools import islice
 from typing import Any, ClassVar, Final, TypeGuard
 
-import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import keep_examples
@@ -16,6 +16,7 @@ from splitbrain.checkers.observations import (
     all_of,
     shortfalls,
 )
+from splitbrain.checkers.restating import restated, statement_of
 from splitbrain.checkers.result_text import (
     LISTED_MAX,
     excerpt,
@@ -23,6 +24,7 @@ from splitbrain.checkers.result_text import (
     total_stats,
     unknown_function,
 )
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import VALID, Observation, Result, worst
 from splitbrain.checkers.workloads.convergence import healed_ns
 from splitbrain.errors import BadOperation
@@ -138,7 +140,7 @@ class FileModel:
         notes = list(dict.fromkeys([*result.assumed, *context.notes]))
         if len(notes) > _NOTES_MAX:
             notes[_NOTES_MAX:] = [f"{len(notes) - _NOTES_MAX} similar notes are not shown"]
-        return msgspec.structs.replace(result, assumed=tuple(notes))
+        return replace(result, assumed=tuple(notes))
 
     def _validate(self, invoke: Op, ok: Op | None) -> None:
         """Raise BadOperation if an operation is malformed.
@@ -166,7 +168,7 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     verdict = worst(part.verdict for part in results.values())
     key, decider = next(item for item in results.items() if item[1].verdict == verdict)
     anomalies = [
-        msgspec.structs.replace(
+        replace(
             found, key=name, key_noun="key", explanation=key_prefix(name) + found.explanation
         )
         for name, part in results.items()
@@ -174,19 +176,36 @@ def _merge(results: Mapping[Any, Result], context: Context) -> Result:
     ]
     count = sum(part.stats.get("anomalies", len(part.anomalies)) for part in results.values())
     listed = keep_examples(anomalies, LISTED_MAX)
-    summary = key_prefix(key) + decider.summary
+    statement = _about_key(key, decider)
     if verdict == VALID and len(results) > 1:
-        summary = f"no anomaly was found on any of the {len(results)} keys"
+        statement = Statement(
+            headline=f"no anomaly was found on any of the {len(results)} keys", has_counts=True
+        )
     stats = {"keys": len(results), **total_stats(count, len(listed))}
-    return msgspec.structs.replace(
-        decider, summary=summary, anomalies=listed, stats=stats, observations=observations
+    return restated(
+        decider, statement, anomalies=listed, stats=stats, observations=observations
     )
+
+
+def _about_key(key: Any, result: Result) -> Statement:
+    """Return the statement of one key's result, with the key in front."""
+    statement, prefix = statement_of(result), key_prefix(key)
+    if key is None:
+        return statement
+    first, *others = statement.clauses or ("",)
+    statement = replace(statement, summary=prefix + result.summary, has_counts=True)
+    if result.verdict == VALID:
+        return replace(statement, headline=prefix + first, details=tuple(others))
+    return replace(statement, headline="", details=(prefix + first, *others))
 
 
 def _shortfalls_by_key(results: Mapping[Any, Result]) -> Iterator[Observation]:
     for key, part in results.items():
         for entry in shortfalls(part):
-            yield msgspec.structs.replace(entry, problem=key_prefix(key) + entry.problem)
+            if key is None:
+                yield entry
+            else:
+                yield replace(entry, problem=key_prefix(key) + entry.problem, extent="key")
 
 
 def bad_value(op: Op, expected: str, field: str = "value") -> BadOperation:

@@ -61,6 +61,7 @@ from splitbrain.checkers.isolation.registers_weak import (
 )
 from splitbrain.checkers.isolation.unread import search_order
 from splitbrain.checkers.isolation.views import decide_sessions, decide_views
+from splitbrain.checkers.statement import in_detail, ran_out_of, summarize
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.history.history import History
 
@@ -447,7 +448,7 @@ def result_of(
     allowed = f", which allows the anomalies found ({_counts_text(counts)})" if counts else ""
     verdict, summary, reason = (
         VALID,
-        f"the history {_PREDICATES.get(level, f'satisfies {level}')}{allowed}",
+        summarize(f"the history {_PREDICATES.get(level, f'satisfies {level}')}{allowed}"),
         None,
     )
     if level in evidence.ruled_out:
@@ -455,16 +456,18 @@ def result_of(
         if forbidden.total() > len(anomalies):
             stats["anomalies"] = forbidden.total()
         anomalies = list(with_kind_counts(anomalies, forbidden))
-        best = f"; it does satisfy {' and '.join(holds)}" if holds else ""
+        best = f"it does satisfy {' and '.join(holds)}" if holds else ""
         verdict, summary = (
             INVALID,
-            f"the history violates {level} ({_counts_text(forbidden)}){best}",
+            summarize(f"the history violates {level} ({_counts_text(forbidden)})").with_detail(
+                best
+            ),
         )
         if evidence.lost:
             lost = with_kind_counts(evidence.lost, {"lost-write": evidence.lost_count})
             anomalies = [*lost, *anomalies]
             stats["lost_count"] = evidence.lost_count
-            summary += f"; {_writes_text(evidence.lost_count)} lost"
+            summary = summary.with_detail(f"{_writes_text(evidence.lost_count)} lost")
     elif level not in evidence.proven:
         verdict, reason = UNKNOWN, "undecided"
         if advice is not None and "incompatible-order" in counts:
@@ -472,23 +475,29 @@ def result_of(
                 "the reads of a list disagree on the order of its appends, so check "
                 "read-committed or a stronger level"
             )
-        summary = f"no anomaly violates {level}, but the level could not be proven; {advice}"
-        if advice is None:
+        if advice is not None:
+            summary = in_detail(
+                f"no anomaly violates {level}, but the level could not be proven", advice
+            )
+        else:
             reason = "budget"
             problem = (
                 "the checker ran out of memory" if is_out_of_memory else "the budget ran out"
             )
-            summary = (
-                f"{problem} before {level} was decided; increase the budget, or "
-                "check a weaker level"
+            summary = ran_out_of(
+                "memory" if is_out_of_memory else "time",
+                f"{problem} before {level} was decided",
+                "increase the budget, or check a weaker level",
             )
     if evidence.missing_count is not None:
         stats["missing_writes"] = evidence.missing_count
     if evidence.missing_count and verdict == VALID:
-        summary += f"; {_writes_text(evidence.missing_count)} missing from the last reads"
-    return Result(
-        verdict=verdict,
-        summary=summary,
+        summary = summary.with_detail(
+            f"{_writes_text(evidence.missing_count)} missing from the last reads"
+        )
+    return Result.of(
+        verdict,
+        summary,
         reason=reason,
         anomalies=tuple(
             msgspec.structs.replace(each, forbidden_by=level) for each in anomalies

@@ -17,6 +17,8 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.budget import Budget, BudgetExhausted
 from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.linearizable.engines import ENGINES, decide
@@ -42,6 +44,7 @@ from splitbrain.checkers.observations import (
 )
 from splitbrain.checkers.result_text import counted, show, total_stats
 from splitbrain.checkers.scope import computed_scope
+from splitbrain.checkers.statement import Statement, in_detail, ran_out_of, summarize
 from splitbrain.checkers.verdict import (
     INVALID,
     UNKNOWN,
@@ -154,17 +157,19 @@ class LinearizableChecker:
                 *_anomalies(keys, model, budget, deciding.used_cpu_s()),
                 *keys.misordered.values(),
             )
-            summary = f"not linearizable: {anomalies[0].explanation}"
+            summary = in_detail(f"not linearizable: {anomalies[0].explanation}")
             if len(keys.broken) > 1:
-                summary += f"; {_key_count(len(keys.broken))} are not linearizable"
+                summary = summary.with_detail(
+                    f"{_key_count(len(keys.broken))} are not linearizable"
+                )
             if undecided:
-                summary += f"; {_key_count(count)} undecided"
+                summary = summary.with_detail(f"{_key_count(count)} undecided")
             stats["keys_not_looked_at"] = total - len(keys.outcomes)
             stats |= total_stats(len(keys.broken) + len(keys.misordered), len(anomalies))
         elif keys.misordered:
             verdict = INVALID
             anomalies = tuple(keys.misordered.values())
-            summary = (
+            summary = in_detail(
                 f"the reported {keys.order_field} contradicts the operations: "
                 f"{anomalies[0].explanation}"
             )
@@ -175,14 +180,16 @@ class LinearizableChecker:
         else:
             verdict = VALID
             needed = sorted(n for outcome in keys.outcomes.values() for n in outcome.needed)
-            summary = "the history is linearizable"
+            summary = summarize("the history is linearizable")
             if total > 1:
-                summary += f"; {_key_count(total)}, each checked separately"
+                summary = summary.with_detail(f"{_key_count(total)}, each checked separately")
             if needed:
-                summary += f"; {counted(len(needed), 'indeterminate operation')} must have taken effect"
+                summary = summary.with_detail(
+                    f"{counted(len(needed), 'indeterminate operation')} must have taken effect"
+                )
             if keys.versions_skipped and model.family != "register":
-                summary += (
-                    f"; the {keys.order_field} was ignored in "
+                summary = summary.with_detail(
+                    f"the {keys.order_field} was ignored in "
                     f"{counted(keys.versions_skipped, 'result')}"
                 )
             stats |= {"crashed_needed": len(needed), "needed": needed[:100]}
@@ -191,9 +198,9 @@ class LinearizableChecker:
                 stats["witness"] = keys.witnesses(budget)
         initial_state = show(model.init())
         subject = "the object" if list(keys.parts) == [None] else "each key"
-        result = LinearizableResult(
-            verdict=verdict,
-            summary=summary,
+        result = LinearizableResult.of(
+            verdict,
+            replace(summary, undecided=tuple(f"key {name}" for name, _ in undecided)),
             reason=reason,
             anomalies=anomalies,
             stats=stats,
@@ -266,7 +273,9 @@ def _original_events(history: History) -> Iterator[None]:
         raise
 
 
-def _why_unknown(keys: HistoryKeys, requested_order: str | None) -> tuple[str, str] | None:
+def _why_unknown(
+    keys: HistoryKeys, requested_order: str | None
+) -> tuple[str, Statement] | None:
     """Return the reason and summary if the verdict is unknown although no violation was found.
 
     Raises:
@@ -282,11 +291,14 @@ def _why_unknown(keys: HistoryKeys, requested_order: str | None) -> tuple[str, s
         if not undecided or list(keys.parts) == [None]:
             scope = ""
         resource = "memory" if {why for _, why in undecided} == {"memory"} else "time"
-        return "budget", f"the search for a linearization ran out of {resource}{scope}"
+        return "budget", ran_out_of(
+            resource, f"the search for a linearization ran out of {resource}{scope}"
+        )
     if keys.order_unchecked:
-        return "budget", (
+        return "budget", ran_out_of(
+            "time",
             "the history is linearizable, but the checker ran out of time before it had checked "
-            f"the {keys.order_field} order of {_key_count(keys.order_unchecked)}"
+            f"the {keys.order_field} order of {_key_count(keys.order_unchecked)}",
         )
     if requested_order is not None and keys.is_observed and not keys.versions_used:
         raise RequestError(
@@ -295,7 +307,7 @@ def _why_unknown(keys: HistoryKeys, requested_order: str | None) -> tuple[str, s
             "rather than a version. Remove --order, or set ordered_by in a custom model"
         )
     if keys.operations and not keys.is_observed:
-        return "vacuous", f"no successful operation observed {_observable(model)}"
+        return "vacuous", summarize(f"no successful operation observed {_observable(model)}")
     return None
 
 

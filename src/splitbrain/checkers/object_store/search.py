@@ -11,7 +11,8 @@ from splitbrain.checkers.linearizable.engines import decide
 from splitbrain.checkers.linearizable.explain import explain
 from splitbrain.checkers.linearizable.model import make_model
 from splitbrain.checkers.linearizable.prepare import Calls, Outcome
-from splitbrain.checkers.observations import all_of
+from splitbrain.checkers.observations import all_of, explained
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Anomaly, Observation
 from splitbrain.checkers.workloads.read_after_write import RegisterCalls
 from splitbrain.history.history import History
@@ -55,4 +56,7 @@ class ObjectSearch:
         return anomaly if kind else replace(anomaly, write_outcome=general.write_outcome)
 
     def observation(self) -> Observation:
-        return all_of("objects", self._searches, self._undecided, "were not decided", "budget")
+        decided = all_of(
+            "objects", self._searches, self._undecided, "were not decided", "budget"
+        )
+        return explained(decided, Statement(exhausted="time"))

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.statement import Statement, summarize
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -49,7 +50,7 @@ class AttemptChecker:
                 anomaly = Anomaly(
                     kind=FAILED_CHECK, explanation=f"{summary}: {op.error}", ops=(op.index,)
                 )
-                return Result(verdict=INVALID, summary=summary, anomalies=(anomaly,))
+                return Result.of(INVALID, summarize(summary), anomalies=(anomaly,))
         if error := next(_errors(history, checks), None):
             return _unknown(TEST_ERROR, error)
         for op in history:
@@ -84,4 +85,6 @@ def _errors(history: History, raised: Sequence[Op]) -> Iterator[str]:
 
 
 def _unknown(reason: str, summary: str) -> Result:
-    return Result(verdict=UNKNOWN, reason=reason, summary=summary)
+    """Return a result whose headline omits the further lines of a quoted exception."""
+    statement = Statement(headline=summary.partition("\n")[0], summary=summary)
+    return Result.of(UNKNOWN, statement, reason=reason)

@@ -41,6 +41,7 @@ import numpy.typing as npt
 
 from splitbrain.checkers.bands import Band, fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.statement import ROUTINE
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
@@ -91,7 +92,7 @@ class AvailabilityChecker:
         )
         if recoveries:
             parts.append(f"the slowest recovery after a heal took {stats['recovery_s']:g} s")
-        return Result(verdict=VALID, summary="; ".join(parts), stats=stats)
+        return Result(verdict=VALID, summary="; ".join(parts), stats=stats, statement=ROUTINE)
 
 
 def _operations_by_node(

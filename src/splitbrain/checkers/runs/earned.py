@@ -30,11 +30,12 @@ from __future__ import annotations
 import math
 from bisect import bisect
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from itertools import chain, zip_longest
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checkers.bands import (
     ALL_REJECTED,
@@ -55,17 +56,22 @@ from splitbrain.checkers.bands import (
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import (
     CRASHES,
-    NO_WRITE,
     POD_CRASHES,
     crash_name,
     has_written,
     may_write,
 )
+from splitbrain.checkers.runs.earned_notes import blaming_sequences, earned_notes
 from splitbrain.checkers.runs.failovers import missing_failover
 from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT, fatal_line, keeps_damaged_data
-from splitbrain.checkers.runs.outside_files import outside_files, recovered_text
+from splitbrain.checkers.runs.outside_files import (
+    found_empty_disk,
+    outside_files,
+    recovered_statement,
+)
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP, incomplete_sequences, plays
 from splitbrain.checkers.runs.unserved import Unserved, most_frequent_error, unserved_workers
+from splitbrain.checkers.statement import Condition, Statement, in_detail, summarize
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.excerpt import overview_of
@@ -95,6 +101,19 @@ _NO_UNIX_LINKS: Final = "no Unix socket bypassed a partition (this kernel has no
 _ESTIMATED: Final = "the share of operations that got a response was estimated from a sample"
 
 _IN_USE: Final = "the partitioned services call each other (this is verified only on local)"
+
+
+_NEVER_SERVED_ADVICE: Final = (
+    "check these clients' addresses and their nodes' logs; if a node serves requests only as the "
+    "leader, make the client find the leader"
+)
+_REJECTED_ADVICE: Final = (
+    "let the PodDisruptionBudget allow a disruption, or use the fault delete instead"
+)
+_BYPASS_ADVICE: Final = (
+    "configure the nodes to reach each other over TCP, because a partition cannot cut a "
+    "Unix socket"
+)
 
 
 class Expectation(msgspec.Struct, frozen=True, kw_only=True):
@@ -162,8 +181,21 @@ class Expectation(msgspec.Struct, frozen=True, kw_only=True):
     is_scripted: bool = False
 
 
-Problems = Iterator[tuple[str, str]]
-"""Reasons for an unknown verdict, each with its summary."""
+class Problem(msgspec.Struct, frozen=True):
+    """One reason for an unknown verdict.
+
+    Attributes:
+        sequence: the incomplete sequence that the statement describes.
+        names_files: whether the statement names the files outside the data directory.
+    """
+
+    reason: str
+    statement: Statement
+    sequence: str = ""
+    names_files: bool = False
+
+
+Problems = Iterator[Problem]
 
 
 class Earned:
@@ -182,7 +214,7 @@ class Earned:
         disproved_ids = {pause.id for pause in pauses}
         attempts = attempted_bands(history)
         bands = [
-            msgspec.structs.replace(band, value={**band.value, "proof": [{"effective": False}]})
+            replace(band, value={**band.value, "proof": [{"effective": False}]})
             if band.fault == "pause" and band.id in disproved_ids
             else band
             for band in attempts
@@ -194,7 +226,7 @@ class Earned:
         bands = [band for band in bands if not band.marked]
         hidden_kinds = self._hidden_kinds(bands)
         unserved = unserved_workers(history, expect.concurrency, expect.answers, expect.workers)
-        never_served = _never_served_text(unserved)
+        never_served = _never_served_problem(unserved)
         records = plays(history, bands) if expect.sequences else ()
         incomplete = incomplete_sequences(expect.sequences, records)
         recovered = outside_files(history, "recovered")
@@ -202,7 +234,7 @@ class Earned:
             "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
             "sequences_omitted": sorted({name for play in records for name in play.omitted}),
             "incomplete_sequences": incomplete,
-            "never_served": never_served,
+            "never_served": never_served and str(never_served.statement),
             "never_sent": self._never_sent(history),
             "services": faults_by_service(bands, expect.services),
             "protected_services": list(expect.protected),
@@ -227,7 +259,11 @@ class Earned:
         problems = [
             *power_problems,
             *self._completeness_problems(history),
-            *([("no-effect", recovered_text(recovered))] if recovered else ()),
+            *(
+                [Problem("no-effect", recovered_statement(recovered), names_files=True)]
+                if recovered
+                else ()
+            ),
             *_pause_problems(pauses),
             *_bypass_problems(history),
             *self._rejection_problems(rejected, bands),
@@ -238,20 +274,21 @@ class Earned:
             *_restart_problems(history, bands),
             *_write_problems(history),
             *(_overdue_problems(history, bands) if expect.ends else ()),
-            *([("vacuous", never_served)] if never_served else ()),
+            *([never_served] if never_served else ()),
             *self._early_crash_problems(history, bands),
             *self._sequence_problems(incomplete),
         ]
         if share < expect.answered_share:
             text = (
                 f"only {share:.1%} of the operations outside fault intervals got a response, "
-                f"but {expect.answered_share:.0%} are required{most_frequent_error(unanswered)}"
+                f"but {expect.answered_share:.0%} are required"
             )
-            problems.append(("refused", text))
+            problems.append(Problem("refused", _with_error(text, unanswered)))
         if text := missing_failover(
             history, bands, expect.nodes, expect.failover_s, is_expected=expect.fails_over
         ):
-            problems.append(("no-failover", text))
+            problems.append(Problem("no-failover", in_detail(text)))
+        conditions = tuple(_conditions(problems, has_faults=bool(stats["faults"])))
         if not problems:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
@@ -263,12 +300,30 @@ class Earned:
                 assumed += (_IN_USE,)
             if end_marker(history).get(UNIX_UNOBSERVED):
                 assumed += (_NO_UNIX_LINKS,)
-            return Result(verdict=VALID, summary=summary, stats=stats, assumed=assumed)
-        reason, summary = problems[0]
-        if any(word == "no-progress" for word, _ in problems):
+            statement = Statement(
+                conditions=conditions, notes=earned_notes(stats), is_routine=True
+            )
+            return Result(
+                verdict=VALID,
+                summary=summary,
+                stats=stats,
+                assumed=assumed,
+                statement=statement,
+            )
+        if any(problem.reason == "no-progress" for problem in problems):
             stats["unrecovered"] = True
-        stats["problems"] = [f"{word}: {text}" for word, text in problems]
-        return Result(verdict=UNKNOWN, summary=summary, reason=reason, stats=stats)
+        stats["problems"] = [f"{problem.reason}: {problem.statement}" for problem in problems]
+        first = problems[0]
+        statement = replace(
+            first.statement,
+            conditions=(*first.statement.conditions, *conditions),
+            notes=earned_notes(
+                stats, stated_sequence=first.sequence, states_files=first.names_files
+            ),
+        )
+        if first.reason == "no-effect" and incomplete:
+            statement = blaming_sequences(statement, incomplete, len(expect.sequences))
+        return Result.of(UNKNOWN, statement, reason=first.reason, stats=stats)
 
     def _answered_share(
         self, history: History, bands: Sequence[Band]
@@ -342,15 +397,19 @@ class Earned:
         phases = (value_of(op) for op in reversed(history) if op.f == "phase")
         end = next((value for value in phases if value.get("phase") == "end"), None)
         if end is None:
-            yield "unfinished", "the run ended early: its history has no end marker"
+            yield _unearned(
+                "unfinished", "the run ended early", "its history has no end marker"
+            )
         elif end.get("error"):
-            yield "unfinished", f"the run was aborted by an error: {end['error']}"
+            yield _unearned("unfinished", "the run was aborted by an error", str(end["error"]))
         elif end.get("interrupted"):
-            yield "unfinished", "the run was interrupted"
+            yield _unearned("unfinished", "the run was interrupted")
         elif end.get("cut_short"):
-            yield "unfinished", "--stop-on-anomaly ended the run early, at a suspected anomaly"
+            yield _unearned(
+                "unfinished", "--stop-on-anomaly ended the run early, at a suspected anomaly"
+            )
         elif end.get("crashed"):
-            yield "unfinished", "the run ended early, because a node crashed"
+            yield _unearned("unfinished", "the run ended early, because a node crashed")
         answers = self._expectation.answers if self._expectation.is_scripted else ()
         succeeded = {
             op.f
@@ -364,7 +423,13 @@ class Earned:
             f = failed_functions[0]
             ops = (op for op in history if op.f == f and op.process != NEMESIS)
             error = most_frequent_error(ops, f"{f} errors")
-            yield "vacuous", f"no {' and no '.join(failed_functions)} ever succeeded{error}"
+            headline = f"no {' and no '.join(failed_functions)} ever succeeded"
+            yield _unearned(
+                "vacuous",
+                headline,
+                error,
+                conditions=("no-read",) if f.startswith("read") else (),
+            )
 
     def _never_sent(self, history: History) -> list[str]:
         """Steps of sequences that prefer reads or writes skip deletes, so a run may have none."""
@@ -381,14 +446,13 @@ class Earned:
             if name in hidden_kinds:
                 continue
             if counts is None:
-                text = (
-                    f"the {name} fault was never injected: the run was too short to inject "
-                    "every fault"
+                yield _no_effect(
+                    f"the {name} fault was never injected",
+                    "the run was too short to inject every fault",
                 )
-                yield "no-effect", text
             elif not counts["effective"]:
                 why = _likely_reason(self._applications_of(name, bands))
-                yield "no-effect", f"the {name} fault had no confirmed effect{why}"
+                yield _no_effect(f"the {name} fault had no confirmed effect", why)
             elif not expect.waves:
                 yield from self._proof_problems([counts], name)
         if expect.waves:
@@ -403,20 +467,20 @@ class Earned:
     ) -> Problems:
         for name, response in rejected.items():
             if name in (*self._required, *self._expectation.scheduled) or not bands:
-                yield "no-effect", f"{ALL_REJECTED}: {response}"
+                yield _unearned("no-effect", ALL_REJECTED, response, advice=_REJECTED_ADVICE)
 
     def _sequence_problems(self, incomplete: Mapping[str, str]) -> Problems:
         expect = self._expectation
         if expect.required is None or incomplete.keys() == set(expect.sequences):
             for name, problem in incomplete.items():
-                yield "no-effect", f"the {name} sequence was never completed: {problem}"
+                headline = f"the {name} sequence was never completed"
+                yield replace(_no_effect(headline, problem), sequence=name)
 
     def _proof_problems(self, counts: Sequence[Mapping[str, int]], name: str) -> Problems:
         unmasked = sum(row["applied"] - row["masked"] for row in counts)
         no_effect = sum(row["no_effect"] for row in counts)
         if no_effect > self._expectation.unproven_share * unmasked:
-            yield (
-                "no-effect",
+            yield _no_effect(
                 f"{no_effect} of {unmasked} {name} injections had no confirmed effect",
             )
 
@@ -433,15 +497,14 @@ class Earned:
             why = (
                 _likely_reason(applications)
                 if applications
-                else ": the run was too short to inject any"
+                else "the run was too short to inject any"
             )
-            yield "no-effect", f"none of the {len(names)} faults had a confirmed effect{why}"
+            yield _no_effect(f"none of the {len(names)} faults had a confirmed effect", why)
         elif len(denied) > self._expectation.unproven_share * observed_count:
-            text = (
-                f"{len(denied)} of {observed_count} faults were observed to have no effect"
-                f"{_likely_reason(denied)}"
+            yield _no_effect(
+                f"{len(denied)} of {observed_count} faults were observed to have no effect",
+                _likely_reason(denied),
             )
-            yield "no-effect", text
 
     def _hidden_kinds(self, bands: Sequence[Band]) -> list[str]:
         """Return the required kinds that were never observed, if waves of faults excuse that.
@@ -470,11 +533,7 @@ class Earned:
                     proof.get("masked") for band in applications for proof in observations(band)
                 }
                 is_masked = effects == {"masked"} and masks != {IDLENESS}
-                why = (
-                    "masked by other faults"
-                    if is_masked
-                    else _likely_reason(applications).removeprefix(": ")
-                )
+                why = "masked by other faults" if is_masked else _likely_reason(applications)
                 reasons[name] = (
                     (why or "no effect was observed") if applications else "never injected"
                 )
@@ -482,7 +541,7 @@ class Earned:
             applications = [band for band in bands if band.fault == name]
             is_unproven = set(map(effect_of, applications)) == {"unproven"}
             if is_unproven and name not in self._expectation.faults:
-                why = _likely_reason(applications).removeprefix(": ")
+                why = _likely_reason(applications)
                 reasons[name] = why or "no effect was observed"
         return reasons
 
@@ -503,7 +562,8 @@ class Earned:
             ]
             if times_ns and not has_written(history, max(times_ns)):
                 text = f"at {max(times_ns) / 1e9:.3f} s, there was no data to lose"
-                yield "no-effect", f"{NO_WRITE} before the last {name}: {text}"
+                headline = f"no write was acknowledged before the last {name}"
+                yield _unearned("no-effect", headline, text, conditions=("no-write",))
 
     def _schedule_problems(self, bands: Sequence[Band], rejected: Collection[str]) -> Problems:
         for name in self._expectation.scheduled:
@@ -512,19 +572,49 @@ class Earned:
             if name in self._expectation.faults or name in rejected:
                 continue
             if not applications:
-                yield "no-effect", f"the scheduled {name} fault was never injected"
+                yield _no_effect(f"the scheduled {name} fault was never injected")
             elif all(band.missed for band in applications):
-                text = (
-                    f"the scheduled {name} fault was never "
-                    f"triggered{_likely_reason(applications)}"
+                yield _no_effect(
+                    f"the scheduled {name} fault was never triggered",
+                    _likely_reason(applications),
                 )
-                yield "no-effect", text
             elif "denied" in effects and "effective" not in effects:
-                text = (
-                    f"the scheduled {name} fault was observed to have no "
-                    f"effect{_likely_reason(applications)}"
+                yield _no_effect(
+                    f"the scheduled {name} fault was observed to have no effect",
+                    _likely_reason(applications),
                 )
-                yield "no-effect", text
+
+
+def _unearned(
+    reason: str,
+    headline: str,
+    why: str = "",
+    *,
+    advice: str = "",
+    conditions: tuple[Condition, ...] = (),
+) -> Problem:
+    statement = Statement(headline=headline, advice=advice, conditions=conditions)
+    return Problem(reason, statement.with_detail(why, ": "))
+
+
+def _no_effect(headline: str, observed: str = "") -> Problem:
+    conditions: tuple[Condition, ...] = (
+        ("misplaced-data",) if found_empty_disk(observed) else ()
+    )
+    return _unearned("no-effect", headline, observed, conditions=conditions)
+
+
+def _with_error(text: str, ops: Iterable[Op]) -> Statement:
+    error = most_frequent_error(ops)
+    return in_detail(f"{text}: {error}" if error else text)
+
+
+def _conditions(problems: Sequence[Problem], *, has_faults: bool) -> Iterator[Condition]:
+    if not has_faults:
+        yield "no-fault"
+    reasons = {problem.reason for problem in problems}
+    if "unfinished" not in reasons and reasons & {"vacuous", "refused", "no-progress"}:
+        yield "failing-clients"
 
 
 def _always_rejected(attempts: Sequence[Band]) -> dict[str, str]:
@@ -540,18 +630,20 @@ def _always_rejected(attempts: Sequence[Band]) -> dict[str, str]:
 def _progress_problems(unserved: Unserved, has_faults: bool) -> Problems:
     if unserved.stuck:
         period = "after the last heal" if has_faults else "at the end of the run"
-        error = most_frequent_error(chain(*unserved.stuck.values()))
-        workers = _workers_text(unserved.stuck)
-        yield "no-progress", f"{workers} had no successful operation {period}{error}"
+        text = f"{_workers_text(unserved.stuck)} had no successful operation {period}"
+        yield Problem("no-progress", _with_error(text, chain(*unserved.stuck.values())))
 
 
-def _never_served_text(unserved: Unserved) -> str:
+def _never_served_problem(unserved: Unserved) -> Problem | None:
     if not unserved.never:
-        return ""
+        return None
     clients = _workers_text(unserved.never)
     if all(ops[0].node in unserved.nodes for ops in unserved.never.values()):
         clients = f"the clients of {', '.join(unserved.nodes)}"
-    return f"{clients} never succeeded{most_frequent_error(chain(*unserved.never.values()))}"
+    error = most_frequent_error(chain(*unserved.never.values()))
+    return _unearned(
+        "vacuous", f"{clients} never succeeded", error, advice=_NEVER_SERVED_ADVICE
+    )
 
 
 def _workers_text(workers: Collection[int]) -> str:
@@ -571,7 +663,7 @@ def _trigger_problems(
             fired.append({at} if isinstance(at, str) else set(at))
     for group in groups:
         if not any(points and points <= set(group) for points in fired):
-            yield "no-effect", f"no fault was triggered by {' or '.join(group)}"
+            yield _no_effect(f"no fault was triggered by {' or '.join(group)}")
 
 
 def _overdue_problems(history: History, bands: Sequence[Band]) -> Problems:
@@ -581,12 +673,14 @@ def _overdue_problems(history: History, bands: Sequence[Band]) -> Problems:
     overdue = [(op, end) for op, end in history.invocations() if end and end.error == OVERDUE]
     for op, _ in overdue[:1]:
         more = f", and neither did {len(overdue) - 1} more" if overdue[1:] else ""
-        yield "no-answer", f"the {op.f} invoked at {when(op)} never completed{more}"
+        yield Problem(
+            "no-answer", in_detail(f"the {op.f} invoked at {when(op)} never completed{more}")
+        )
 
 
 def _power_problems(
     history: History, losses: Sequence[Band], never_served: Collection[str]
-) -> Sequence[tuple[str, str]]:
+) -> Sequence[Problem]:
     """Report a node that has served no operation since a power loss, with the reason from its log.
 
     This is not an anomaly, because the node may still be recovering.
@@ -600,9 +694,9 @@ def _power_problems(
                 why = fatal_line(log) or (log[-1] if log else "nothing")
                 text = (
                     f"{node} has served no operation since its power loss at "
-                    f"{band.begin_ns / 1e9:.3f} s; its log shows: {why}"
+                    f"{band.begin_ns / 1e9:.3f} s"
                 )
-                return [("no-progress", text)]
+                return [Problem("no-progress", in_detail(text, f"its log shows: {why}"))]
     return []
 
 
@@ -618,12 +712,14 @@ def _restart_problems(history: History, bands: Sequence[Band]) -> Problems:
                 if keeps_exiting
                 else "has not accepted clients since its restart"
             )
-            yield "no-progress", f"{node} {state}, and its log shows: {why}"
+            yield Problem("no-progress", in_detail(f"{node} {state}, and its log shows: {why}"))
 
 
 def _write_problems(history: History) -> Problems:
     if error := end_marker(history).get(FAILING_WRITES):
-        yield "no-progress", f"writes kept failing at the end of the run: {error}"
+        yield Problem(
+            "no-progress", in_detail(f"writes kept failing at the end of the run: {error}")
+        )
 
 
 def _bypass_problems(history: History) -> Problems:
@@ -631,21 +727,25 @@ def _bypass_problems(history: History) -> Problems:
     for caller, callee, path in end.get(UNIX_LINKS, ())[:1]:
         text = (
             f"the partition fault did not separate {caller} from {callee}, which it can reach "
-            f"through the Unix socket {path}; make the nodes use their addresses in `links`"
+            f"through the Unix socket {path}"
         )
-        yield "no-effect", text
+        details = (text, "make the nodes use their addresses in `links`")
+        yield Problem("no-effect", Statement(details=details, advice=_BYPASS_ADVICE))
 
 
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:
     for pause in pauses[:1]:
+        headline = f"the pause fault did not stop {' and '.join(sorted(pause.nodes))}"
         text = (
-            f"the pause fault did not stop {' and '.join(sorted(pause.nodes))}: "
             f"{len(pause.served)} of the operations invoked during {pause.id} succeeded "
             f"before it ended, starting at {when(pause.served[0])}"
         )
+        statement = summarize(headline).with_detail(text, ": ")
         if len(pauses) > 1:
-            text += f"; the same happened during {len(pauses) - 1} more"
-        yield "no-effect", text
+            statement = statement.with_detail(
+                f"the same happened during {len(pauses) - 1} more"
+            )
+        yield Problem("no-effect", statement)
 
 
 def _application_counts(
@@ -666,14 +766,14 @@ def _likely_reason(bands: Sequence[Band]) -> str:
     """Return the likely reason why these injections had no effect, or "" if there is no clue."""
     for band in bands:
         if band.error is not None:
-            return f": the injection failed with {band.error}"
+            return f"the injection failed with {band.error}"
     if bands and all(band.missed for band in bands):
-        return ": its trigger point was never reached"
+        return "its trigger point was never reached"
     if bands and all((band.value.get("parameters") or {}).get("cut") == [] for band in bands):
-        return ": there was no link to cut, because a partition needs at least two nodes"
+        return "there was no link to cut, because a partition needs at least two nodes"
     if any(band.stop_value.get("proof") and not observations(band) for band in bands):
         return (
-            ": its start returned no proof of effect, and a proof from its stop counts only "
+            "its start returned no proof of effect, and a proof from its stop counts only "
             "if it sets throughout=True"
         )
     is_idle = all(
@@ -686,7 +786,7 @@ def _likely_reason(bands: Sequence[Band]) -> str:
         if proof.get("observed")
         and (is_idle or not (proof.get("masked") or proof.get("effective")))
     )
-    return "".join(f": {text}" for text, _ in reasons.most_common(1))
+    return "".join(text for text, _ in reasons.most_common(1))
 
 
 def _leader_stats(bands: Sequence[Band], nodes: Sequence[str]) -> dict[str, int]:

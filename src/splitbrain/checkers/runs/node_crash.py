@@ -34,6 +34,7 @@ from splitbrain.checkers.bands import Band, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.result_text import step
+from splitbrain.checkers.statement import ROUTINE
 from splitbrain.checkers.time_text import MILLISECONDS, when
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
 from splitbrain.history.history import History
@@ -98,7 +99,7 @@ class NodeCrashChecker:
             summary += f"; {logged[0].explanation}"
         found = [*_anomalies(crashes, panics, history), *(logged if self._strict else ())]
         if not found:
-            return Result(verdict=VALID, summary=summary, stats=stats)
+            return Result(verdict=VALID, summary=summary, stats=stats, statement=ROUTINE)
         anomalies = tuple(sorted(found, key=lambda anomaly: anomaly.ops))
         more = f" (and {len(anomalies) - 1} more)" if len(anomalies) > 1 else ""
         return Result(

@@ -9,11 +9,12 @@ from __future__ import annotations
 from typing import Final
 
 from splitbrain.checkers.bands import value_of
+from splitbrain.checkers.statement import Statement
 from splitbrain.history.history import History
 
 EMPTY_DISK: Final = "the disk had no data"
-"""Appears in the proof of a power loss that found an empty data directory."""
-MISSED_DATA: Final = "the power loss did not affect data outside the data directory"
+"""Appears in the proof of a power loss that found an empty data directory.  Stored histories
+contain this exact text."""
 ADVICE: Final = (
     "make the program store its data in node.data_dir, because a power loss affects only that "
     "directory; check for relative paths and default locations"
@@ -29,16 +30,18 @@ def outside_files(history: History, kind: str) -> list[str]:
     return sorted({name for files in nodes for name in files.get(kind, ())})
 
 
-def is_cause(summary: str) -> bool:
-    """Return whether an unknown verdict's summary blames the location of the data."""
-    return MISSED_DATA in summary or EMPTY_DISK in summary
+def found_empty_disk(observed: str) -> bool:
+    """Return whether a proof of effect, as the history records it, shows an empty data directory."""
+    return EMPTY_DISK in observed
 
 
-def recovered_text(names: list[str]) -> str:
-    files = _listed(names)
-    return (
-        f"{MISSED_DATA}: the program wrote {files}, and reopened that data after a power loss"
+def recovered_statement(names: list[str]) -> Statement:
+    statement = Statement(
+        headline="the power loss did not affect data outside the data directory",
+        conditions=("misplaced-data",),
     )
+    detail = f"the program wrote {_listed(names)}, and reopened that data after a power loss"
+    return statement.with_detail(detail, ": ")
 
 
 def written_text(names: list[str]) -> str:

@@ -22,12 +22,15 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from splitbrain.checkers.bands import Band, effect_of, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import crash_name
 from splitbrain.checkers.runs.node_crash import fatal_line
+from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS, pod_notes
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import Statement, in_detail, summarize
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Observation, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -35,8 +38,7 @@ from splitbrain.history.op import NEMESIS, Op
 POD_EVENT: Final = "pod-event"
 PODS: Final = "pods"
 """The name of the checker."""
-EVENT_COUNTS: Final = "pod_events"
-"""The key, in the checker's statistics, of the number of events of each kind."""
+
 
 _REASONS: Final = {
     "stuck": "pod-stuck",
@@ -59,7 +61,7 @@ _DIRECT_LINKS: Final = (
     "them would bypass a partition)"
 )
 
-Problems = Iterator[tuple[str, str]]
+Problems = Iterator[tuple[str, Statement]]
 """Reasons for an unknown verdict, each with its summary."""
 
 
@@ -121,11 +123,12 @@ class PodsChecker:
         if problems:
             stats["problems"] = [f"{name}: {text}" for name, text in problems[:_PROBLEMS_MAX]]
         reason, summary = (
-            problems[0] if problems else (None, "all pod events are accounted for")
+            problems[0] if problems else (None, summarize("all pod events are accounted for"))
         )
-        return Result(
-            verdict=UNKNOWN if problems else VALID,
-            summary=summary,
+        notes = pod_notes(stats, [str(problem) for _, problem in problems])
+        return Result.of(
+            UNKNOWN if problems else VALID,
+            replace(summary, notes=notes, is_routine=True),
             reason=reason,
             stats=stats,
             assumed=tuple(assumed),
@@ -144,15 +147,15 @@ def _event_problems(events: Sequence[PodEvent]) -> Problems:
         if event.kind not in _KNOWN_KINDS:
             yield (
                 "pod-event",
-                f"{event.kind} event at {event.time_ns / 1e9:.3f} s: {event.text}",
+                in_detail(f"{event.kind} event at {event.time_ns / 1e9:.3f} s: {event.text}"),
             )
 
 
-def _with_log(event: PodEvent) -> str:
+def _with_log(event: PodEvent) -> Statement:
     lines = [line for line in event.log if line.strip()]
     if not lines:
-        return event.text
-    return f"{event.text}; its log shows: {fatal_line(lines) or lines[-1]}"
+        return in_detail(event.text)
+    return in_detail(event.text, f"its log shows: {fatal_line(lines) or lines[-1]}")
 
 
 def _gap_problems(
@@ -173,7 +176,10 @@ def _gap_problems(
         elif effect_of(band) in ("effective", "unproven"):
             intact.add(band.fault)
     for fault in sorted(escaped - intact):
-        yield "pod-gap", f"no {fault} fault applied to all pods for at least half of its time"
+        yield (
+            "pod-gap",
+            in_detail(f"no {fault} fault applied to all pods for at least half of its time"),
+        )
 
 
 def _active_time(band: Band, history: History) -> tuple[int, int]:

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Any
 
 from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.statement import ROUTINE
 from splitbrain.checkers.verdict import VALID, Result
 from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
@@ -40,6 +41,7 @@ class StatsChecker:
             verdict=VALID,
             summary=f"{total['invoke']:,} operations: {total['ok']:,} ok, {total['fail']:,} failed, "
             f"{total['info']:,} indeterminate",
+            statement=ROUTINE,
             stats={
                 "total": total,
                 "by_f": dict(sorted(by_f.items())),

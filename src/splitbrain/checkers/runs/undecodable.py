@@ -15,6 +15,7 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import anomaly_from_steps, result, step
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -34,7 +35,10 @@ class UndecodableChecker:
         ]
         stats = {UNDECODABLE: len(anomalies)}
         return result(
-            UNDECODABLE, anomalies, stats, "every value that was read could be decoded"
+            UNDECODABLE,
+            anomalies,
+            stats,
+            Statement(headline="every value that was read could be decoded", is_routine=True),
         )
 
 

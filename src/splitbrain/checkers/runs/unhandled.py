@@ -32,6 +32,7 @@ from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.result_text import because, counted, step
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, CheckSettings, Result
 from splitbrain.history.excerpt import overview_of
 from splitbrain.history.history import History
@@ -87,9 +88,9 @@ class UnhandledChecker:
         if mistakes:
             summary += f"; {mistakes} caused by bugs in the test itself"
         is_failure = rows and CheckSettings.of(options).unhandled == "fail"
-        return Result(
-            verdict=INVALID if is_failure else VALID,
-            summary=summary,
+        return Result.of(
+            INVALID if is_failure else VALID,
+            Statement(headline=summary, is_routine=True),
             anomalies=tuple(_anomaly(row, groups[row["class"]][0]) for row in rows)
             if is_failure
             else (),

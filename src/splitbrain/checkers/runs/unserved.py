@@ -89,10 +89,10 @@ def unserved_workers(
 
 
 def most_frequent_error(ops: Iterable[Op], noun: str = "errors") -> str:
-    """Describe the most frequent error as a clause that starts with a colon, or return ""."""
+    """Describe the most frequent error, or return ""."""
     errors = [str((op.ext or {}).get(MISTAKE) or op.error) for op in ops if op.error]
     if not errors:
         return ""
     kinds = [_VARIABLE_PARTS.sub("", error) for error in errors]
     ((kind, count),) = Counter(kinds).most_common(1)
-    return f": {count} of {len(errors)} {noun} were {errors[kinds.index(kind)]}"
+    return f"{count} of {len(errors)} {noun} were {errors[kinds.index(kind)]}"

@@ -26,9 +26,10 @@ import msgspec
 from splitbrain.checkers.bands import effect_of, fault_bands, value_of
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.first_write import crash_name, may_overwrite
-from splitbrain.checkers.observations import all_of
+from splitbrain.checkers.observations import all_of, explained
 from splitbrain.checkers.result_text import anomaly_from_steps, because, result
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import ACKNOWLEDGED, VALID, Anomaly, Observation, Result, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -36,7 +37,10 @@ from splitbrain.history.op import Op
 WITNESS_KEYS: Final = "witness-keys"
 """The name of the checker in a run's result, and of its record in the history's end marker."""
 
-NOT_WRITTEN: Final = "no witness key was written before the nodes crashed"
+_UNWRITTEN_ADVICE: Final = (
+    "if the server opens its port before it is ready, define is_ready in its plugin; or wait "
+    "longer for it with --option recovery-seconds"
+)
 """The start of the summary of a run whose system accepted witness keys too late."""
 
 _UNNOTICED: Final = "so a loss of data could go unnoticed"
@@ -169,8 +173,14 @@ class WitnessKeysChecker:
             f"were not written ({record.problem}), {_UNNOTICED}",
         )
         if record.is_temporary and _has_crash_fault(history):
-            problem = f"{NOT_WRITTEN}; the writes failed ({record.problem}), {_UNNOTICED}"
-            unwritten = msgspec.structs.replace(unwritten, problem=problem, reason="unread")
+            details = (
+                "no witness key was written before the nodes crashed",
+                f"the writes failed ({record.problem}), {_UNNOTICED}",
+            )
+            unwritten = explained(
+                msgspec.structs.replace(unwritten, reason="unread"),
+                Statement(details=details, advice=_UNWRITTEN_ADVICE),
+            )
         detail = f" ({error})" if error else ""
         unread = all_of(
             "witness keys",

@@ -22,6 +22,7 @@ from splitbrain.checkers.observations import at_least_one
 from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.split.archive import PartState, Retired
 from splitbrain.checkers.split.parts import STATES, SplitCheck
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Result
 from splitbrain.history.excerpt import Operation
 from splitbrain.history.op import Op
@@ -167,9 +168,12 @@ class KeyCheck(ByKey):
     def _valid(self) -> Mapping[str, Result]:
         keys = self._archive.parts
         unobserved = f"no successful operation observed the state of the {self._model.name}"
-        result = Result(
-            verdict=VALID,
-            summary=f"the history is linearizable; {counted(keys, 'key')}, each checked separately",
+        result = Result.of(
+            VALID,
+            summarize(
+                "the history is linearizable",
+                f"{counted(keys, 'key')}, each checked separately",
+            ),
             stats={"keys": keys},
             kernel="+".join(sorted(self._engines)) or None,
             assumed=self._assumed,

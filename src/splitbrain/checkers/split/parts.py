@@ -17,9 +17,16 @@ from msgspec.structs import replace
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import keep_examples
 from splitbrain.checkers.observations import require_observed
+from splitbrain.checkers.restating import (
+    restated,
+    statement_of,
+    undecided_names,
+    with_undecided,
+)
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
 from splitbrain.checkers.split.archive import Archive, PartState
 from splitbrain.checkers.split.sampler import Sampler
+from splitbrain.checkers.statement import ROUTINE, in_detail
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
 from splitbrain.checkers.workloads.final_reads import LastAccesses
 from splitbrain.history.contradictions import find_contradictions
@@ -66,11 +73,13 @@ class Failures:
         stats["lost_count"] = sum(part.stats.get("lost_count", 0) for part in self.invalid)
         if not stats["lost_count"]:
             del stats["lost_count"]
-        return replace(
+        statement = in_detail(anomalies[0].explanation) if anomalies else statement_of(first)
+        names = undecided_names(self.unknown) if self.unknown else ()
+        return restated(
             valid,
+            replace(statement, undecided=names),
             verdict=first.verdict,
             reason=first.reason,
-            summary=anomalies[0].explanation if anomalies else first.summary,
             anomalies=anomalies,
             stats=stats,
             undecided=self.unknown.undecided if self.unknown else (),
@@ -143,20 +152,19 @@ class SplitCheck:
         }
         if not self._skipped:
             return results
-        rest = (
-            f"{counted(self._skipped, f'more {self.noun}')}: skipped after the first anomalies"
-        )
+        rest = counted(self._skipped, f"more {self.noun}")
+        why = "skipped after the first anomalies"
         for name, result in results.items():
             if result.verdict == VALID:
-                result = Result(verdict=UNKNOWN, reason="undecided", summary=rest)
-            results[name] = replace(result, undecided=(*result.undecided, rest))
+                result = Result(verdict=UNKNOWN, reason="undecided", summary=f"{rest}: {why}")
+            results[name] = with_undecided(result, rest, why)
         return results
 
     def final_reads(self) -> Result:
         """Return the result that ``FinalReadsChecker`` has for the scope ``any-node``."""
         read = self._archive.keys_read(self._final_index or -1, "unread")
         summary = f"the final reads covered {counted(read.expected, 'written key')}"
-        return require_observed(Result(verdict=VALID, summary=summary), read)
+        return require_observed(Result(verdict=VALID, summary=summary, statement=ROUTINE), read)
 
     @property
     def has_anomaly(self) -> bool:

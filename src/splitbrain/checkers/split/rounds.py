@@ -32,6 +32,7 @@ from splitbrain.checkers.isolation.checker import ListAppendChecker, PredicateCh
 from splitbrain.checkers.isolation.decision import Evidence, result_of
 from splitbrain.checkers.isolation.levels import LEVELS, stronger, weaker
 from splitbrain.checkers.observations import successful_reads
+from splitbrain.checkers.restating import with_detail
 from splitbrain.checkers.result_text import counted
 from splitbrain.checkers.split.archive import PartState
 from splitbrain.checkers.split.parts import STATES, SplitCheck
@@ -358,8 +359,7 @@ class RoundCheck(SplitCheck):
         rounds = f"{counted(self._archive.parts, 'round')}, each checked separately"
         results = {
             self._name: replace(
-                result,
-                summary=f"{result.summary}; {rounds}",
+                with_detail(result, rounds),
                 observations=(successful_reads(self._reads), self._archive.keys_read()),
             )
         }
@@ -374,7 +374,7 @@ class RoundCheck(SplitCheck):
         if self._checkers[DURABILITY].durability.every_node:
             unread = nodes - self._archive.complete_readers(self._final_reads_index)
         stats: dict[str, Any] = {"acknowledged": self._acknowledged}
-        if not read.problem:
+        if read.observed == read.expected:
             stats["lost_count"] = 0
         if self._lagging:
             stats["lagging"] = dict(sorted(self._lagging.items()))

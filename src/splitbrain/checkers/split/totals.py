@@ -6,13 +6,15 @@ The other shortfalls are combined, so that splitting does not hide a gap such as
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
 
+from splitbrain.checkers.observations import shortfall_text
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.statement import Note, Statement
 from splitbrain.checkers.verdict import VALID, Observation, Result
 
 _SETTINGS: Final = ("total", "bound_s", "settle_s")
@@ -28,8 +30,6 @@ _NOT_ADDITIVE: Final = (
 )
 _LISTED_MAX: Final = 100
 _NOTES_MAX: Final = 10
-_COUNTS: Final = re.compile(r"^[\d,]+ of [\d,]+ ")
-_ONE_KEY: Final = re.compile(r"key \S+: ")
 
 
 class PartTotals:
@@ -40,18 +40,24 @@ class PartTotals:
         self._by_key: list[Observation] = []
         """The first shortfalls of single keys, which cannot be added up."""
         self._headlines: dict[bool, str] = {}
-        """The common first clause of the summaries, by whether a part had allowed anomalies."""
+        """The common headline, by whether a part had allowed anomalies."""
         self._assumed: tuple[str, ...] = ()
+        self._notes: list[Note] = []
+        self._is_routine = False
         self._example: Result | None = None
 
     def add(self, result: Result) -> None:
         self._parts += 1
+        statement = statement_of(result)
+        self._is_routine |= statement.is_routine
+        self._notes += [note for note in statement.notes if note not in self._notes]
+        del self._notes[_NOTES_MAX:]
         self._stats = _sum(self._stats, result.stats)
         self._assumed = tuple(dict.fromkeys(self._assumed + result.assumed))[:_NOTES_MAX]
         if self._example is None or self._example.reason == "vacuous":
             self._example = replace(result)
         for entry in result.observations:
-            if _ONE_KEY.match(entry.problem):
+            if entry.extent == "key":
                 if len(self._by_key) < _NOTES_MAX:
                     self._by_key.append(entry)
             elif entry.reason != "vacuous":
@@ -59,7 +65,7 @@ class PartTotals:
                 earlier = self._observations.get(name)
                 self._observations[name] = _combined(earlier, entry) if earlier else entry
         if result.verdict == VALID:
-            headline = result.summary.partition(";")[0]
+            headline = "" if statement.has_counts else statement.headline
             is_lawful = bool(result.stats.get("lawful"))
             if self._headlines.setdefault(is_lawful, headline) != headline:
                 self._headlines[is_lawful] = ""
@@ -70,11 +76,15 @@ class PartTotals:
         if self._example.reason == "vacuous":
             return self._example
         headline = self._headlines.get(True) or self._headlines.get(False)
-        if not headline or (re.search(r"\d", headline) and "total" not in self._stats):
-            headline = "no anomaly was found"  # the numbers are those of one part
-        return Result(
-            verdict=VALID,
-            summary=f"{headline}; {counted(self._parts, 'part')}, each checked separately",
+        statement = Statement(
+            headline=headline or "no anomaly was found",
+            details=(f"{counted(self._parts, 'part')}, each checked separately",),
+            notes=tuple(self._notes),
+            is_routine=self._is_routine,
+        )
+        return Result.of(
+            VALID,
+            statement,
             stats=self._stats,
             kernel=self._example.kernel,
             assumed=self._assumed,
@@ -85,12 +95,16 @@ class PartTotals:
 def _combined(first: Observation, second: Observation) -> Observation:
     """Add counts of keys or elements. All parts count the same nodes, so their worst count stays."""
     worse = max(first, second, key=lambda entry: entry.expected - entry.observed)
-    has_other_wording = worse.problem and not _COUNTS.match(worse.problem)
-    if worse.subject.startswith("nodes") or has_other_wording:
+    has_fixed_text = worse.problem and not worse.predicate
+    if worse.extent == "cluster" or has_fixed_text:
         return worse
     expected = first.expected + second.expected
     observed = first.observed + second.observed
-    problem = _COUNTS.sub(f"{expected - observed:,} of {expected:,} ", worse.problem)
+    problem = (
+        shortfall_text(worse.subject, expected, expected - observed, worse.predicate)
+        if worse.predicate
+        else ""
+    )
     return replace(worse, expected=expected, observed=observed, problem=problem)
 
 

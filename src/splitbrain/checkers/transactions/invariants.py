@@ -40,7 +40,7 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import with_kind_counts
-from splitbrain.checkers.observations import all_of
+from splitbrain.checkers.observations import all_nodes
 from splitbrain.checkers.result_text import because, counted, process_step, show
 from splitbrain.checkers.result_text import step as event_line
 from splitbrain.checkers.scope import declare_scope
@@ -135,7 +135,7 @@ def _dumped_nodes(history: History) -> Observation:
     is_supported = any(not (op.error or "").startswith("no-dump") for op in ends)
     nodes = {op.node for op in ends if is_supported}
     missed = nodes - {op.node for op in ends if op.type == "ok"}
-    return all_of("nodes", len(nodes), len(missed), "did not return their stored records")
+    return all_nodes("nodes", len(nodes), len(missed), "did not return their stored records")
 
 
 class Replica(msgspec.Struct, frozen=True):

@@ -36,6 +36,7 @@ from splitbrain.checkers.examples import Group, examples_of, keep_examples
 from splitbrain.checkers.observations import at_least_one, require_observed
 from splitbrain.checkers.result_text import LISTED_MAX, because
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import in_detail, summarize
 from splitbrain.checkers.transactions.evidence import dumps_of
 from splitbrain.checkers.transactions.order import (
     Clash,
@@ -123,20 +124,21 @@ class TimestampChecker:
             f"{number} {text}" for text, number in missing_evidence.items() if number
         )
         verdict, reason = VALID, None
-        summary = "all reads and commits are consistent with their timestamps"
+        summary = summarize("all reads and commits are consistent with their timestamps")
         if stats["allowed"]:
             allowed = (f"{entry['count']} {kind}" for kind, entry in stats["allowed"].items())
-            summary += (
-                f"; the isolation level allows the anomalies found ({', '.join(allowed)})"
+            summary = summary.with_detail(
+                f"the isolation level allows the anomalies found ({', '.join(allowed)})"
             )
         if anomalies:
-            verdict, summary = INVALID, anomalies[0].explanation
-            summary += f"; {count} anomalies in total" if count > 1 else ""
+            verdict, summary = INVALID, in_detail(anomalies[0].explanation)
+            if count > 1:
+                summary = summary.with_detail(f"{count} anomalies in total")
         elif undecided:
-            verdict, reason, summary = UNKNOWN, "no-evidence", "; ".join(undecided)
-        result = Result(
-            verdict=verdict,
-            summary=summary,
+            verdict, reason, summary = UNKNOWN, "no-evidence", in_detail(*undecided)
+        result = Result.of(
+            verdict,
+            summary,
             reason=reason,
             anomalies=keep_examples(anomalies, LISTED_MAX),
             stats=stats,

@@ -11,6 +11,7 @@ from splitbrain.checkers.examples import with_kind_counts
 from splitbrain.checkers.observations import all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, result, unknown
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import ran_out_of, summarize
 from splitbrain.checkers.verdict import Observation, Result, sort_anomalies
 from splitbrain.checkers.watch.delivery import check_delivery
 from splitbrain.checkers.watch.feed import Feed, name_of
@@ -54,7 +55,11 @@ class WatchChecker:
             check_delivery(watch, findings, atomic=atomic)
         match_events(feed, findings)
         if budget.exceeded() and not findings.anomalies:
-            return unknown("budget", f"the check of the watches ran out of {budget.why()}")
+            resource = budget.why()
+            return unknown(
+                "budget",
+                ran_out_of(resource, f"the check of the watches ran out of {resource}"),
+            )
         revisions = Revisions(feed, linearizable=self.guarantee != "ordered")
         revisions.check_order(findings)
         revisions.check_previous_values(findings)
@@ -101,9 +106,9 @@ class WatchChecker:
                 "preceded the first watches or a reported compaction, and had no event",
             ),
         ]
-        summary = (
-            "every watch delivered its events once and in order; "
-            f"{counted(events, 'event')} in {counted(len(feed.watches), 'watch', 'watches')}"
+        summary = summarize(
+            "every watch delivered its events once and in order",
+            f"{counted(events, 'event')} in {counted(len(feed.watches), 'watch', 'watches')}",
         )
         return result(
             "watch",

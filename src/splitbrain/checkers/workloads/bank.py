@@ -15,7 +15,7 @@ from typing import Any, Self
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.observations import (
-    at_least_one,
+    some_read,
 )
 from splitbrain.checkers.result_text import (
     acknowledged,
@@ -26,6 +26,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -92,9 +93,9 @@ class BankChecker:
             "wrong_totals": wrong,
             "lawful": {cause: wrong} if allowed["wrong-total"] and wrong else {},
         }
-        summary = (
-            f"every read had the correct total balance of {self.total}; "
-            f"{counted(len(reads), 'read')} of {counted(self.accounts, 'account')}"
+        summary = summarize(
+            f"every read had the correct total balance of {self.total}",
+            f"{counted(len(reads), 'read')} of {counted(self.accounts, 'account')}",
         )
         if wrong:
             counts = f"{wrong:,} of {counted(len(reads), 'read')} had a total other than {self.total}"
@@ -102,13 +103,11 @@ class BankChecker:
                 text = f"{counts}, and {self._level} forbids only some of the possible causes"
                 return unknown("undecided", text, stats=stats, kernel="bank")
             what = "updates were lost" if self.lawful else "reads were skewed"
-            summary = f"{what}, which the isolation level allows; {counts}"
+            summary = summarize(f"{what}, which the isolation level allows", counts)
         if negative := kinds["negative-balance"]:
-            summary += f"; {counted(negative, 'read')} had a negative balance"
+            summary = summary.with_detail(f"{counted(negative, 'read')} had a negative balance")
         with_balances = sum(bool(end.value) for end in reads)
-        observed = at_least_one(
-            "reads of balances", with_balances, "no read returned any balance"
-        )
+        observed = some_read("reads of balances", with_balances, "no read returned any balance")
         return result("bank", anomalies, stats, summary, observations=[observed])
 
     def _problems(self, end: Op) -> Iterator[Anomaly]:

@@ -32,6 +32,7 @@ import msgspec
 from splitbrain.checkers.bands import fault_bands, phase_marks
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import (
+    all_nodes,
     all_of,
     at_least_one,
 )
@@ -46,6 +47,7 @@ from splitbrain.checkers.result_text import (
     step,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Observation, Result, Step
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -175,7 +177,7 @@ class ConvergenceChecker:
             "convergence",
             anomalies,
             stats,
-            f"the nodes agreed at the end; {text}",
+            summarize("the nodes agreed at the end", text),
             more=more,
             observations=observed,
         )
@@ -222,7 +224,8 @@ def nodes_read(history: History, reads: Iterable[Op]) -> tuple[Observation, str]
     read = {op.node or op.process for op in reads}
     readers = readers_of(history) | read
     noun = "node" if any(isinstance(reader, str) for reader in readers) else "client"
-    observation = all_of(f"{noun}s", len(readers), len(readers - read), "had no final read")
+    observe = all_nodes if noun == "node" else all_of
+    observation = observe(f"{noun}s", len(readers), len(readers - read), "had no final read")
     some = f"{len(read):,} of {counted(len(readers), noun)}"
     return observation, counted(len(read), noun) if read == readers else some
 

@@ -33,6 +33,7 @@ from splitbrain.checkers.result_text import (
     unknown,
     unknown_function,
 )
+from splitbrain.checkers.statement import Statement, summarize
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.checkers.workloads.convergence import FinalReads, healed_ns, nodes_read
@@ -173,11 +174,21 @@ class CounterChecker:
                 f"{len(unknown_adds):,} indeterminate adds have too many possible sums to "
                 "enumerate"
             )
-            return unknown("budget", text, stats=stats, kernel="counter")
+            advice = (
+                "record a history in which the adds use smaller amounts, or in which fewer adds "
+                "time out"
+            )
+            return unknown(
+                "budget", Statement(headline=text, advice=advice), stats=stats, kernel="counter"
+            )
         reads_text = counted(len(last_reads), "final read")
-        summary = f"{nodes_text} had the correct sum at the end; {reads_text}"
+        summary = Statement(
+            headline=f"{nodes_text} had the correct sum at the end",
+            details=(reads_text,),
+            has_counts=True,
+        )
         if not agree:
-            summary = "the final reads differ only by adds whose outcome is unknown"
+            summary = summarize("the final reads differ only by adds whose outcome is unknown")
         return result("counter", anomalies, stats, summary, observations=observed)
 
     def _overlapping_reads(

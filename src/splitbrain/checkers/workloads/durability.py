@@ -29,6 +29,7 @@ import msgspec
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import with_counts
 from splitbrain.checkers.observations import (
+    all_nodes,
     all_of,
     require_observed,
 )
@@ -43,6 +44,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.scope import computed_scope, declare_scope, scope_of_inner
+from splitbrain.checkers.statement import Statement, in_detail
 from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Checker, Observation, Result
 from splitbrain.checkers.workloads.final_reads import OTHER_PARTS
 from splitbrain.history.history import History, freeze
@@ -420,12 +422,12 @@ class DurabilityChecker:
         if lagging:
             stats["lagging"] = dict(sorted(lagging.items()))
         if not lost and undecided:
-            text = (
-                f"the final reads are missing {undecided:,} of {acknowledged:,} acknowledged writes; "
+            statement = in_detail(
+                f"the final reads are missing {undecided:,} of {acknowledged:,} acknowledged writes",
                 "the replicas may only be lagging, because not every node was read for "
-                f"{self.durability.catch_up_s:g} s"
+                f"{self.durability.catch_up_s:g} s",
             )
-            return unknown("unread", text, stats=stats)
+            return unknown("unread", statement, stats=stats)
         example = f" (such as {self.durability.name_key(unread[0])})" if unread else ""
         observed = [
             all_of(
@@ -444,7 +446,7 @@ class DurabilityChecker:
             DURABILITY,
             with_counts(examples, {("lost-write", ACKNOWLEDGED): len(lost)}),
             stats,
-            summary,
+            Statement(headline=summary, has_counts=True),
             more=f"; at least {len(lost):,} of {acknowledged:,} acknowledged writes are lost",
             observations=observed,
         )
@@ -492,9 +494,9 @@ def node_observations(
     problem = (
         f"never returned some acknowledged writes (still lagging: {', '.join(sorted(lagging))})"
     )
-    yield all_of("nodes", nodes, len(lagging), problem)
+    yield all_nodes("nodes", nodes, len(lagging), problem)
     if unread is not None:
-        yield all_of(
+        yield all_nodes(
             "nodes with clients", nodes, unread, "did not serve a final read of every key"
         )
 

@@ -18,6 +18,7 @@ from splitbrain.checkers.result_text import (
     show,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 
@@ -41,8 +42,8 @@ class EchoChecker:
             for invoke, end in replies
             if freeze(invoke.value) != freeze(end.value)
         ]
-        summary = (
-            f"every reply matched its request; {counted(len(replies), 'reply', 'replies')}"
+        summary = summarize(
+            "every reply matched its request", counted(len(replies), "reply", "replies")
         )
         observed = [at_least_one("replies", len(replies), "no request got a reply")]
         return result(

@@ -12,9 +12,10 @@ from msgspec.structs import replace
 
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.observations import all_of, at_least_one, require_observed
+from splitbrain.checkers.observations import all_nodes, all_of, at_least_one, require_observed
 from splitbrain.checkers.result_text import counted, show
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import ROUTINE, Statement
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.history.excerpt import Operation
 from splitbrain.history.history import History, freeze
@@ -162,7 +163,9 @@ class FinalReadsChecker:
         }
         if not self._scope:
             counts = value_of(phases["end"]).get(FINAL_READS) if "end" in phases else None
-            result = Result(verdict=VALID, summary="the final operations ran")
+            result = Result(
+                verdict=VALID, summary="the final operations ran", statement=ROUTINE
+            )
             if not counts:
                 return result
             return require_observed(result, *_operations(**counts))
@@ -179,11 +182,14 @@ class FinalReadsChecker:
             problem = f"did not serve a final read of every key ({names})"
             unused = max(0, len(self._nodes) - len(used))
             observations += [
-                all_of("nodes with clients", len(used), len(unread), problem, "unread"),
-                all_of("nodes", len(self._nodes), unused, "had no client, and were never read"),
+                all_nodes("nodes with clients", len(used), len(unread), problem, "unread"),
+                all_nodes(
+                    "nodes", len(self._nodes), unused, "had no client, and were never read"
+                ),
             ]
             summary += f" on {counted(len(used), 'node')}"
-        return require_observed(Result(verdict=VALID, summary=summary), *observations)
+        statement = Statement(headline=summary, is_routine=True, has_counts=True)
+        return require_observed(Result.of(VALID, statement), *observations)
 
 
 def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]:

@@ -23,6 +23,7 @@ from splitbrain.checkers.result_text import (
     result,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -65,7 +66,9 @@ class HoldersChecker:
                     last_release, last = release, end
         count = sum(map(len, spans.values()))
         stats = {"locks": len(spans), "acquired": count}
-        summary = f"no lock had two holders at the same time; {counted(count, 'acquisition')}"
+        summary = summarize(
+            "no lock had two holders at the same time", counted(count, "acquisition")
+        )
         observed = [at_least_one("acquisitions", count, "no lock was ever acquired")]
         return result("holders", anomalies, stats, summary, observations=observed)
 

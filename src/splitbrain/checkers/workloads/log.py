@@ -34,7 +34,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.observations import all_of, at_least_one, require_observed
+from splitbrain.checkers.observations import all_of, at_least_one, explained, require_observed
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
     because,
@@ -44,6 +44,7 @@ from splitbrain.checkers.result_text import (
     show,
 )
 from splitbrain.checkers.scope import ObservesTotals, declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import FAILED, Anomaly, Observation, Result, WriteOutcome
 from splitbrain.checkers.write_outcomes import outcome_of
 from splitbrain.history.history import History, freeze
@@ -119,12 +120,14 @@ class LogChecker(ObservesTotals):
             return ()
         resumed = stats.get("resumed_consumers", 0)
         if late := stats.get("late_consumers", 0):
-            problem = (
+            problem = summarize(
                 f"no committed offset was ever returned, although {counted(late, 'consumer')} "
-                "started after a commit; if the system does not store offsets, pass --option "
-                "stores-offsets=false"
+                "started after a commit",
+                "if the system does not store offsets, pass --option stores-offsets=false",
             )
-            return (at_least_one("committed offsets", resumed, problem),)
+            return (
+                explained(at_least_one("committed offsets", resumed, str(problem)), problem),
+            )
         return ()
 
 
@@ -225,9 +228,9 @@ def check_logs(logs: Mapping[Any, Log]) -> Result:
         ),
         _final_reads_observation(logs.values()),
     ]
-    summary = (
-        "every message had a unique offset, and no poll skipped one; "
-        f"{counted(stats['sent'], 'acknowledged message')}"
+    summary = summarize(
+        "every message had a unique offset, and no poll skipped one",
+        counted(stats["sent"], "acknowledged message"),
     )
     return result("log", anomalies, stats, summary, observations=observed)
 

@@ -18,7 +18,7 @@ from typing import Any
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import (
-    at_least_one,
+    some_read,
     successful_reads,
 )
 from splitbrain.checkers.result_text import (
@@ -31,6 +31,7 @@ from splitbrain.checkers.result_text import (
     show,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -84,20 +85,21 @@ class LongForkChecker:
             "reads": count,
             "partial_reads": partial,
         }
-        summary = (
-            f"all reads observed the writes in the same order; {counted(count, 'read')} of "
-            f"{counted(len(groups), 'key group')}"
+        summary = summarize(
+            "all reads observed the writes in the same order",
+            f"{counted(count, 'read')} of {counted(len(groups), 'key group')}",
         )
         if self.lawful and forks:
             stats["lawful"] = {"long-fork": len(forks)}
-            summary = (
-                f"long forks occurred, which the isolation level allows; {len(forks):,} of "
-                f"{counted(count, 'read')} disagreed with another read on the order of two writes"
+            summary = summarize(
+                "long forks occurred, which the isolation level allows",
+                f"{len(forks):,} of {counted(count, 'read')} disagreed with another read "
+                "on the order of two writes",
             )
             forks = []
         observed = [
             successful_reads(count),
-            at_least_one(
+            some_read(
                 "reads of a write",
                 sum(bool(keys) for reads in groups.values() for keys, _ in reads),
                 "no read saw any write",

@@ -28,6 +28,7 @@ from splitbrain.checkers.result_text import (
     result,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -57,15 +58,15 @@ class MonotonicChecker:
         ]
         count = sum(map(len, counters.values()))
         stats = {"counters": len(counters), "increments": count, "wrong": len(anomalies)}
-        summary = (
-            f"all increments were in order; {counted(count, 'increment')} of "
-            f"{counted(len(counters), 'counter')}"
+        summary = summarize(
+            "all increments were in order",
+            f"{counted(count, 'increment')} of {counted(len(counters), 'counter')}",
         )
         if self.lawful and anomalies:
             stats["lawful"] = len(anomalies)
-            summary = (
-                f"updates were lost, which the isolation level allows; {len(anomalies):,} of "
-                f"{counted(count, 'increment')} were out of order"
+            summary = summarize(
+                "updates were lost, which the isolation level allows",
+                f"{len(anomalies):,} of {counted(count, 'increment')} were out of order",
             )
             anomalies = []
         observed = [at_least_one("increments", count, "no inc operation succeeded")]

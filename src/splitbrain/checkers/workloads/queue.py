@@ -32,6 +32,7 @@ from splitbrain.checkers.result_text import (
     show,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import (
     ACKNOWLEDGED,
     FAILED,
@@ -112,7 +113,7 @@ class QueueChecker:
         if not self._once:
             totals["redelivered"] = redelivered
             outcome, counts = "no element was lost", f"{counts}, {redelivered:,} redelivered"
-        summary = f"{outcome}; {counts}"
+        summary = summarize(outcome, counts)
         problem = (
             "were never returned, but operations with an unknown outcome may have removed them"
         )

@@ -27,6 +27,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import Group, examples_of
 from splitbrain.checkers.observations import (
@@ -41,6 +43,7 @@ from splitbrain.checkers.result_text import (
     step,
     unknown,
 )
+from splitbrain.checkers.statement import ran_out_of, summarize
 from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, CheckSettings, Result
 from splitbrain.checkers.workloads.convergence import FinalReads, healed_ns, nodes_read
 from splitbrain.checkers.workloads.set_full import (
@@ -76,7 +79,7 @@ class ReplicatedSetChecker:
         if not observations.complete:
             return unknown(
                 "budget",
-                f"the checker ran out of {budget.why() or 'time'}",
+                ran_out_of(budget.why()),
                 kernel="everywhere",
             )
         reads = observations.reads
@@ -135,17 +138,19 @@ class ReplicatedSetChecker:
         anomalies += _anomalies(observations, nodes_without)
         more = f"; missing: {', '.join(f'{n} at {node}' for node, n in missing.items())}"
         latencies = set_result.stats["stable_latencies_s"] or {}
-        summary = f"{nodes_text} had every element at the end; {counted(len(known), 'element')}"
+        summary = summarize(
+            f"{nodes_text} had every element at the end", counted(len(known), "element")
+        )
         if known and history[-1].time_ns >= 0:
-            summary += (
-                f"; elements arrived in {latencies.get('0.5', 0):.3f} s (median) and at "
+            summary = summary.with_detail(
+                f"elements arrived in {latencies.get('0.5', 0):.3f} s (median) and at "
                 f"most {latencies.get('1', 0):.3f} s"
             )
         return result(
             "everywhere",
             anomalies,
             stats,
-            summary,
+            replace(summary, has_counts=True),
             more=more if missing else None,
             observations=observed,
         )

@@ -43,8 +43,8 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.examples import Group, examples_of, with_counts
 from splitbrain.checkers.observations import (
     all_of,
-    at_least_one,
     require_observed,
+    some_read,
 )
 from splitbrain.checkers.result_text import (
     anomaly_from_steps,
@@ -57,6 +57,7 @@ from splitbrain.checkers.result_text import (
     unknown_function,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import in_detail, ran_out_of, summarize
 from splitbrain.checkers.verdict import (
     ACKNOWLEDGED,
     FAILED,
@@ -330,13 +331,14 @@ class SetFullChecker:
             anomaly_count += stats["stale_count"]
         anomalies = sort_anomalies(chain(*parts))
         verdict, reason = VALID, None
-        summary = _counts_text(stats)
+        counts = _counts_text(stats)
         unread = sum(outcomes.unread for outcomes in sets)
         observed = [
-            at_least_one(
+            some_read(
                 "kept elements",
                 stats["stable_count"],
-                f"no read shows whether any added element was kept; {summary}",
+                "no read shows whether any added element was kept",
+                counts,
             ),
             all_of(
                 "acknowledged elements",
@@ -346,18 +348,18 @@ class SetFullChecker:
             ),
         ]
         if anomaly_count:
-            verdict, summary = INVALID, f"{anomalies[0].explanation}; {summary}"
+            verdict, summary = INVALID, in_detail(anomalies[0].explanation, counts)
         elif undecided:
             verdict, reason = UNKNOWN, "budget"
-            summary = (
-                f"the checker ran out of {budget.why() or 'time'}; undecided: "
-                f"{', '.join(undecided[:5])}"
+            summary = ran_out_of(budget.why()).with_detail(
+                f"undecided: {', '.join(undecided[:5])}"
             )
         else:
-            summary = f"no {'element that was read back' if unread else 'element'} was lost; {summary}"
-        result = Result(
-            verdict=verdict,
-            summary=summary,
+            subject = "element that was read back" if unread else "element"
+            summary = summarize(f"no {subject} was lost", counts)
+        result = Result.of(
+            verdict,
+            summary,
             reason=reason,
             anomalies=anomalies,
             stats={**stats, **total_stats(anomaly_count, len(anomalies))},

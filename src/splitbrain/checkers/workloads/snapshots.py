@@ -18,7 +18,7 @@ from typing import Any
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.isolation.levels import allows
 from splitbrain.checkers.observations import (
-    at_least_one,
+    some_read,
     successful_reads,
 )
 from splitbrain.checkers.result_text import (
@@ -30,6 +30,7 @@ from splitbrain.checkers.result_text import (
     show,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -52,12 +53,15 @@ class SnapshotChecker:
         reads = list(acknowledged(history, "read"))
         anomalies = [problem for invoke, end in reads for problem in _fractures(invoke, end)]
         stats: dict[str, Any] = {"reads": len(reads), "wrong": len(anomalies)}
-        summary = f"every read came from a single snapshot; {counted(len(reads), 'read')} of key groups"
+        summary = summarize(
+            "every read came from a single snapshot",
+            f"{counted(len(reads), 'read')} of key groups",
+        )
         if self.lawful and anomalies:
             stats["lawful"] = len(anomalies)
-            summary = (
-                "some reads mixed several snapshots, which the isolation level allows; "
-                f"{len(anomalies):,} of {counted(len(reads), 'read')} did so"
+            summary = summarize(
+                "some reads mixed several snapshots, which the isolation level allows",
+                f"{len(anomalies):,} of {counted(len(reads), 'read')} did so",
             )
             anomalies = [
                 problem
@@ -125,8 +129,10 @@ class VersionedChecker:
             for op in history
         )
         stats = {"reads": reads, "versions": len(first), "collected": collected}
-        summary = f"reads at the same past timestamp always agreed; {counted(reads, 'historical read')}"
-        observed = at_least_one("historical reads", reads, "no read-at operation succeeded")
+        summary = summarize(
+            "reads at the same past timestamp always agreed", counted(reads, "historical read")
+        )
+        observed = some_read("historical reads", reads, "no read-at operation succeeded")
         return result("versioned", anomalies, stats, summary, observations=[observed])
 
 

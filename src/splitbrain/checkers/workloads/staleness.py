@@ -52,6 +52,7 @@ from splitbrain.checkers.result_text import (
     unknown,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import Statement, ran_out_of
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly, CheckSettings, Result
 from splitbrain.errors import RequestError
@@ -120,7 +121,7 @@ class StalenessChecker:
                 undecided = f"key {show(key)} and all later keys"
                 return unknown(
                     "budget",
-                    f"the checker ran out of {budget.why() or 'time'}",
+                    ran_out_of(budget.why()),
                     undecided=(undecided,),
                 )
             all_reads.add_key(key, part)
@@ -153,7 +154,7 @@ class StalenessChecker:
             "staleness",
             [*keep_examples(all_reads.phantoms, ANOMALIES_MAX), *anomalies],
             stats,
-            summary,
+            Statement(headline=summary, has_counts=True),
             more=f"; {summary}",
             assumed=("all writes to a key have distinct values",),
             observations=[successful_reads(reads + all_reads.ambiguous)],

@@ -34,6 +34,7 @@ from splitbrain.checkers.result_text import (
     unknown_function,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History, freeze
 from splitbrain.history.op import Op
@@ -82,7 +83,7 @@ class UniqueIdsChecker:
             if len(duplicates) > 1
             else ""
         )
-        summary = f"all IDs were unique; {counted(acknowledged, 'ID')}"
+        summary = summarize("all IDs were unique", counted(acknowledged, "ID"))
         observed = [at_least_one("IDs", acknowledged, "no ID was generated")]
         return result(
             "unique-ids",

@@ -43,6 +43,7 @@ from splitbrain.checkers.result_text import (
     seconds,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
@@ -125,7 +126,13 @@ class VersionAgeChecker:
                 "overlapped a fault, so their age was not limited",
             )
         ]
-        return result("version-age", anomalies, stats, summary, observations=observed)
+        return result(
+            "version-age",
+            anomalies,
+            stats,
+            Statement(headline=summary, has_counts=True),
+            observations=observed,
+        )
 
 
 def stale_versions(history: History) -> Sequence[StaleVersion]:

@@ -26,6 +26,7 @@ from splitbrain.checkers.result_text import (
     result,
 )
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Result
 from splitbrain.history.history import History, freeze
 
@@ -72,11 +73,11 @@ class WriteSkewChecker:
                     )
                 )
         stats: dict[str, Any] = {"reads": len(reads), "both_off": len(anomalies)}
-        summary = f"no write skew occurred; {counted(len(reads), 'read')} of pairs"
+        summary = summarize("no write skew occurred", f"{counted(len(reads), 'read')} of pairs")
         if self.lawful and anomalies:
-            summary = (
-                f"write skew occurred, which the isolation level allows; {len(anomalies):,} of "
-                f"{counted(len(reads), 'read')} observed it"
+            summary = summarize(
+                "write skew occurred, which the isolation level allows",
+                f"{len(anomalies):,} of {counted(len(reads), 'read')} observed it",
             )
             stats["lawful"] = {"write-skew": len(anomalies)}
             anomalies = []

@@ -11,7 +11,13 @@ import msgspec
 
 from splitbrain.checkers.verdict import Result
 from splitbrain.results.legacy.anomalies import upgrade_anomaly
-from splitbrain.results.stored_result import StoredResult, with_fields
+from splitbrain.results.legacy.statements import recover_statement
+from splitbrain.results.stored_result import StoredResult, decode_result, with_fields
+
+
+def read_result(data: bytes) -> StoredResult:
+    """Decode the ``result.json`` of any version."""
+    return upgraded(decode_result(data, StoredResult))
 
 
 def upgraded(result: StoredResult) -> StoredResult:
@@ -19,9 +25,10 @@ def upgraded(result: StoredResult) -> StoredResult:
     return result if result.typed_text else with_fields(_upgrade(result), typed_text=True)
 
 
-def _upgrade(result: Result) -> Result:
+def _upgrade(result: Result, checker: str = "") -> Result:
     return msgspec.structs.replace(
         result,
         anomalies=tuple(upgrade_anomaly(anomaly, result) for anomaly in result.anomalies),
-        checkers={name: _upgrade(part) for name, part in result.checkers.items()},
+        checkers={name: _upgrade(part, name) for name, part in result.checkers.items()},
+        statement=recover_statement(result, checker),
     )

@@ -12,8 +12,8 @@ from splitbrain.checkers.result_text import show
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly, Result, Step, WriteOutcome
 from splitbrain.results.anomalies import leaves
+from splitbrain.results.legacy.clauses import clauses_of
 from splitbrain.results.text import key_text, value_text
-from splitbrain.results.verdict_text.lines import clauses_of
 
 _OBJECT: Final = re.compile(r"(key|lock|queue|counter|group|pair|account|row) ")
 """The start of an explanation that names the affected object, such as ``lock 3: ...``."""

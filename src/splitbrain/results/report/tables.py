@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from splitbrain.checkers.bands import NO_TRIGGER
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.option import standard_options
 from splitbrain.contracts.spec import TestSpec
@@ -238,7 +239,7 @@ def checker_rows(result: Result, *, has_leaders: bool = True) -> list[Fields]:
             "name": cut(name or "checker", NAME_MAX),
             "verdict": inner.verdict,
             "summary": inner.summary,
-            "repeats_evidence": any(a.explanation in inner.summary for a in inner.anomalies),
+            "repeats_evidence": bool(inner.anomalies) and not statement_of(inner).headline,
             "found": count_found(inner),
             "reason": inner.reason or "",
             "kernel": inner.kernel or "",

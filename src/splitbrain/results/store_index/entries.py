@@ -23,6 +23,7 @@ from splitbrain.results.drill.cases import headline, is_in_shard, outcome
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import Finding
+from splitbrain.results.legacy import upgraded
 from splitbrain.results.runs import CI_FILE, read_ci_job, read_spec
 from splitbrain.results.store_index.walk import LEADS_OUT, Location, leads_out, resolve_inside
 from splitbrain.results.stored_result import StoredResult
@@ -247,7 +248,7 @@ def _result_fields(path: Path, spec: TestSpec) -> dict[str, Any]:
     result = _decode(path, _ListedResult)
     sentence, details = result.sentence, result.details
     if not sentence:
-        text = verdict_text(_decode(path, StoredResult), spec=spec)
+        text = verdict_text(upgraded(_decode(path, StoredResult)), spec=spec)
         sentence, details = text.sentence, text.details
     return {
         "verdict": result.verdict,

@@ -5,63 +5,50 @@ from __future__ import annotations
 import math
 from typing import Final
 
-from splitbrain.checkers.bands import ALL_REJECTED
-from splitbrain.checkers.first_write import NO_WRITE
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS
+from splitbrain.checkers.restating import declared_statement
 from splitbrain.checkers.runs import outside_files
-from splitbrain.checkers.runs.plays import CUT_SHORT, NOT_STARTED
-from splitbrain.checkers.runs.witness_keys import NOT_WRITTEN
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.verdict_text.unknown import deciding_result, exhausted_resource
-
-_ADVICE_BY_SUMMARY: Final = {
-    NO_WRITE: (
-        "schedule the fault later, or run longer; if the server opens its port before it is "
-        "ready, define is_ready in its plugin"
-    ),
-    NOT_WRITTEN: (
-        "if the server opens its port before it is ready, define is_ready in its plugin; or "
-        "wait longer for it with --option recovery-seconds"
-    ),
-    ALL_REJECTED: "let the PodDisruptionBudget allow a disruption, or use the fault delete instead",
-}
-"""The advice for the summaries that start with these texts."""
+from splitbrain.results.verdict_text.unknown import deciding_result
 
 
 def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     """Return what to change in order to get a verdict instead of unknown, as plain text.
 
     ``spec`` is None for a history file, which is checked with other flags than a run.  The advice is
-    empty unless the verdict is unknown for a reason in ``UNKNOWN_REASONS``.
+    empty unless the verdict is unknown, and the checker or ``UNKNOWN_REASONS`` has advice for it.
 
-    >>> advice_for(Result(verdict="unknown", summary="", reason="budget")).partition(",")[0]
+    >>> from splitbrain.checkers.statement import ran_out_of
+    >>> advice_for(Result.of("unknown", ran_out_of("time"), reason="budget")).partition(",")[0]
     'raise --budget-seconds'
     """
-    decider = deciding_result(result)
-    reason = UNKNOWN_REASONS.get(decider.reason or "")
-    if result.verdict != UNKNOWN or reason is None:
+    if result.verdict != UNKNOWN:
         return ""
-    if (
-        decider.reason == "budget" and decider.kernel == "counter"
-    ):  # a fixed limit, not the budget
-        return "record a history in which the adds use smaller amounts, or in which fewer adds time out"
-    if decider.reason == "budget" and exhausted_resource(decider) == "memory":
+    decider = deciding_result(result)
+    statement = declared_statement(decider)
+    reason = UNKNOWN_REASONS.get(decider.reason or "")
+    if statement.advice or reason is None:
+        return statement.advice
+    if decider.reason == "budget" and statement.exhausted == "memory":
         if spec is None:
             return "raise --budget-mb, or split the history by key"
         return "recheck this run with splitbrain check and a larger --budget-mb"
-    if decider.summary == decider.stats.get("never_served"):
-        return (
-            "check these clients' addresses and their nodes' logs; if a node serves requests only "
-            "as the leader, make the client find the leader"
+    if decider.reason == "budget" and statement.exhausted is None:
+        action = (
+            "raise" if spec is None else "recheck this run with splitbrain check, and raise"
         )
-    if outside_files.is_cause(decider.summary):
+        return f"{action} the limit that was reached: --budget-mb or --budget-seconds"
+    if "misplaced-data" in statement.conditions:
         return outside_files.ADVICE
-    if spec is not None and spec.sequences and (advice := _sequence_advice(decider, spec)):
+    if spec is not None and spec.sequences and (advice := _sequence_advice(statement, spec)):
         return advice
-    for start, advice in _ADVICE_BY_SUMMARY.items():
-        if decider.summary.startswith(start):
-            return advice
+    if "no-write" in statement.conditions:
+        return (
+            "schedule the fault later, or run longer; if the server opens its port before it is "
+            "ready, define is_ready in its plugin"
+        )
     if spec is not None and (advice := _read_share_advice(decider, spec)):
         return advice
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
@@ -80,25 +67,23 @@ def _read_share_advice(decider: Result, spec: TestSpec) -> str:
     share = ReadShare.given(spec).read_share
     if share not in (0, 1):
         return ""
-    if share == 0 and not decider.summary.startswith("no read"):
+    if share == 0 and "no-read" not in declared_statement(decider).conditions:
         return ""
     return "set --option read-share between 0 and 1, so that the test both reads and writes"
 
 
-def _sequence_advice(decider: Result, spec: TestSpec) -> str:
+def _sequence_advice(statement: Statement, spec: TestSpec) -> str:
     """Return the advice for a run whose sequences did not count, or ""."""
-    if decider.summary.startswith(NO_WRITE):
+    if "no-write" in statement.conditions:
         return "fix the errors that clients report, so that writes succeed before the sequences begin"
-    problems = list(decider.stats.get("incomplete_sequences", {}).values())
-    if decider.reason != "no-effect" or not problems:
-        return ""
-    if problems[0] not in (CUT_SHORT, NOT_STARTED):
+    if "failed-sequence" in statement.conditions:
         return (
             "find the sequence's last step in the report, and check the nodes' logs at that time; "
             "if the sequence does not suit this system, remove it from --sequence"
         )
-    started = max(1, len(spec.sequences) - problems.count(NOT_STARTED))
-    seconds = spec.time_limit_s * max(2.0, 1.5 * len(spec.sequences) / started)
+    if not statement.time_factor:
+        return ""
+    seconds = spec.time_limit_s * statement.time_factor
     example = (
         f" (try --time-limit {10 * math.ceil(seconds / 10)})" if 0 < seconds < math.inf else ""
     )

@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from splitbrain.checkers.observations import unchecked
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.runs.saturation import saturation_lines
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
@@ -21,6 +22,7 @@ from splitbrain.results.anomaly_kinds import (
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.plays import plays_of
+from splitbrain.results.pod_lines import failover_text
 from splitbrain.results.races import race_lines, unused_site_lines
 from splitbrain.results.stored_result import tried_faults_of
 from splitbrain.results.text import (
@@ -47,19 +49,15 @@ from splitbrain.results.verdict_text.kinds import (
 from splitbrain.results.verdict_text.lines import (
     Line,
     VerdictText,
-    clauses_of,
     labeled,
+    opening,
     printable,
-    take_headline,
+    wrapped,
 )
 from splitbrain.results.verdict_text.notes import (
-    hints_of,
-    outside_lines,
-    played_lines,
-    pod_lines_of,
-    service_lines,
+    note_lines,
+    summary_lines,
     undecided_lines,
-    unused_lines,
 )
 from splitbrain.results.verdict_text.unknown import unknown_opening
 from splitbrain.results.verdict_text.valid import valid_opening
@@ -88,11 +86,12 @@ def verdict_text(
     lead = lead or next(iter(kinds), None)
     anomalies = _anomalies_of(result, lead)
     title, lines = _opening(result, anomalies, history)
-    pod_lines = pod_lines_of(result, events) if spec and spec.traits.restarts_nodes else []
+    # Some callers do not read the events.
+    restarts_nodes = spec is not None and spec.traits.restarts_nodes
+    failover_lines = [("leader", failover_text(events))] if restarts_nodes and events else []
     if lead is not None:
         nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
-        hints = hints_of(result)
         lines += anomaly_lines(anomalies[0], history)
         if len(lead.writes) > 1:  # otherwise the list of kinds states the outcome
             lines += write_lines(anomalies[0])
@@ -102,7 +101,8 @@ def verdict_text(
         if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
-        lines += pod_lines
+        lines += failover_lines
+        lines += note_lines(result)
         lines += shared_endpoint_lines(spec, anomalies[0], history)
         lines += crash_lines(anomalies)
         lines += traceback_lines(anomalies[:2], history)
@@ -111,28 +111,26 @@ def verdict_text(
             lines += other_keys_lines(result, anomalies)
         lines += [("hint", hint) for hint in anomalies[0].hint_lines]
         lines += undecided_lines(result)
-        lines += [("hint", hint) for hint in hints]
+        lines += summary_lines(result)
     elif result.verdict == VALID:
         injected = bands_of(history, faults)
-        if spec is not None and spec.traits.restarts_nodes:  # faults cannot keep a node down
+        if restarts_nodes:  # faults cannot keep a node down
             injected = tuple(band for band in injected if band.effect != "masked")
         lines += injected_lines(injected)
-        if pod_lines:
-            lines += pod_lines
+        if failover_lines:
+            lines += failover_lines
         elif injected and spec is not None and not spec.is_simulated and len(spec.nodes) > 1:
             lines += leader_lines(events)
-        lines += service_lines(result)
-        lines += played_lines(result)
+        lines += note_lines(result)
         lines += labeled("assumed", result.assumed)
         lines += [("skipped", text) for text in unchecked(result)]
         lines += unused_site_lines(spec, events) if spec else ()
     elif result.verdict == UNKNOWN:
-        lines += played_lines(result)
-        lines += pod_lines
+        lines += failover_lines
+        lines += note_lines(result)
         lines += [("advice", advice_for(result, spec))]
     lines += skipped_lines(spec, history)
-    lines += unused_lines(result)
-    lines += outside_lines(result)
+    lines += note_lines(result, footnotes=True)
     lines += saturation_lines(history)
     return VerdictText(
         verdict=result.verdict,
@@ -198,8 +196,8 @@ def _opening(
         return valid_opening(result)
     if result.verdict == UNKNOWN:
         return unknown_opening(result)
-    title, rest = take_headline(clauses_of(result.summary), "a checker rejected the history")
-    return title, labeled("details", rest)
+    title, rest = opening(statement_of(result), "a checker rejected the history")
+    return title, wrapped("details", rest)
 
 
 def _totals(

@@ -7,6 +7,7 @@ from typing import Final
 
 import msgspec
 
+from splitbrain.checkers.result_text import name_list
 from splitbrain.checkers.runs.lost_data import discarded_in
 from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.verdict import Anomaly
@@ -19,7 +20,7 @@ from splitbrain.results.text import (
     plural,
     span,
 )
-from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided, name_list
+from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided
 
 FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.first_write import POD_CRASHES
+from splitbrain.checkers.result_text import name_list
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.op import Op
 from splitbrain.results.bands import Application, unreached_faults
@@ -16,7 +17,7 @@ from splitbrain.results.text import (
     plural,
 )
 from splitbrain.results.verdict_text.faults import event_lines
-from splitbrain.results.verdict_text.lines import Line, name_list
+from splitbrain.results.verdict_text.lines import Line
 
 
 def skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:

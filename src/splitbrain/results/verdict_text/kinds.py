@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from splitbrain.checkers.kind_descriptions import title_of
+from splitbrain.checkers.result_text import NAMES_MAX, name_list
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.results.anomaly_kinds import (
     AnomalyKind,
@@ -22,10 +23,8 @@ from splitbrain.results.text import (
 from splitbrain.results.verdict_text.lines import (
     HEADLINE_MAX,
     KEY_MAX,
-    NAMES_MAX,
     Line,
     labeled,
-    name_list,
     short_key,
 )
 

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import re
 import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.statement import Statement
 from splitbrain.results.text import (
-    and_list,
     count,
     key_text,
     shorten,
@@ -32,8 +31,6 @@ EXPLANATION_MAX: Final = 400
 """The maximum number of characters of an explanation that is quoted on a single line."""
 KEY_MAX: Final = 40
 """The maximum number of characters of a key."""
-NAMES_MAX: Final = 10
-"""The maximum number of keys in a list of keys."""
 _WRAP_WIDTH: Final = 120
 _WRAPPED_LINES_MAX: Final = 24
 """Wrapped text gets at least as much room as ``LINES_MAX`` lines of ``LINE_MAX`` characters."""
@@ -80,10 +77,8 @@ def evidence_lines(evidence: Sequence[tuple[str, str]]) -> list[str]:
     ]
 
 
-_CLAUSE_END: Final = re.compile(r'"[^"]*"|\([^()]*\)|([.;]\s+)')
-"""The end of a clause (group 1), or quoted or parenthesized text, which is never split."""
 _TEXT_MAX: Final = 20_000
-"""Longer texts are cut before they are split into clauses."""
+"""Longer texts are cut before they are formatted."""
 
 
 def one_line(text: str) -> str:
@@ -94,33 +89,12 @@ def fits_headline(text: str) -> bool:
     return 0 < len(text.split()) <= HEADLINE_WORDS_MAX and len(text) <= HEADLINE_MAX
 
 
-def clauses_of(text: str) -> list[str]:
-    """Split a text into sentences and clauses, without their closing punctuation.
-
-    >>> clauses_of('read "a. b" failed; it was retried. The retry failed.')
-    ['read "a. b" failed', 'it was retried', 'the retry failed']
-    """
-    text = one_line(shorten(text, _TEXT_MAX))
-    clauses, start = [], 0
-    for match in _CLAUSE_END.finditer(text):
-        if match[1] and not text.endswith(("..", "e.g", "i.e"), 0, match.start()):
-            clauses.append(text[start : match.start()])
-            start = match.end()
-    clauses.append(text[start:] if text.endswith("...") else text[start:].rstrip("."))
-    # Lines start in lower case.  Only common words are changed, because others may be names.
-    return [_SENTENCE_START.sub(lambda word: word[0].lower(), c) for c in clauses if c]
-
-
-_SENTENCE_START: Final = re.compile(
-    r"^(A|An|The|This|That|It|Its|If|No|Each|Every|All|Use|Check|Process|Either) "
-)
-
-
-def take_headline(clauses: Sequence[str], fallback: str) -> tuple[str, list[str]]:
-    """Use the first clause as the headline if it fits.  Return the headline and the other clauses."""
-    if clauses and fits_headline(clauses[0]):
-        return clauses[0], list(clauses[1:])
-    return fallback, list(clauses)
+def opening(statement: Statement, fallback: str) -> tuple[str, list[str]]:
+    """Return the headline and the details.  A headline that does not fit becomes a detail."""
+    headline = one_line(statement.headline[:_TEXT_MAX])
+    if fits_headline(headline):
+        return headline, list(statement.details)
+    return fallback, list(statement.clauses)
 
 
 def labeled(label: str, texts: Iterable[str], limit: int = LINES_MAX) -> list[Line]:
@@ -163,10 +137,3 @@ def printable(lines: Iterable[Line]) -> tuple[Line, ...]:
 def short_key(key: Any) -> str:
     text = key_text(key)
     return shorten(text if text.split() == [text] else value_text(key), KEY_MAX)
-
-
-def name_list(names: Sequence[str], *, has_more: bool = False) -> str:
-    shown, unlisted = list(names[:NAMES_MAX]), len(names) - NAMES_MAX
-    if has_more or unlisted > 0:
-        shown.append("others" if has_more else f"{count(unlisted)} more")
-    return and_list(shown)

@@ -2,34 +2,28 @@
 
 from __future__ import annotations
 
-import re
 from typing import Final
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS
+from splitbrain.checkers.restating import declared_statement, statement_of
+from splitbrain.checkers.statement import ran_out_of
 from splitbrain.checkers.verdict import UNKNOWN, Result
 from splitbrain.results.anomalies import leaves
 from splitbrain.results.verdict_text.lines import (
     Line,
-    clauses_of,
-    fits_headline,
-    labeled,
-    take_headline,
+    opening,
+    wrapped,
 )
 
 REASONS = {name: reason.meaning for name, reason in UNKNOWN_REASONS.items()}
 """The meaning of each reason for an unknown verdict."""
 
-_BROAD_REASONS: Final = frozenset({"vacuous", "no-effect", "unfinished"})
-"""Reasons with many possible causes.  The summary makes a better headline than their meaning."""
+
 _WITHOUT_FAULTS: Final = {
     "no-progress": "some clients stopped succeeding",
     "not-recovered": "the replicas did not become healthy",
 }
 """The meanings of the reasons that otherwise refer to a healed fault."""
-_NO_ANOMALY: Final = re.compile(r"no anomal\w+ .*\d operations?$")
-"""A clause that the runner appends to a summary.  Its count is already in the totals."""
-_BUDGET_SPENT: Final = re.compile(r"undecided within the budget(: (allow more \w+$)?|$)")
-"""The start of a summary that only repeats the headline."""
 
 
 def deciding_result(result: Result) -> Result:
@@ -46,34 +40,26 @@ def deciding_result(result: Result) -> Result:
 
 def meaning_of(result: Result, whole: Result) -> str:
     """Return the meaning of the reason of an unknown ``result``, which is a part of ``whole``."""
-    earned = whole.checkers.get("earned", whole)
-    if earned.stats.get("faults") == {} and result.reason in _WITHOUT_FAULTS:
+    statement = declared_statement(result)
+    has_no_fault = any(
+        "no-fault" in declared_statement(part).conditions for _, part in leaves(whole)
+    )
+    if has_no_fault and result.reason in _WITHOUT_FAULTS:
         return f"{_WITHOUT_FAULTS[result.reason]}, although no fault was injected"
-    if result.reason == "no-effect" and result.stats.get("incomplete_sequences"):
+    if statement.time_factor or "failed-sequence" in statement.conditions:
         return "a requested fault sequence was never completed"
+    if result.reason == "budget":
+        exhausted = statement.exhausted
+        return (
+            ran_out_of(exhausted).headline if exhausted else "the checker exceeded its budget"
+        )
     return REASONS.get(result.reason or "", "")
 
 
 def unknown_opening(result: Result) -> tuple[str, list[Line]]:
     decider = deciding_result(result)
     reason = decider.reason or ""
-    clauses = [
-        "no anomaly was found" if _NO_ANOMALY.match(clause) else _BUDGET_SPENT.sub("", clause)
-        for clause in clauses_of(result.summary or decider.summary)
-    ]
-    clauses = list(filter(None, clauses))
-    title = meaning_of(decider, result) or "the check was inconclusive"
-    if reason == "budget" and decider.kernel != "counter":
-        title = f"the checker ran out of {exhausted_resource(decider)}"
-    elif reason in _BROAD_REASONS and clauses:
-        head, _, detail = clauses[0].partition(": ")
-        if fits_headline(head) and not re.fullmatch(r"key \S+|key \".*", head):
-            title, clauses = head, [*filter(None, [detail]), *clauses[1:]]
-    elif reason not in REASONS:
-        title, clauses = take_headline(clauses, title)
-    lines = labeled("details", (clause for clause in clauses if clause != title))
+    meaning = meaning_of(decider, result) or "the check was inconclusive"
+    title, details = opening(statement_of(result if result.summary else decider), meaning)
+    lines = wrapped("details", details)
     return title, lines if reason in REASONS else [("reason", reason), *lines]
-
-
-def exhausted_resource(result: Result) -> str:
-    return "memory" if re.search(r"\b(of|more) memory\b", result.summary) else "time"

@@ -15,6 +15,8 @@ import msgspec
 
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
+from splitbrain.checkers.result_text import unknown
+from splitbrain.checkers.statement import Statement, in_detail
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.conditions import VERSIONED_KV
@@ -193,19 +195,24 @@ def _check_all_orders(events: OrderedEvents, model_check: _ModelCheck) -> Checke
         if outcome.result.verdict != INVALID:
             return _undecided(
                 outcome,
-                f"{events.clocks_set_back}, and the history is invalid only if that client's "
-                "timestamps are trusted",
+                in_detail(
+                    f"{events.clocks_set_back}, and the history is invalid only if that client's "
+                    "timestamps are trusted"
+                ),
             )
     return outcome
 
 
-def _order_conflict(events: OrderedEvents, verdict: str, other_verdict: str) -> str:
+def _order_conflict(events: OrderedEvents, verdict: str, other_verdict: str) -> Statement:
     if events.clocks_set_back:
-        return (
-            f"{events.clocks_set_back}; the history is {verdict} if the clock was correct "
-            f"before that point, but {other_verdict} if it was correct afterwards"
+        return in_detail(
+            events.clocks_set_back,
+            f"the history is {verdict} if the clock was correct before that point, but "
+            f"{other_verdict} if it was correct afterwards",
         )
-    return f"the history is {verdict} when ordered by index, but {other_verdict} when ordered by time"
+    return in_detail(
+        f"the history is {verdict} when ordered by index, but {other_verdict} when ordered by time"
+    )
 
 
 def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
@@ -227,13 +234,13 @@ def _check_order(order: Order, model_check: _ModelCheck) -> CheckedHistory:
         return CheckedHistory(model_check(order.history.by_key()[key]), order.history)
     return _undecided(
         outcome,
-        "the verdict depends on the order of events with equal timestamps; in the order of the "
-        f"file, {result.summary}",
+        in_detail(
+            "the verdict depends on the order of events with equal timestamps",
+            f"in the order of the file, {result.summary}",
+        ),
     )
 
 
-def _undecided(outcome: CheckedHistory, reason: str) -> CheckedHistory:
-    result = Result(
-        verdict=UNKNOWN, reason="order", summary=reason, assumed=outcome.result.assumed
-    )
+def _undecided(outcome: CheckedHistory, statement: Statement) -> CheckedHistory:
+    result = unknown("order", statement, assumed=outcome.result.assumed)
     return msgspec.structs.replace(outcome, result=result)

@@ -27,7 +27,9 @@ from splitbrain.checkers.isolation.levels import UnsupportedLevel, level_of, str
 from splitbrain.checkers.linearizable.checker import LinearizableChecker, file_checker
 from splitbrain.checkers.linearizable.model_contract import with_contract
 from splitbrain.checkers.observations import unchecked
-from splitbrain.checkers.verdict import UNKNOWN, Result
+from splitbrain.checkers.result_text import unknown
+from splitbrain.checkers.statement import ran_out_of
+from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.shared_options import ConsistencyOptions, RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.nesting import decode_json, reject_deep_nesting
@@ -287,11 +289,10 @@ def _unread_result(
     """Return the result for a history whose check did not get far within the budget."""
     size = history.stat().st_size / 1e6
     activity = "checking" if streaming.is_long(history) else "reading"
-    result = Result(
-        verdict=UNKNOWN,
-        summary=f"the checker ran out of {resource} while {activity} {history.name} ({size:,.0f} MB)",
-        reason="budget",
+    detail = (
+        f"the checker ran out of {resource} while {activity} {history.name} ({size:,.0f} MB)"
     )
+    result = unknown("budget", ran_out_of(resource, detail))
     _write_report(History(), result, path, options)
     text = verdict_text(result)
     return Checked(
@@ -791,6 +792,10 @@ def _has_structured_values(model: str | None, catalog: Catalog) -> bool:
     return file_model is not None and file_model.has_structured_values
 
 
+def assumptions_note(result: Result) -> str:
+    return f"assumed: {'; '.join(result.assumed)}"
+
+
 def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[str, ...]:
     """Return notes on what the model inferred and, for transactions, on which levels hold."""
     if file_model is not None:
@@ -801,7 +806,7 @@ def _result_notes(result: Result, file_model: type[FileModel] | None) -> tuple[s
     levels = f"holds: {holding or 'no level'}" + (
         f"; does not hold: {ruled_out}" if ruled_out else ""
     )
-    notes = (levels, f"assumed: {'; '.join(result.assumed)}")
+    notes = (levels, assumptions_note(result))
     missing = result.stats.get("missing_writes")
     if missing is None or (not missing and unchecked(result)):
         return notes

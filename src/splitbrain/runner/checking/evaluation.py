@@ -29,10 +29,12 @@ from splitbrain.checkers.observations import (
     require_observed,
     unchecked,
 )
+from splitbrain.checkers.restating import restated, statement_of, with_detail, with_notes
+from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.runs.invariants import InvariantChecker, breaks_invariants
 from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.runs.node_crash import NodeCrashChecker
-from splitbrain.checkers.runs.pod_events import EVENT_COUNTS
+from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
 from splitbrain.checkers.runs.stats import StatsChecker
 from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.runs.unhandled import UnhandledChecker
@@ -43,6 +45,7 @@ from splitbrain.checkers.runs.witness_keys import (
     has_witness_keys,
     needs_witness_keys,
 )
+from splitbrain.checkers.statement import hint, ran_out_of, summarize
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result, Verdict
 from splitbrain.checkers.workloads.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.write_outcomes import with_write_outcomes
@@ -235,11 +238,12 @@ def evaluate_run(
     )
     level = ConsistencyOptions.of(parts.spec).level
     if is_contradictory and level is None:
-        summary = (
-            f"{result.summary}. The transactions' timestamps show no anomaly, so either the "
-            "timestamps or the clients' observations are wrong"
+        doubt = (
+            "transactions' timestamps show no anomaly, so either the timestamps or the clients' "
+            "observations are wrong"
         )
-        result = msgspec.structs.replace(result, summary=summary)
+        result = restated(result, statement_of(result).with_detail(f"The {doubt}", ". "))
+        result = with_notes(result, hint(f"the {doubt}"))
     if result.verdict == UNKNOWN:
         result = _note_no_anomaly(result, external=not parts.spec.controls_servers)
     lost = acknowledged_lost(result)
@@ -308,10 +312,12 @@ def _note_no_anomaly(result: Result, *, external: bool) -> Result:
     )
     if any(part.verdict != VALID and not observed_too_little(part) for part in others):
         return result
-    summary = f"{result.summary}; no anomaly was found"
+    result = with_detail(result, "no anomaly was found")
     if external and earned.reason == "refused":
-        summary += "; if you caused a failover during the run, record it with splitbrain mark"
-    return msgspec.structs.replace(result, summary=summary)
+        return with_detail(
+            result, "if you caused a failover during the run, record it with splitbrain mark"
+        )
+    return result
 
 
 def acknowledged_lost(result: Result) -> int | None:
@@ -352,12 +358,12 @@ def evaluate_history(
     return unless_vacuous(require_observed(result), history)
 
 
-def _with_hint(result: Result, hint: str) -> Result:
+def _with_hint(result: Result, text: str) -> Result:
     """Append a hint to the summary and to the first anomaly, which the verdict displays."""
     first = [
         msgspec.structs.replace(
             anomaly,
-            explanation=f"{anomaly.explanation}; {hint}",
+            explanation=f"{anomaly.explanation}; {text}",
             # The verdict prints the hint on a line of its own.
             detail_lines=()
             if anomaly.steps
@@ -366,7 +372,8 @@ def _with_hint(result: Result, hint: str) -> Result:
         for anomaly in result.anomalies[:1]
     ]
     return msgspec.structs.replace(
-        result, summary=f"{result.summary}; {hint}", anomalies=(*first, *result.anomalies[1:])
+        with_notes(with_detail(result, text), hint(text)),
+        anomalies=(*first, *result.anomalies[1:]),
     )
 
 
@@ -420,7 +427,7 @@ def unless_vacuous(result: Result, history: History) -> Result:
         reason = "none of the successful operations is relevant to the model"
     else:
         return result
-    return msgspec.structs.replace(result, verdict=UNKNOWN, reason="vacuous", summary=reason)
+    return restated(result, summarize(reason), verdict=UNKNOWN, reason="vacuous")
 
 
 def _check_within(
@@ -435,8 +442,7 @@ def _check_within(
 
 
 def over_budget(spent: BudgetExhausted) -> Result:
-    summary = f"the checker ran out of {spent}"
-    return Result(verdict=UNKNOWN, summary=summary, reason="budget")
+    return unknown("budget", ran_out_of(str(spent)))
 
 
 # --- limits for code that does not check its budget ---------------------------------------------

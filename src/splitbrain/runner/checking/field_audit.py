@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from itertools import islice
@@ -24,8 +24,10 @@ from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.linearizable.objects import locks
 from splitbrain.checkers.linearizable.sequential_object import SequentialObject, custom_classes
 from splitbrain.checkers.linearizable.version_order import ORDER
-from splitbrain.checkers.result_text import excerpt
+from splitbrain.checkers.restating import with_notes
+from splitbrain.checkers.result_text import excerpt, name_list
 from splitbrain.checkers.runs.undecodable import UNDECODABLE
+from splitbrain.checkers.statement import Note
 from splitbrain.checkers.verdict import VALID, Observation, Result
 from splitbrain.errors import MalformedFile, RequestError
 from splitbrain.history.conditions import REPLIES
@@ -44,6 +46,8 @@ from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.history import History
 from splitbrain.history.missing_values import find_missing_values
 from splitbrain.history.op import Op
+from splitbrain.results.text import shorten
+from splitbrain.results.verdict_text.lines import KEY_MAX
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.checking.evaluation import applicable_options, make_checker
 from splitbrain.runner.checking.options import CheckOptions
@@ -227,11 +231,9 @@ class FieldAudit:
             for name, count in counts.most_common(_NAMES_MAX)
             if name not in self._fields.ignored
         }
-        stats = {
-            UNUSED_FIELDS: unused,
-            "understood": self._examples(unused) if unused else [],
-            "never_succeeded": sorted(self._invoked - self._succeeded),
-        }
+        examples = self._examples(unused) if unused else []
+        untested = sorted(self._invoked - self._succeeded)
+        stats = {UNUSED_FIELDS: unused, "understood": examples, "never_succeeded": untested}
         assumed = (*result.assumed, *remarks.assumed, *self._assumed)
         if unused and self._model.sees_events:
             assumed += ("the custom model reads any of the unused fields that matter",)
@@ -242,7 +244,7 @@ class FieldAudit:
             for text, n in remarks.skipped.items()
         ]
         return msgspec.structs.replace(
-            result,
+            with_notes(result, *_notes(untested, unused, examples)),
             stats={**result.stats, **{name: value for name, value in stats.items() if value}},
             assumed=assumed,
             observations=(*result.observations, *skipped),
@@ -331,3 +333,17 @@ def _description(call: Call) -> str:
             {"ok": "succeeded", "fail": "failed"}.get(end.type, "had an unknown outcome")
         )
     return " ".join(words)
+
+
+def _notes(
+    untested: Sequence[str], unused: Mapping[str, int], examples: Sequence[str]
+) -> Iterator[Note]:
+    """Name the functions that never succeeded, and the unused fields."""
+    if untested:
+        text = f"no {' or '.join(untested)} succeeded"
+        yield Note(label="untested", lines=(text,), is_footnote=True)
+    if unused:
+        names = [f"{shorten(str(name), KEY_MAX)} ({times:,})" for name, times in unused.items()]
+        text = f"{'field' if len(names) == 1 else 'fields'} {name_list(names)}"
+        yield Note(label="unused", lines=(text,), is_footnote=True)
+        yield Note(label="read as", lines=tuple(examples), is_footnote=True)

@@ -19,6 +19,8 @@ from splitbrain.checkers.budget import Budget, BudgetExhausted, rare_garbage_col
 from splitbrain.checkers.compose import Except, merge
 from splitbrain.checkers.early import reads_may_lag
 from splitbrain.checkers.kinds import REPLICAS
+from splitbrain.checkers.restating import with_undecided
+from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker
 from splitbrain.checkers.scope import scope_of
 from splitbrain.checkers.split.choice import kind_for
@@ -26,6 +28,7 @@ from splitbrain.checkers.split.keys import KeyCheck
 from splitbrain.checkers.split.parts import SplitCheck
 from splitbrain.checkers.split.rounds import RoundCheck
 from splitbrain.checkers.split.sampler import Sampler
+from splitbrain.checkers.statement import ran_out_of
 from splitbrain.checkers.verdict import VALID, Anomaly, Checker, Result
 from splitbrain.checkers.workloads.final_reads import FINAL_READS, FinalReadsChecker
 from splitbrain.checkers.write_outcomes import with_write_outcomes
@@ -87,10 +90,11 @@ class Splitting(msgspec.Struct, frozen=True):
         except BudgetExhausted as spent:
             if check.first_failure is None:
                 raise
-            rest = f"the rest of the history: the checker ran out of {spent}"
-            skipped = Result(verdict="unknown", reason="budget", summary=rest)
+            rest, why = "the rest of the history", f"the checker ran out of {spent}"
+            skipped = unknown("budget", ran_out_of(str(spent), f"{rest}: {why}"))
             results = dict.fromkeys(self.checkers, skipped)
-            results[next(iter(results))] = replace(check.first_failure, undecided=(rest,))
+            failure = replace(check.first_failure, undecided=())
+            results[next(iter(results))] = with_undecided(failure, rest, why)
         if self.has_final_reads:
             results[FINAL_READS] = check.final_reads()
         return CheckedParts(results, check.sampler.excerpt(), check.notes)

@@ -7,11 +7,11 @@ a single cycle. The repeated final reads can. Only invalid results change, so no
 
 from __future__ import annotations
 
-from msgspec.structs import replace
-
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import merge
 from splitbrain.checkers.kinds import LOST_WRITE
+from splitbrain.checkers.restating import restated, statement_of
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.checkers.workloads.durability import DURABILITY, DurabilityChecker
 from splitbrain.history.excerpt import HistoryExcerpt
@@ -37,12 +37,15 @@ def with_lost_appends(result: Result, parts: Parts, history: History) -> Result:
 
 
 def _without_losses(isolation: Result) -> Result:
-    """Remove the losses that would otherwise be counted twice. The summary ends with their count."""
+    """Remove the losses that would otherwise be counted twice. Their count is the last detail."""
     if "lost_count" not in isolation.stats:
         return isolation
-    return replace(
+    statement = statement_of(isolation)
+    if statement.headline:
+        statement = summarize(statement.headline, *statement.details[:-1])
+    return restated(
         isolation,
-        summary=isolation.summary.rpartition("; ")[0],
+        statement,
         anomalies=tuple(each for each in isolation.anomalies if each.kind != LOST_WRITE),
         stats={name: value for name, value in isolation.stats.items() if name != "lost_count"},
     )

@@ -21,6 +21,8 @@ from splitbrain.checkers.isolation.levels import (
     weaker,
     weakest,
 )
+from splitbrain.checkers.restating import restated
+from splitbrain.checkers.statement import in_detail
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.errors import RequestError
 from splitbrain.runner.checking.ambiguity import CheckedHistory
@@ -74,13 +76,11 @@ def _check_by_neighbors(level: str, check_level: _CheckLevel) -> CheckedHistory:
         outcome = check_level(other)
         if outcome.result.verdict == decisive or outcome.result.reason in ("budget", "vacuous"):
             return outcome
-    summary = (
-        f"{level} with the session order could be neither proven nor ruled out; check "
-        f"{below} or {above} instead"
+    statement = in_detail(
+        f"{level} with the session order could be neither proven nor ruled out",
+        f"check {below} or {above} instead",
     )
-    result = msgspec.structs.replace(
-        outcome.result, verdict=UNKNOWN, reason="undecided", summary=summary
-    )
+    result = restated(outcome.result, statement, verdict=UNKNOWN, reason="undecided")
     return msgspec.structs.replace(outcome, result=result)
 
 

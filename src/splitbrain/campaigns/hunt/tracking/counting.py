@@ -15,9 +15,10 @@ from splitbrain.campaigns.hunt.outcomes.findings import (
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.workers.tasks import Reply
 from splitbrain.checkers.observations import unchecked
+from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs import outside_files
 from splitbrain.checkers.runs.earned import UNIX_LINKS
-from splitbrain.checkers.runs.pod_events import EVENT_COUNTS
+from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, WORKER_LOST
 from splitbrain.runner.result import RunResult
@@ -85,7 +86,7 @@ def _outside_warnings(run: RunResult) -> Iterator[str]:
     earned = run.result.checkers.get("earned")
     stats = earned.stats if earned else {}
     if names := stats.get("recovered_outside"):
-        yield f"{outside_files.recovered_text(names[:1])}. Store the data in node.data_dir."
+        yield f"{outside_files.recovered_statement(names[:1])}. Store the data in node.data_dir."
     elif names := stats.get("written_outside"):
         yield outside_files.written_text(names[:1])
 
@@ -103,7 +104,7 @@ def _substrate_warnings(run: RunResult) -> Iterator[str]:
 
 def unknown_reason(run: RunResult, observation: Observation | None) -> str:
     """Return why a run has no verdict, even if it was stopped because clients never succeeded."""
-    if outside_files.is_cause(run.result.summary):
+    if "misplaced-data" in statement_of(run.result).conditions:
         return MISPLACED_DATA
     earned = run.result.checkers.get("earned")
     if earned is not None and UNIX_LINKS in earned.stats:

@@ -39,6 +39,7 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, quantiles, result, step, unknown
 from splitbrain.checkers.scope import declare_scope
+from splitbrain.checkers.statement import ran_out_of
 from splitbrain.checkers.time_text import when
 from splitbrain.checkers.verdict import INDETERMINATE, Anomaly, Result, Step, sort_anomalies
 from splitbrain.history.history import History
@@ -93,7 +94,10 @@ class EdgeChecker:
             if budget.exceeded():
                 return unknown(
                     "budget",
-                    "the checker ran out of time or memory before it had checked all reads",
+                    ran_out_of(
+                        budget.why(),
+                        "the checker ran out of time or memory before it had checked all reads",
+                    ),
                 )
             problems += chain(devices.wrong_elements(read), devices.missing_elements(read))
         anomalies = _first_of_each_element(problems)

@@ -1,0 +1,188 @@
+"""A verdict is rendered from what results declare, and never from the words of their text."""
+
+import codecs
+import re
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+from msgspec.structs import replace
+
+import splitbrain as sb
+from splitbrain.checkers.compose import merge, result_problems
+from splitbrain.checkers.observations import all_nodes, all_of, require_observed, unchecked
+from splitbrain.checkers.runs.earned import UNIX_LINKS, Earned, Expectation
+from splitbrain.checkers.split.totals import PartTotals
+from splitbrain.checkers.statement import ran_out_of, summarize
+from splitbrain.history.op import NEMESIS
+from splitbrain.results.legacy import read_result
+from splitbrain.results.runs import write_result
+from splitbrain.results.verdict_text import advice_for, verdict_text
+from splitbrain.runner import catalog
+from tests.checkers.test_file_models import GENERATORS, Recorder
+
+SPEC = sb.TestSpec(workload="register", options={"read-share": 0})
+TEXT_FIELDS = {"summary", "headline", "details", "lines", "problem", "assumed", "undecided"}
+
+
+def scrambled(value: Any, is_text: bool = False) -> Any:
+    """Change every letter and separator in the text of an encoded result."""
+    if isinstance(value, dict):
+        return {name: scrambled(item, name in TEXT_FIELDS) for name, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [scrambled(item, is_text) for item in value]
+    if is_text and isinstance(value, str):
+        return codecs.encode(value, "rot13").translate(str.maketrans(".;:,", ",,,;"))
+    return value
+
+
+def assert_independent_of_wording(result: sb.Result) -> None:
+    def outline(each: sb.Result) -> object:
+        text = verdict_text(each, spec=SPEC)
+        return [label for label, _ in text.evidence], advice_for(each, SPEC), text.totals
+
+    reworded = msgspec.convert(scrambled(msgspec.to_builtins(result)), sb.Result)
+    assert reworded.summary != result.summary
+    assert outline(reworded) == outline(result)
+
+
+def earned(end: dict[str, Any], **expected: Any) -> sb.Result:
+    marker = sb.Op(process=NEMESIS, type="info", f="phase", value={"phase": "end", **end})
+    checker = Earned(Expectation(workers=frozenset(), **expected))
+    return merge({"any name": checker.check(sb.History([marker]), {}, sb.Budget())})
+
+
+def stored(result: sb.Result, directory: Path) -> sb.Result:
+    write_result(directory, result)
+    return read_result((directory / "result.json").read_bytes())
+
+
+@pytest.mark.parametrize("model", GENERATORS)
+def test_wording_does_not_affect_the_verdict_of_a_file(model: str) -> None:
+    for seed in range(8):
+        recorder = Recorder(seed)
+        GENERATORS[model](recorder)
+        checker = catalog.builtin().models[model]()
+        assert_independent_of_wording(checker.check(sb.History(recorder.ops), {}, sb.Budget()))
+
+
+@pytest.mark.parametrize(
+    ("end", "expected", "advice"),
+    [
+        ({}, {"functions": ("read",)}, "set --option read-share"),
+        ({}, {"sequences": ("a", "b")}, "run longer"),
+        ({"outside": {"n1": {"written": ["/a"], "recovered": ["/a"]}}}, {}, "make the program"),
+        (
+            {UNIX_LINKS: [["n1", "n2", "/a.sock"]]},
+            {},
+            "configure the nodes to reach each other",
+        ),
+    ],
+)
+def test_wording_does_not_affect_advice(end: Any, expected: Any, advice: str) -> None:
+    result = earned(end, **expected)
+    assert advice_for(result, SPEC).startswith(advice)
+    assert_independent_of_wording(result)
+
+
+def test_only_the_adapter_takes_a_summary_apart() -> None:
+    parsing = re.compile(
+        r"\.summary(\[|\.(startswith|endswith|r?partition|r?split|remove|lower))"
+        r"|(\"|[A-Z]|not) in [\w.]+\.summary\b|\.(match|search|sub)\(.*\.summary\b"
+    )
+    source = Path(sb.__file__).parent
+    lines = [
+        f"{path}: {line}"
+        for path in source.rglob("*.py")
+        if path.parent.name != "legacy" and ".summary" in (text := path.read_text())
+        for line in text.splitlines()
+        if parsing.search(line)
+    ]
+    assert lines == []
+
+
+@pytest.mark.parametrize(
+    "summary",
+    ["the p99 latency was approx. 5 ms", "A is fine; The rest: too.", "It held. " * 60 + "End"],
+    ids=range(3),
+)
+@pytest.mark.parametrize("reason", [None, "vacuous", "budget", "unread", "custom"])
+def test_plugin_summary_is_printed_unchanged(summary: str, reason: Any, tmp_path: Path) -> None:
+    plain = sb.Result(verdict="unknown" if reason else "valid", summary=summary, reason=reason)
+    bundled = sb.Result.of(plain.verdict, summarize("stale", "also stale"), reason=reason)
+    text = verdict_text(plain)
+    assert summary in " ".join(str(text).split())
+    for result in (plain, replace(bundled, summary=summary)):
+        assert verdict_text(stored(merge({"own": result}), tmp_path)) == text
+
+
+def test_exhausted_resource_is_never_guessed() -> None:
+    summary = "the search needs more than 2 GB of RAM"
+    result = sb.Result(verdict="unknown", reason="budget", summary=summary)
+    assert verdict_text(result).headline == summary
+    assert "time" not in str(verdict_text(result))
+    declared = verdict_text(replace(result, statement=sb.Statement(exhausted="memory")))
+    assert declared.headline == "the checker ran out of memory"
+    assert declared.evidence[0] == ("details", summary)
+
+
+def test_plugin_declares_its_headline_notes_and_advice() -> None:
+    note = sb.Note(label="samples", lines=("3 on n1", "0 on n2"))
+    statement = sb.Statement(
+        headline="too few", details=("3 of 9",), advice="wait", notes=(note,)
+    )
+    result = merge({"own": sb.Result.of("unknown", statement, reason="sparse")})
+    assert result.summary == "too few; 3 of 9"
+    assert str(verdict_text(result)).splitlines() == [
+        "UNKNOWN: too few",
+        "  reason   sparse",
+        "  details  3 of 9",
+        "  samples  3 on n1",
+        "           0 on n2",
+        "  advice   wait",
+    ]
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "text",
+        sb.Statement(details="text"),
+        sb.Statement(exhausted="RAM"),
+        sb.Statement(notes=(1,)),
+    ],
+)
+def test_malformed_statement_is_reported(statement: Any) -> None:
+    result = sb.Result(verdict="valid", summary="fine", statement=statement)
+    (problem,) = result_problems(result, sb.History())
+    assert problem.startswith("the statement is malformed")
+
+
+def test_subclass_keeps_its_own_field_named_statement(tmp_path: Path) -> None:
+    class SqlResult(sb.Result, frozen=True, kw_only=True):
+        statement: str
+
+    result = SqlResult(verdict="valid", summary="fine", statement="SELECT 1")
+    assert result_problems(result, sb.History()) == ()
+    result = require_observed(result, all_of("rows", 2, 1, "were unread", "vacuous"))
+    assert result.statement == "SELECT 1"
+    text = verdict_text(stored(merge({"sql": result}), tmp_path))
+    assert text.headline == "1 of 2 rows were unread"
+
+
+def test_shortfalls_of_parts_are_added_by_their_fields() -> None:
+    observations = (all_of("nodes' rows", 5, 1, "hid"), all_nodes("servers", 3, 1, "lagged"))
+    totals = PartTotals()
+    for _ in range(2):
+        totals.add(sb.Result(verdict="valid", summary="p99 held", observations=observations))
+    assert totals.result().summary == "p99 held; 2 parts, each checked separately"
+    assert unchecked(totals.result()) == ["2 of 10 nodes' rows hid", "1 of 3 servers lagged"]
+
+
+def test_only_a_file_without_the_mark_is_parsed(tmp_path: Path) -> None:
+    summary = "the search ran out of memory; 2 keys are left"
+    plain = sb.Result(verdict="unknown", reason="budget", summary=summary)
+    typed = sb.Result.of("unknown", ran_out_of("memory", *summary.split("; ")), reason="budget")
+    assert verdict_text(read_result(msgspec.json.encode(plain))) == verdict_text(typed)
+    assert verdict_text(stored(plain, tmp_path)).headline == summary
