@@ -293,7 +293,7 @@ def test_only_a_returned_message_is_a_definite_failure() -> None:
     ("args", "code", "message"),
     [
         (("register",), 4, "operations; choose queue"),
-        (("queue", "--nemesis", "partition"), 4, "--on netns"),
+        (("queue", "--nemesis", "partition", "--on", "local"), 4, "--on netns"),
         (("queue", "--endpoints", "amqp://me:secret@host"), 2, "contains a password"),
         (("queue", "--option", "queue-type=stream"), 2, "quorum"),
     ],

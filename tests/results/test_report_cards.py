@@ -91,6 +91,20 @@ def test_a_stale_read_is_explained_by_states_and_an_order() -> None:
     assert '<text class="valuetext"' in picture
 
 
+def test_a_pending_operation_is_named_by_its_event_number() -> None:
+    script = """
+    0 invoke write 1
+    0 ok write 1
+    1 invoke read nil
+    0 invoke write 2
+    0 ok write 2
+    2 invoke read nil
+    2 ok read 1
+    1 ok read 1
+    """
+    assert 'assuming that <a href="#op=2">#2</a> (read 1), ' in build_report(data_of(script))
+
+
 def test_states_are_also_shown_without_timestamps() -> None:
     html = build_report(data_of(STALE, timeless=True))
     assert "read 3 needs the value 3, but it is 9" in html

@@ -54,7 +54,10 @@ class KeyWindow(Window):
 
 class ReadShare(Options, owner="workloads"):
     read_share: float = option(
-        0.5, "Fraction of operations that are reads.", between=(0.0, 1.0)
+        0.5,
+        "Fraction of operations that are reads. It has no effect on a workload with a fixed mix "
+        "of operations, such as cas-register.",
+        between=(0.0, 1.0),
     )
 
 

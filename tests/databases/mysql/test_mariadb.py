@@ -503,7 +503,11 @@ def test_missing_driver_error_names_its_package(
             "mysql supports only the values asynchronous, ",
         ),
         (("--option", "read-from=follower"), 2, "mysql supports 'leader'"),
-        (("--option", "replication=galera", "--nemesis", "partition"), 4, "Use --on netns"),
+        (
+            ("--option", "replication=galera", "--nemesis", "partition", "--on", "local"),
+            4,
+            "Use --on netns",
+        ),
     ],
 )
 def test_invalid_settings_are_reported_in_one_line(

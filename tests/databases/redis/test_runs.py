@@ -143,7 +143,7 @@ def test_nemesis_all_omits_faults_outside_the_fault_model(invoke: Any) -> None:
 @pytest.mark.parametrize(
     ("args", "code", "message"),
     [
-        ("--nemesis partition", 4, "Use --on netns"),
+        ("--nemesis partition --on local", 4, "Use --on netns"),
         ("--nemesis transfer --option failover-after-s=1", 4, "needs failover-after-s=2"),
         ("--option min-replicas-to-write=3", 2, "only 2 of the 3 nodes are replicas"),
         ("--option read-from=closest", 2, "Redis supports only the values leader and eventual"),

@@ -27,9 +27,9 @@ def route(points: Sequence[Position], labels: Sequence[LabelArea]) -> str:
     """Return the SVG path through points that are ordered from left to right.
 
     >>> route([(0, 0), (50, 30)], [LabelArea(left=-9, right=20, top=10, bottom=20)])
-    'M0.0 0.0H50.0V30.0H50.0'
+    'M0.0 0.0H20.0V30.0H50.0'
     >>> route([(0, 30), (50, 0)], [LabelArea(left=-9, right=60, top=10, bottom=20)])
-    'M0.0 30.0H50.0V20.0M50.0 10.0V0.0H50.0'
+    'M0.0 30.0H0.0V20.0M0.0 10.0V0.0H50.0'
     """
     x, y = points[0]
     steps = (_step(start, end, labels) for start, end in itertools.pairwise(points))
@@ -51,7 +51,7 @@ def _step(start: Position, end: Position, labels: Sequence[LabelArea]) -> str:
         }
 
     label_ends = [label.right for label in obstacles if label.right < end_x]
-    step_x = min((end_x, start_x, *label_ends), key=lambda x: len(blocked_spans(x)))
+    step_x = min((start_x, *label_ends, end_x), key=lambda x: len(blocked_spans(x)))
     is_upward = end_y < start_y
     path = f"H{step_x:.1f}"
     for span in sorted(blocked_spans(step_x), reverse=is_upward):
