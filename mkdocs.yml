@@ -118,12 +118,15 @@ nav:
       - minitikv/reads.md
       - minitikv/transactions.md
       - minitikv/regions.md
+      - minitikv/options.md
+      - minitikv/faults.md
       - minitikv/bugs.md
       - minitikv/claims.md
       - minitikv/up.md
       - minitikv/cluster-files.md
       - minitikv/kubernetes.md
       - minitikv/client.md
+      - minitikv/api.md
       - minitikv/mysql-front-end.md
       - minitikv/mongodb-front-end.md
       - minitikv/edge.md

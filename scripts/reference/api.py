@@ -19,10 +19,15 @@ from splitbrain.contracts.deployment import PROTOCOLS
 
 INTRODUCTION = """
 The public API consists of the modules `splitbrain`, [`splitbrain.generators`](generators.md),
-[`splitbrain.protocols`](#deployment-protocols) and `splitbrain.cluster`.
+[`splitbrain.protocols`](#deployment-protocols) and minitikv's client,
+[`splitbrain.cluster`](../minitikv/api.md).
 All other modules are internal. For examples, see
 [Using splitbrain from Python](../reference/python.md), [Plugins](../guides/plugins.md) and
 [Systems](systems.md). `splitbrain.__version__` is the installed version.
+"""
+MINITIKV_INTRODUCTION = """
+The module `splitbrain.cluster` is part of the [public API](../reference/api.md). For examples, see
+[The minitikv client](client.md).
 """
 TOPICS = {
     "Running and checking": "run check RunResult TestSpec",
@@ -64,10 +69,6 @@ def page() -> Iterator[str]:
     }
     if missing := set(splitbrain.__all__).difference(UNLISTED.split(), *topics.values()):
         raise ValueError(f"add these public names to TOPICS: {', '.join(sorted(missing))}")
-    topics["The minitikv client"] = {
-        f"cluster.{name}": getattr(splitbrain.cluster, name)
-        for name in splitbrain.cluster.__all__
-    }
     yield from ("# Python API", INTRODUCTION)
     rows = [
         (f"[{topic}](#{topic.lower().replace(' ', '-')})", code_list(values))
@@ -79,6 +80,14 @@ def page() -> Iterator[str]:
         for name, value in values.items():
             yield f"### {name}"
             yield from _section(name, value)
+
+
+def minitikv_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# API of the minitikv client", MINITIKV_INTRODUCTION)
+    for name in splitbrain.cluster.__all__:
+        yield f"## cluster.{name}"
+        yield from _section(f"cluster.{name}", getattr(splitbrain.cluster, name))
 
 
 def _section(name: str, value: Any) -> Iterator[str]:

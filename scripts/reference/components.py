@@ -16,19 +16,27 @@ from splitbrain.runner.faults import described_faults
 OPTIONS_INTRODUCTION = """
 Set an option with `--option NAME=VALUE` on the command line, with `options = { NAME = VALUE }` in a
 drill, or with `options={"NAME": VALUE}` in Python. Separate the items of a list with commas. An
-unknown name or an invalid value is rejected before the run starts.
+unknown name or an invalid value is rejected before the run starts. minitikv and the TiKV client have
+[further options](../minitikv/options.md).
 
 `splitbrain list options --system postgres` prints the options that apply to one system, and `--load`
 adds [the options that a plugin defines](../guides/plugins.md#options). With `--json`, each
 option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`,
 `default` and `systems`.
 """
+MINITIKV_OPTIONS_INTRODUCTION = """
+These options configure minitikv and its clients. The [general options](../reference/options.md) also
+apply, and that page explains how to set them.
+"""
+MINITIKV_FAULTS_INTRODUCTION = """
+minitikv has these faults in addition to the [general ones](../reference/faults.md). Some of them
+require a particular [cluster layout](README.md#cluster-layout).
+"""
 FAULTS_INTRODUCTION = """
 Pass these names to `--nemesis`, or use them in a [schedule](../reference/fault-timing.md#schedules).
 See [Fault targets and timing](fault-timing.md) for where and when they strike, and
-[Fault models](../reference/fault-models.md#proof-of-effect) for how a fault is proven.
-If your system or substrate
-does not support a fault, the run is rejected with the reason before it starts.
+[Fault models](../reference/fault-models.md#proof-of-effect) for the rules of all proofs.
+minitikv has [further faults](../minitikv/faults.md).
 """
 SEQUENCES_INTRODUCTION = """
 Pass these names to `--sequence`, or to `sequences` in a drill or in Python. See
@@ -60,7 +68,19 @@ switches for them. `splitbrain selftest`
 def options_page() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield from ("# Options", OPTIONS_INTRODUCTION)
+    yield from _option_tables(of_minitikv=False)
+
+
+def minitikv_options_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Options of minitikv", MINITIKV_OPTIONS_INTRODUCTION)
+    yield from _option_tables(of_minitikv=True)
+
+
+def _option_tables(*, of_minitikv: bool) -> Iterator[str]:
     for owner, group in by_owner(entries(builtin())).items():
+        if owner.startswith("minitikv") != of_minitikv:
+            continue
         yield f"## {owner}"
         rows = [
             (
@@ -77,28 +97,34 @@ def options_page() -> Iterator[str]:
 def faults_page() -> Iterator[str]:
     """Yield the blocks of the page."""
     yield from ("# Faults", FAULTS_INTRODUCTION)
+    yield from _fault_sections(of_minitikv=False)
+
+
+def minitikv_faults_page() -> Iterator[str]:
+    """Yield the blocks of the page."""
+    yield from ("# Faults of minitikv", MINITIKV_FAULTS_INTRODUCTION)
+    yield from _fault_sections(of_minitikv=True)
+
+
+def _fault_sections(*, of_minitikv: bool) -> Iterator[str]:
     bundled = described_faults(builtin().systems)
-    faults = dict(sorted({**bundled.injectors, **bundled.nemeses}.items()))
-    for heading, for_minitikv in (("General faults", False), ("Faults of minitikv", True)):
-        group = {
-            name: fault
-            for name, fault in faults.items()
-            if ("minitikv" in fault.__module__) == for_minitikv
-        }
-        yield f"## {heading}"
-        rows = [
-            (f"[`{name}`](#{name})", sentence(_summary(each))) for name, each in group.items()
-        ]
-        yield table(("Fault", "Effect"), rows)
-        for name, fault in group.items():
-            yield f"### {name}"
-            yield from docstring(fault.__doc__ or fault.description)
-            if name not in bundled.nemeses:
-                yield "This fault can be used only in a schedule, not with `--nemesis`."
-            if fault.required_parameters:
-                yield f"A schedule entry must set {code_list(fault.required_parameters)}."
-            if fault.optional_parameters:
-                yield f"Its optional parameters are {code_list(fault.optional_parameters)}."
+    faults = {
+        name: fault
+        for name, fault in sorted({**bundled.injectors, **bundled.nemeses}.items())
+        if ("minitikv" in fault.__module__) == of_minitikv
+    }
+    rows = [(f"[`{name}`](#{name})", sentence(_summary(each))) for name, each in faults.items()]
+    yield table(("Fault", "Effect"), rows)
+    for name, fault in faults.items():
+        yield f"## {name}"
+        yield from docstring(fault.__doc__ or fault.description)
+        if name not in bundled.nemeses:
+            yield "This fault can be used only in a schedule, not with `--nemesis`."
+        required = fault.required_parameters
+        if required:
+            yield f"A schedule entry must set {code_list(required)}."
+        if optional := [key for key in fault.optional_parameters or () if key not in required]:
+            yield f"Its optional parameters are {code_list(optional)}."
 
 
 def _summary(fault: type[FaultInjector]) -> str:

@@ -26,7 +26,13 @@ DOCS = ROOT / "docs"
 TUTORIALS_WITH_TESTS = {"own-service", "simulate-your-service", "sweep-your-application"}
 BLOCK = re.compile(r"((?:^<!-- [^\n]* -->\n+)*)^```(\w*)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 MINUTES = re.compile(r"(\bhunt\b.*--minutes) \S+")
-SERVERS = {"etcd": "etcd", "redis": "redis-server", "postgres": "psql", "curl": "curl"}
+SERVERS = {
+    "etcd": "etcd",
+    "redis": "redis-server",
+    "postgres": "psql",
+    "minio": "minio",
+    "curl": "curl",
+}
 
 
 def steps_of(page):

@@ -215,7 +215,7 @@ def routine_faults(system: SystemUnderTest) -> Mapping[str, type[FaultInjector]]
             name, text = method.replace("_", "-"), inspect.getdoc(routine.method) or ""
             quantity = _quantity(routine)
             proof_text = (
-                f"This is a maintenance action of {system.name}. To confirm that it took effect, "
+                "To confirm that this maintenance action took effect, "
                 f"splitbrain compares the server's {quantity} before and after it."
             )
             attributes = {
