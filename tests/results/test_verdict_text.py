@@ -364,10 +364,10 @@ def test_long_evidence_keeps_its_beginning_and_end() -> None:
     assert text.details[0] == "   0.000 s  step 0"
 
 
-def test_anomaly_without_steps_shows_its_explanation() -> None:
+def test_old_anomaly_without_steps_shows_its_explanation() -> None:
     explanation = 'key k: a read returned "a. b". The write of 5 was lost'
     anomaly = Anomaly(kind="lost-write", key="k", explanation=explanation)
-    assert str(verdict_text(invalid(anomaly, anomaly))).splitlines() == [
+    assert str(verdict_text(as_old(invalid(anomaly, anomaly)))).splitlines() == [
         "INVALID: lost write on key k",
         '  details  a read returned "a. b"',
         "           the write of 5 was lost",
@@ -385,7 +385,8 @@ def test_anomaly_without_steps_shows_its_explanation() -> None:
 )
 def test_headline_names_the_type_of_object(kind: str, noun: str, headline: str) -> None:
     anomaly = Anomaly(kind=kind, key=0, explanation=f"{noun} 0: something happened")
-    assert verdict_text(invalid(anomaly)).headline == headline
+    assert verdict_text(invalid(replace(anomaly, key_noun=noun))).headline == headline
+    assert verdict_text(as_old(invalid(anomaly))).headline == headline
 
 
 def test_other_keys_and_undecided_keys_are_named_for_a_file() -> None:
@@ -572,7 +573,8 @@ def test_text_from_users_is_bounded_and_inert(text: str) -> None:
     for result in results:
         verdict = verdict_text(result)
         assert_well_formed(verdict)
-        assert len(str(verdict)) < 1_000
+        is_wrapped = any(not anomaly.steps for anomaly in result.anomalies)
+        assert len(str(verdict)) < (4_000 if is_wrapped else 1_000)
         assert not re.search("[\x00\r\x1b\u202e]", str(verdict))
 
 
@@ -699,7 +701,9 @@ def test_every_kind_in_the_source_is_described() -> None:
         r"""(?:anomaly|_from_steps|problem|[vV]iolation|Diagnosis)\(\s*"([\w-]+)",|\bkind="([\w-]+)",\s+exp"""
     )
     for file in SOURCE.glob("**/checkers/**/*.py"):
-        kinds |= {name or keyword for name, keyword in pattern.findall(file.read_text())}
+        source = file.read_text()
+        if "kind_description=" not in source:  # otherwise the checker describes its own kinds
+            kinds |= {name or keyword for name, keyword in pattern.findall(source)}
     assert len(kinds) > 60
     assert {kind for kind in kinds if description_of(kind) is None} == set()
 

@@ -22,7 +22,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from splitbrain.checkers.budget import Budget
-from splitbrain.checkers.linearizable.classify import call_text
+from splitbrain.checkers.linearizable.classify import call_step
 from splitbrain.checkers.linearizable.model import NIL, OBSERVING, as_state, make_model
 from splitbrain.checkers.linearizable.prepare import Call, Calls, calls_of
 from splitbrain.checkers.observations import successful_reads
@@ -238,7 +238,7 @@ class ReadAfterWriteChecker:
                 if invoke.f == "write" and end is not None and end.type == "fail"
             }
             calls = calls_of(part, model)
-            register = RegisterCalls(key, calls, failed_writes, partial(call_text, model=model))
+            register = RegisterCalls(key, calls, failed_writes, partial(call_step, model=model))
             reads += len(register.observers)
             anomalies += (anomaly for _, anomaly in impossible_reads(register))
             if conflict := order_conflict(register):
