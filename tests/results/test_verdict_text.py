@@ -573,7 +573,7 @@ def test_text_from_users_is_bounded_and_inert(text: str) -> None:
     for result in results:
         verdict = verdict_text(result)
         assert_well_formed(verdict)
-        is_wrapped = any(not anomaly.steps for anomaly in result.anomalies)
+        is_wrapped = not any(anomaly.steps for anomaly in result.anomalies)
         assert len(str(verdict)) < (4_000 if is_wrapped else 1_000)
         assert not re.search("[\x00\r\x1b\u202e]", str(verdict))
 
