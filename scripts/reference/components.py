@@ -19,7 +19,8 @@ drill, or with `options={"NAME": VALUE}` in Python. Separate the items of a list
 unknown name or an invalid value is rejected before the run starts. minitikv and the TiKV client have
 [further options](../minitikv/options.md).
 
-`splitbrain list options --system postgres` prints the options that apply to one system, and `--load`
+`splitbrain list options` prints the common options, and `--all` prints every one.
+`--system postgres` adds the options of that system and omits those of others, and `--load`
 adds [the options that a plugin defines](../guides/plugins.md#options). With `--json`, each
 option has the keys `name`, `description`, `owner`, `type`, `values`, `minimum`, `maximum`,
 `default` and `systems`.
