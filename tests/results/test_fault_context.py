@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 import splitbrain as sb
+from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import Anomaly, Result, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -78,7 +79,7 @@ def test_the_verdict_names_scheduled_faults_after_the_time_limit(time_limit):
 
 
 def test_a_run_without_faults_does_not_mention_a_heal():
-    result = Result(verdict="unknown", summary="", reason="no-progress", stats={"faults": {}})
+    result = Result.of("unknown", Statement(conditions=("no-fault",)), reason="no-progress")
     assert "no fault was injected" in verdict_text(result).headline
 
 

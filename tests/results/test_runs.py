@@ -104,10 +104,13 @@ def test_result_round_trips(tmp_path: Path) -> None:
     result = StoredResult(
         verdict="invalid", summary="both", assumed=("a",), undecided=("key 3",),
         anomalies=checker_result.anomalies, checkers={"linearizable": checker_result},
+        typed_text=True,
     )  # fmt: skip
     write_result(path, result)
     assert read_run(path).result == result
-    unknown = StoredResult(verdict="unknown", summary="cut", reason="unfinished")
+    unknown = StoredResult(
+        verdict="unknown", summary="cut", reason="unfinished", typed_text=True
+    )
     write_result(path, unknown)
     assert read_run(path).result == unknown
     assert not list(path.glob(".*"))

@@ -539,7 +539,7 @@ def test_advice_names_only_flags_and_options_that_exist() -> None:
         return CliRunner().invoke(main, arguments).output
 
     run_help, check_help = output("run", "--help"), output("check", "--help")
-    options = output("list", "options")
+    options = output("list", "options", "--all")
     for reason in UNKNOWN_REASONS.values():
         run_advice = reason.advice.replace("splitbrain check --budget-seconds", "")
         for advice, help_text in ((run_advice, run_help), (reason.file_advice, check_help)):

@@ -26,8 +26,9 @@ from splitbrain.checkers.object_store.requests import (
     VARIANTS,
     error_code,
 )
-from splitbrain.checkers.observations import all_of
+from splitbrain.checkers.observations import all_of, explained, shortfall_text
 from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.statement import summarize
 from splitbrain.checkers.verdict import Observation
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
@@ -146,12 +147,7 @@ class RequestPlan(msgspec.Struct, frozen=True):
             elif "get" in self.kinds and kind in _WAYS_TO_WRITE and not outcomes["read_back"]:
                 gaps["wrote no body that was read in this run", None].append(kind)
         total = len(self.kinds) + len(self.omitted)
-        return [
-            all_of(
-                "kinds of requests", total, len(kinds), f"{text}: {', '.join(kinds)}", reason
-            )
-            for (text, reason), kinds in gaps.items()
-        ]
+        return [_untested(total, kinds, text, reason) for (text, reason), kinds in gaps.items()]
 
 
 def _unprovoked_errors(errors: Mapping[str, int]) -> Observation:
@@ -162,6 +158,15 @@ def _unprovoked_errors(errors: Mapping[str, int]) -> Observation:
         f"check: {', '.join(f'{code} ({errors[code]:,})' for code in codes)}"
     )
     return _unobserved("results", total, problem)
+
+
+def _untested(total: int, kinds: Sequence[str], text: str, reason: str | None) -> Observation:
+    subject, names = "kinds of requests", ", ".join(kinds)
+    entry = all_of(subject, total, len(kinds), f"{text}: {names}", reason)
+    if reason != "vacuous":
+        return entry
+    headline = shortfall_text(subject, total, len(kinds), text)
+    return explained(entry, summarize(headline).with_detail(names, ": "))
 
 
 def _unobserved(subject: str, count: int, problem: str) -> Observation:

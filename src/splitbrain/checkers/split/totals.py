@@ -95,17 +95,22 @@ class PartTotals:
 def _combined(first: Observation, second: Observation) -> Observation:
     """Add counts of keys or elements. All parts count the same nodes, so their worst count stays."""
     worse = max(first, second, key=lambda entry: entry.expected - entry.observed)
-    has_fixed_text = worse.problem and not worse.predicate
-    if worse.extent == "cluster" or has_fixed_text:
+    has_own_text = worse.problem != _counted_problem(worse)
+    if worse.extent == "cluster" or has_own_text:
         return worse
-    expected = first.expected + second.expected
-    observed = first.observed + second.observed
-    problem = (
-        shortfall_text(worse.subject, expected, expected - observed, worse.predicate)
-        if worse.predicate
-        else ""
+    total = replace(
+        worse,
+        expected=first.expected + second.expected,
+        observed=first.observed + second.observed,
     )
-    return replace(worse, expected=expected, observed=observed, problem=problem)
+    return replace(total, problem=_counted_problem(total))
+
+
+def _counted_problem(entry: Observation) -> str:
+    if not entry.predicate:
+        return ""
+    missed = entry.expected - entry.observed
+    return shortfall_text(entry.subject, entry.expected, missed, entry.predicate)
 
 
 def _sum(totals: dict[str, Any], stats: Mapping[str, Any]) -> dict[str, Any]:

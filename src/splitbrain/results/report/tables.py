@@ -278,7 +278,7 @@ def undecided_reasons(result: Result, spec: TestSpec | None = None) -> list[Fiel
                     "reason": (inner.reason or "undecided").replace("-", " "),
                     "meaning": meaning_of(inner, result),
                     "summary": inner.summary,
-                    "advice": advice_for(inner, spec),
+                    "advice": cut(advice_for(inner, spec), _COMMAND_MAX),
                     "more": _first_lines(
                         [
                             *(cut(problem, _COMMAND_MAX) for problem in further_problems),
