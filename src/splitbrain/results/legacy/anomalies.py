@@ -36,7 +36,11 @@ def upgrade_anomaly(anomaly: Anomaly, result: Result) -> Anomaly:
     explanation = anomaly.explanation
     noun, details = _split_object(anomaly)
     cycle = _CYCLE_NAME.match(explanation)
-    sources = [part for _, part in leaves(result) if anomaly in part.anomalies]
+    sources = [
+        part
+        for _, part in leaves(result)
+        if part.kernel in ("isolation", "convergence") and anomaly in part.anomalies
+    ]
     return replace(
         anomaly,
         steps=tuple(map(_upgrade_step, anomaly.steps)),
