@@ -51,6 +51,7 @@ ALSO_ON_MACOS = {
     "prune": "--keep-runs 1 --dry-run --results-dir {run}/../..",
     "edge": "--pd 127.0.0.1:1 --dir edge --port 0",
     "kubernetes": "--image minitikv",
+    "operator": "--image minitikv",
     "selftest": "ack-on-append --no-shrink --seed 1",
 }
 ONLY_ON_LINUX = {
