@@ -709,7 +709,9 @@ def test_every_kind_in_the_source_is_described() -> None:
 
 
 def test_every_unknown_reason_in_the_source_is_described() -> None:
-    pattern = re.compile(r"""(?:\bunknown\(\s*|UNKNOWN,\s+(?:reason=)?)"([a-z-]+)\"""")
+    pattern = re.compile(
+        r"""(?:(?<!catalog\.)\b(?:unknown|_unearned)\(\s*|UNKNOWN,\s+(?:reason=)?)"([a-z-]+)\""""
+    )
     files = [*SOURCE.glob("**/checkers/**/*.py"), *SOURCE.glob("runner/*.py")]
     reasons = {reason for file in files for reason in pattern.findall(file.read_text())}
     assert len(reasons) > 8

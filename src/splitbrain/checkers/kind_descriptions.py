@@ -33,13 +33,19 @@ class UnknownReason(NamedTuple):
 
     Attributes:
         meaning: a clause that is short enough for a headline.
-        advice: what to change in order to get a verdict from a run.
+        template: what to change in order to get a verdict from a run.  ``{time_limit}`` stands
+            for the way to run longer.
         file_advice: what to change for a history file, if that differs.
     """
 
     meaning: str
-    advice: str
+    template: str
     file_advice: str = ""
+
+    @property
+    def advice(self) -> str:
+        """The advice for any run."""
+        return self.template.format(time_limit="with `--time-limit`")
 
 
 class _Entry(NamedTuple):
@@ -656,13 +662,13 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "vacuous": UnknownReason(
         "too few operations succeeded to check anything",
-        "fix the errors that clients report, or run longer with `--time-limit`",
+        "fix the errors that clients report, or run longer {time_limit}",
         "check that `--model` matches the history, and that the history contains successful "
         "writes and reads",
     ),
     "no-effect": UnknownReason(
         "a requested fault had no confirmed effect",
-        "run longer with `--time-limit`, or remove the fault from `--nemesis` or `--faults`",
+        "run longer {time_limit}, or remove the fault from `--nemesis` or `--faults`",
     ),
     "refused": UnknownReason(
         "too many operations failed while no fault was active",
@@ -725,7 +731,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "pod-gap": UnknownReason(
         "new pods escaped a network fault for most of its time",
-        "make faults last longer with `--nemesis-interval`, or run longer with `--time-limit`",
+        "make faults last longer with `--nemesis-interval`, or run longer {time_limit}",
     ),
     "pod-event": UnknownReason(
         "the history has a pod event that this version cannot interpret",

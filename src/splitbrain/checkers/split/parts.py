@@ -26,9 +26,9 @@ from splitbrain.checkers.restating import (
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
 from splitbrain.checkers.split.archive import Archive, PartState
 from splitbrain.checkers.split.sampler import Sampler
-from splitbrain.checkers.statement import ROUTINE, in_detail
+from splitbrain.checkers.statement import in_detail
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
-from splitbrain.checkers.workloads.final_reads import LastAccesses
+from splitbrain.checkers.workloads.final_reads import LastAccesses, coverage_result
 from splitbrain.history.contradictions import find_contradictions
 from splitbrain.history.excerpt import HistoryExcerpt, Operation, events_of
 from splitbrain.history.op import Op
@@ -163,8 +163,7 @@ class SplitCheck:
     def final_reads(self) -> Result:
         """Return the result that ``FinalReadsChecker`` has for the scope ``any-node``."""
         read = self._archive.keys_read(self._final_index or -1, "unread")
-        summary = f"the final reads covered {counted(read.expected, 'written key')}"
-        return require_observed(Result(verdict=VALID, summary=summary, statement=ROUTINE), read)
+        return require_observed(coverage_result(read.expected), read)
 
     @property
     def has_anomaly(self) -> bool:

@@ -172,7 +172,7 @@ class FinalReadsChecker:
         after = phases["final"].index if "final" in phases else -1
         readers = LastAccesses(history).final_readers(after)
         observations = [keys_read(readers, "unread")]
-        summary = f"the final reads covered {counted(len(readers), 'written key')}"
+        nodes = None
         if self._scope == "every-node":
             used = {invoke.node for invoke, _ in history.invocations()}
             if OTHER_PARTS in options:
@@ -187,9 +187,16 @@ class FinalReadsChecker:
                     "nodes", len(self._nodes), unused, "had no client, and were never read"
                 ),
             ]
-            summary += f" on {counted(len(used), 'node')}"
-        statement = Statement(headline=summary, is_routine=True, has_counts=True)
-        return require_observed(Result.of(VALID, statement), *observations)
+            nodes = len(used)
+        return require_observed(coverage_result(len(readers), nodes), *observations)
+
+
+def coverage_result(keys: int, nodes: int | None = None) -> Result:
+    """Return the result of final reads that covered every key, on ``nodes`` nodes if specified."""
+    headline = f"the final reads covered {counted(keys, 'written key')}"
+    if nodes is not None:
+        headline += f" on {counted(nodes, 'node')}"
+    return Result.of(VALID, Statement(headline=headline, is_routine=True, has_counts=True))
 
 
 def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]:

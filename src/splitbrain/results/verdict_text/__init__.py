@@ -17,31 +17,17 @@ with fault sequences also shows the steps of the play that led to the anomaly.
 The text is a pure function of the result, the history and the events, and never changes the verdict.
 """
 
-from splitbrain.results.verdict_text.advice import advice_for
-from splitbrain.results.verdict_text.composition import (
-    anomaly_text,
-    headline,
-    verdict_sentence,
-    verdict_text,
-)
-from splitbrain.results.verdict_text.faults import AFTERMATH_NS, circumstances
-from splitbrain.results.verdict_text.lines import EXPLANATION_MAX, LINE_MAX, VerdictText
-from splitbrain.results.verdict_text.unknown import REASONS, meaning_of
-from splitbrain.results.verdict_text.witnesses import with_witness_text, witness_lines
-
-__all__ = [
-    "AFTERMATH_NS",
-    "EXPLANATION_MAX",
-    "LINE_MAX",
-    "REASONS",
-    "VerdictText",
-    "advice_for",
-    "anomaly_text",
-    "circumstances",
-    "headline",
-    "meaning_of",
-    "verdict_sentence",
-    "verdict_text",
-    "with_witness_text",
-    "witness_lines",
-]
+from splitbrain.results.verdict_text.advice import advice_for as advice_for
+from splitbrain.results.verdict_text.composition import anomaly_text as anomaly_text
+from splitbrain.results.verdict_text.composition import headline as headline
+from splitbrain.results.verdict_text.composition import verdict_sentence as verdict_sentence
+from splitbrain.results.verdict_text.composition import verdict_text as verdict_text
+from splitbrain.results.verdict_text.faults import AFTERMATH_NS as AFTERMATH_NS
+from splitbrain.results.verdict_text.faults import circumstances as circumstances
+from splitbrain.results.verdict_text.lines import EXPLANATION_MAX as EXPLANATION_MAX
+from splitbrain.results.verdict_text.lines import LINE_MAX as LINE_MAX
+from splitbrain.results.verdict_text.lines import VerdictText as VerdictText
+from splitbrain.results.verdict_text.unknown import REASONS as REASONS
+from splitbrain.results.verdict_text.unknown import meaning_of as meaning_of
+from splitbrain.results.verdict_text.witnesses import with_witness_text as with_witness_text
+from splitbrain.results.verdict_text.witnesses import witness_lines as witness_lines
