@@ -11,6 +11,7 @@ Verdict headlines use the titles, and the reference page is generated from these
 from __future__ import annotations
 
 from collections.abc import Mapping
+from string import Template
 from typing import Final, NamedTuple
 
 
@@ -33,7 +34,7 @@ class UnknownReason(NamedTuple):
 
     Attributes:
         meaning: a clause that is short enough for a headline.
-        template: what to change in order to get a verdict from a run.  ``{time_limit}`` stands
+        template: what to change in order to get a verdict from a run.  ``$time_limit`` stands
             for the way to run longer.
         file_advice: what to change for a history file, if that differs.
     """
@@ -45,7 +46,10 @@ class UnknownReason(NamedTuple):
     @property
     def advice(self) -> str:
         """The advice for any run."""
-        return self.template.format(time_limit="with `--time-limit`")
+        return self.advice_with("with `--time-limit`")
+
+    def advice_with(self, time_limit: str) -> str:
+        return Template(self.template).safe_substitute(time_limit=time_limit)
 
 
 class _Entry(NamedTuple):
@@ -662,13 +666,13 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "vacuous": UnknownReason(
         "too few operations succeeded to check anything",
-        "fix the errors that clients report, or run longer {time_limit}",
+        "fix the errors that clients report, or run longer $time_limit",
         "check that `--model` matches the history, and that the history contains successful "
         "writes and reads",
     ),
     "no-effect": UnknownReason(
         "a requested fault had no confirmed effect",
-        "run longer {time_limit}, or remove the fault from `--nemesis` or `--faults`",
+        "run longer $time_limit, or remove the fault from `--nemesis` or `--faults`",
     ),
     "refused": UnknownReason(
         "too many operations failed while no fault was active",
@@ -731,7 +735,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "pod-gap": UnknownReason(
         "new pods escaped a network fault for most of its time",
-        "make faults last longer with `--nemesis-interval`, or run longer {time_limit}",
+        "make faults last longer with `--nemesis-interval`, or run longer $time_limit",
     ),
     "pod-event": UnknownReason(
         "the history has a pod event that this version cannot interpret",

@@ -54,7 +54,7 @@ def advice_for(result: Result, spec: TestSpec | None = None) -> str:
     advice = reason.advice if spec is not None else reason.file_advice or reason.advice
     if spec is not None and 0 < spec.time_limit_s < math.inf:
         seconds = _longer_time_limit_s(spec, needs_faults=decider.reason == "no-effect")
-        advice = reason.template.format(time_limit=f"(try --time-limit {seconds})")
+        advice = reason.advice_with(f"(try --time-limit {seconds})")
     return advice.replace("`", "")
 
 
