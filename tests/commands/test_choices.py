@@ -103,7 +103,8 @@ def test_the_error_states_why_netns_is_unavailable(
 
 
 def test_python_chooses_a_substrate_and_keeps_the_rows_of_an_iterator() -> None:
-    rows = iter([{"time_ns": 0, "f": "start-stale-messages", "parameters": {"stale": 0.1}}])
+    parameters = {"stale": 0.1, "stale_ms": 100}
+    rows = iter([{"time_ns": 0, "f": "start-stale-messages", "parameters": parameters}])
     result = splitbrain.run("register", faults=rows, nodes=3, rate=10, time_limit=1, seed=1)
     assert [fault.f for fault in result.spec.schedule] == ["start-stale-messages"]
     assert "--on sim" in result.again
