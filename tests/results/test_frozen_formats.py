@@ -5,6 +5,7 @@ import pytest
 from splitbrain.checkers.bands import POD_GONE
 from splitbrain.checkers.runs.lost_data import discarded_in, discarded_text
 from splitbrain.checkers.runs.node_crash import SUPERVISED_EXIT, lines_since_start, start_line
+from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.checkers.runs.plays import with_particulars, without_particulars
 from splitbrain.results.drill.record import SkipCause, skip_cause, why_text
 from splitbrain.results.hunt_text import BROKE_ONCE, undecided_text
@@ -19,6 +20,7 @@ def test_the_discarded_data_is_found_in_a_proof():
 
 
 def test_the_markers_in_stored_histories_keep_their_text():
+    assert EMPTY_DISK == "the disk had no data"
     assert POD_GONE == "the old pod is gone"
     assert SUPERVISED_EXIT == "-- restarting after exit status"
 
