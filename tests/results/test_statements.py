@@ -18,6 +18,7 @@ from splitbrain.checkers.statement import ran_out_of, summarize
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import write_result
+from splitbrain.results.text import split_details
 from splitbrain.results.verdict_text import advice_for, verdict_text
 from splitbrain.runner import catalog
 from tests.checkers.test_file_models import GENERATORS, Recorder
@@ -186,3 +187,45 @@ def test_only_a_file_without_the_mark_is_parsed(tmp_path: Path) -> None:
     typed = sb.Result.of("unknown", ran_out_of("memory", *summary.split("; ")), reason="budget")
     assert verdict_text(read_result(msgspec.json.encode(plain))) == verdict_text(typed)
     assert verdict_text(stored(plain, tmp_path)).headline == summary
+
+
+def invalid(anomaly: sb.Anomaly) -> sb.Result:
+    return merge({"own": sb.Result(verdict="invalid", summary="bad", anomalies=(anomaly,))})
+
+
+def test_repeated_spaces_in_a_value_are_kept() -> None:
+    lines = ('wrote "a  b"', 'read "a   b"')
+    text = verdict_text(invalid(sb.Anomaly(kind="odd", explanation="-", detail_lines=lines)))
+    assert split_details(text.details)[0][:2] == [("details", lines[0]), ("", lines[1])]
+
+
+def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
+    class OwnStep(sb.Step, frozen=True):
+        process_phrase: int = 0
+
+    class Own(sb.Anomaly, frozen=True, kw_only=True):
+        forbidden_by: int
+        hint_lines: str
+
+    steps = (OwnStep(-1, -1, "it broke", 3),)
+    own = Own(kind="odd", explanation="boom", steps=steps, forbidden_by=7, hint_lines="mine")
+    result = invalid(own)
+    stored = msgspec.json.encode(result)
+    assert not result_problems(result, sb.History())
+    assert b'"forbidden_by":7' in stored
+    for each in (result, read_result(stored)):
+        assert verdict_text(each).evidence == (("because", "it broke"), ("kinds", "odd: 1"))
+
+
+def test_a_plugins_shortfall_is_not_blamed_on_final_reads() -> None:
+    orders = sb.Observation(subject="orders", expected=100, observed=9)
+    result = require_observed(sb.Result.of("valid", sb.Statement(advice="list them")), orders)
+    assert verdict_text(result).headline == "only 9 of 100 orders were observed"
+    assert advice_for(result) == "list them"
+
+
+@pytest.mark.parametrize("substrate", ["local", "netns"])
+def test_a_crash_in_a_network_namespace_mentions_unreachable_servers(substrate: str) -> None:
+    crash = invalid(sb.Anomaly(kind="node-crash", explanation="n1 exited"))
+    text = verdict_text(crash, spec=replace(SPEC, substrate=substrate))
+    assert ("127.0.0.1" in str(text)) == (substrate == "netns")

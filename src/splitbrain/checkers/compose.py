@@ -29,6 +29,7 @@ from splitbrain.checkers.observations import (
     observed_too_little,
     require_observed,
 )
+from splitbrain.checkers.own_fields import standard_anomaly
 from splitbrain.checkers.restating import redefines_statement, statement_of
 from splitbrain.checkers.result_text import unknown
 from splitbrain.checkers.scope import computed_scope, scope_of_inner
@@ -254,7 +255,7 @@ def _problems(result: Result, history: History) -> Iterator[str]:
         if indexes is None:
             is_whole = history.whole is history and not isinstance(history, HistoryExcerpt)
             indexes = range(len(history)) if is_whole else {op.index for op in history}
-        yield from _anomaly_problems(number, anomaly, indexes)
+        yield from _anomaly_problems(number, standard_anomaly(anomaly), indexes)
     if not isinstance(result.observations, tuple | list) or not all(
         map(_is_observation, result.observations)
     ):

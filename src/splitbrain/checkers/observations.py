@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.restating import restated, statement_of
+from splitbrain.checkers.restating import declared_statement, restated, statement_of
 from splitbrain.checkers.statement import Statement
 from splitbrain.checkers.verdict import UNKNOWN, VALID, Observation, Result
 
@@ -99,7 +99,10 @@ def require_observed(result: R, *observations: Observation) -> R:
         return result
     for entry in shortfalls(result):
         if entry.reason is not None:
-            return restated(result, _statement(entry), verdict=UNKNOWN, reason=entry.reason)
+            statement = _statement(entry)
+            if advice := declared_statement(result).advice:
+                statement = replace(statement, advice=advice)
+            return restated(result, statement, verdict=UNKNOWN, reason=entry.reason)
     return result
 
 
@@ -115,6 +118,10 @@ def _text(entry: Observation) -> str:
 
 def _statement(entry: Observation) -> Statement:
     declared = entry.statement if isinstance(entry.statement, Statement) else None
+    if declared is None and entry.reason == "unread" and not entry.predicate:
+        # This is the default reason, so it does not imply that final reads are missing.
+        advice = f"make sure that the test observes all {entry.subject} before it ends"
+        return Statement(headline=_text(entry), advice=advice)
     return statement_of(
         Result(verdict=UNKNOWN, reason=entry.reason, summary=_text(entry), statement=declared)
     )

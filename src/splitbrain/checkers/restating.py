@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import inspect
 from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS
+from splitbrain.checkers.own_fields import own_names
 from splitbrain.checkers.statement import Note, Statement
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, Result
 
@@ -19,11 +19,7 @@ _BROAD_REASONS: Final = frozenset({"vacuous", "no-effect", "unfinished", "budget
 
 def redefines_statement(result: Result) -> bool:
     """Whether a plugin's subclass uses the name ``statement`` for something of its own."""
-    return any(
-        "statement" in vars(base) or "statement" in inspect.get_annotations(base)
-        for base in type(result).__mro__
-        if base is not Result
-    )
+    return "statement" in own_names(result, Result)
 
 
 def declared_statement(result: Result) -> Statement:
@@ -39,8 +35,9 @@ def statement_of(result: Result) -> Statement:
     declared, summary = declared_statement(result), result.summary
     if declared.clauses and declared.summary in ("", summary):
         return replace(declared, summary=summary)
+    names_resource = result.reason == "budget" and declared.exhausted
     has_precise_reason = result.verdict == UNKNOWN and (
-        declared.exhausted or result.reason in UNKNOWN_REASONS.keys() - _BROAD_REASONS
+        names_resource or result.reason in UNKNOWN_REASONS.keys() - _BROAD_REASONS
     )
     if summary and (has_precise_reason or (result.verdict == INVALID and result.anomalies)):
         return replace(declared, headline="", details=(summary,), summary=summary)

@@ -133,6 +133,8 @@ def command(
         print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
         if test.spec.substrate != settings.get("on", DEFAULTS["on"]):
             note = f"using --on {test.spec.substrate}, because local does not support this test"
+            if test.spec.traits.hides_local_servers:
+                note += "; its nodes cannot reach other servers, including those on 127.0.0.1"
             click.echo(f"note    {note}", err=as_json or dry_run)
     omitted = [name for name in request.catalog.sequences if name not in test.spec.sequences]
     if omitted and "all" in settings["sequences"]:

@@ -51,6 +51,8 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
         has_link_proxies: whether network faults are injected by a TCP proxy on each link. Proxies
             see calls and unused links, but a program that ignores its ``links`` bypasses them.
         has_permanent_delays: whether links can have latency and jitter that are not faults.
+        hides_local_servers: whether this machine's programs run without its network, and so cannot
+            reach the servers that they usually can.
         needs_user_namespace: whether a test without root must run in a user namespace.
         selects_binaries: whether the options ``binaries`` and ``upgrade-binaries`` work.
         runs_stacks: whether the services of a ``Stack`` can be started.
@@ -80,6 +82,7 @@ class Traits(msgspec.Struct, frozen=True, kw_only=True):
     shares_ip_address: bool = False
     has_link_proxies: bool = False
     has_permanent_delays: bool = False
+    hides_local_servers: bool = False
     needs_user_namespace: bool = False
     selects_binaries: bool = False
     runs_stacks: bool = False
@@ -109,6 +112,7 @@ TRAITS: Final[Mapping[str, Traits]] = {
     ),
     "netns": Traits(
         uses_local_programs=True,
+        hides_local_servers=True,
         needs_user_namespace=True,
         selects_binaries=True,
         runs_stacks=True,

@@ -10,7 +10,7 @@ import xml.etree.ElementTree as ET
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 
-from splitbrain.results.text import shorten, visible
+from splitbrain.results.text import join_lines, shorten, visible
 
 _COUNTS = {"failure": "failures", "error": "errors", "skipped": "skipped"}
 _MESSAGE_LENGTH = 1_000
@@ -27,7 +27,7 @@ def result_element(
     outcome: str, message: str, kind: str = "", details: Sequence[str] = ()
 ) -> ET.Element:
     """Return a ``failure``, ``error`` or ``skipped`` element."""
-    line = shorten(visible(" ".join(message.split())), _MESSAGE_LENGTH)
+    line = shorten(visible(join_lines(message)), _MESSAGE_LENGTH)
     if outcome == "skipped":
         return ET.Element(outcome, {"message": f"{visible(kind)}: {line}" if kind else line})
     element = ET.Element(outcome, {"message": line, "type": visible(kind)})

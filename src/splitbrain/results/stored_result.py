@@ -16,7 +16,7 @@ import msgspec
 
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.kinds import REPLICAS
-from splitbrain.checkers.statement import Statement
+from splitbrain.checkers.own_fields import remove_own_fields
 from splitbrain.checkers.verdict import Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import site_of
@@ -144,23 +144,13 @@ class StoredResult(Result, frozen=True, kw_only=True):
 
 
 def decode_result(data: bytes, kind: type[R]) -> R:
-    """Decode a result.  Like its other fields, a plugin's own field ``statement`` is ignored."""
+    """Decode a result.  The fields of a plugin's subclasses are ignored."""
     try:
         return decode_record(data, kind)
     except msgspec.ValidationError:
         fields = decode_record(data, dict[str, Any])
-        _remove_foreign_statements(fields)
+        remove_own_fields(fields)
         return msgspec.convert(fields, kind)
-
-
-def _remove_foreign_statements(fields: dict[str, Any]) -> None:
-    try:
-        msgspec.convert(fields.get("statement", {}), Statement)
-    except msgspec.ValidationError:
-        del fields["statement"]
-    for part in msgspec.convert(fields.get("checkers", {}), dict[str, Any]).values():
-        if isinstance(part, dict):
-            _remove_foreign_statements(part)
 
 
 def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:

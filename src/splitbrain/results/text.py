@@ -39,6 +39,12 @@ def visible(text: str) -> str:
     return _HIDDEN.sub(_visible_symbol, text)
 
 
+def join_lines(text: str) -> str:
+    """Join the lines of a text. Repeated spaces stay, because they may be part of a value."""
+    lines = (line.strip() for line in text.replace("\t", " ").splitlines())
+    return " ".join(line for line in lines if line)
+
+
 _STRING_OR_NULL = re.compile(r'("[^"\\]*(?:\\.[^"\\]*)*")|null')
 
 
@@ -134,10 +140,15 @@ def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
     ([('3.070 s', 'process 6 wrote 103'), ('', 'and 104')], '1 anomaly')
     """
     evidence, totals = [], []
+    text_column = 0
     for line in details:
-        if line.startswith(" "):
+        if text_column and line[:text_column].isspace():
+            evidence.append(("", line.strip()))
+        elif line.startswith(" "):
             label, gap, text = line.strip().partition("  ")
             evidence.append((label, text.lstrip()) if gap else ("", label))
+            if gap:
+                text_column = len(line.rstrip()) - len(text.lstrip())
         else:
             totals.append(line)
     return evidence, " ".join(totals)

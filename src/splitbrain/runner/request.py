@@ -125,6 +125,8 @@ def run_trial(
             ``operations``.
         on_note: called with a note if a plugin defines systems, but ``given`` selects no system.
     """
+    if given.get("endpoints"):  # the default, a simulation, cannot reach them
+        given = {"on": "local", **given}
     with _exclusive_nodes(given, store):
         request = Request.from_python({**given, "seed": seed}, ARGUMENTS, beside=beside)
         note = request.catalog.default_system_note(request.spec.system, 'system="{}"')

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, Literal
 
+import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checkers.bands import value_of
@@ -210,6 +211,7 @@ def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]
             observed=int(not stopped),
             problem=f"the final generator {problem}" if stopped else "",
             reason=None if attempted else "unread",
+            statement=Statement() if stopped else msgspec.UNSET,  # keeps the reason's advice
         ),
     ]
 

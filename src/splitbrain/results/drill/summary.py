@@ -47,7 +47,7 @@ from splitbrain.results.drill.cases import (
     worst_figure,
 )
 from splitbrain.results.drill.record import DrillRecord, ScenarioRecord
-from splitbrain.results.text import count, plural, shorten, split_details, visible
+from splitbrain.results.text import count, join_lines, plural, shorten, split_details, visible
 
 LIMIT_BYTES = 1_000_000
 """A little less than the 1 MiB that GitHub accepts for the summary of a step."""
@@ -61,7 +61,7 @@ _NOT_AS_EXPECTED = ("failed", "error", "unknown")
 
 def escape(text: str) -> str:
     """Collapse text to one line, and escape it so that Markdown and HTML show it literally."""
-    text = " ".join(visible(text).split())
+    text = join_lines(visible(text))
     text = _SPECIAL.sub(lambda match: f"&#{ord(match.group())};", text)
     return _REFERENCE.sub(lambda match: f"{match.group()}<!-- -->", text)
 
@@ -155,7 +155,7 @@ def _other_lines(rows: Sequence[str], total: int) -> list[str]:
 
 def _unexpected_row(record: DrillRecord, scenario: ScenarioRecord, case: Case) -> str:
     run = case.run
-    message = escape(shorten(" ".join(visible(case.message).split()), _SENTENCE_LENGTH))
+    message = escape(shorten(join_lines(visible(case.message)), _SENTENCE_LENGTH))
     kind_text = f" ({escape(case.kind)})" if case.status != "failed" and case.kind else ""
     report = report_of(record, run) if run else ""
     bugs = f"<br>bugs: {escape(', '.join(scenario.bugs))}" if scenario.bugs else ""

@@ -33,6 +33,7 @@ from splitbrain.results.verdict_text.evidence import (
     anomaly_headline,
     anomaly_lines,
     crash_lines,
+    hidden_server_lines,
     level_lines,
     shared_endpoint_lines,
     traceback_lines,
@@ -110,6 +111,7 @@ def verdict_text(
         if spec is None:  # a run has a report that lists every key
             lines += other_keys_lines(result, anomalies)
         lines += [("hint", hint) for hint in anomalies[0].hint_lines]
+        lines += hidden_server_lines(spec, anomalies[0])
         lines += undecided_lines(result)
         lines += summary_lines(result)
     elif result.verdict == VALID:

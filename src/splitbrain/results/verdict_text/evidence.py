@@ -125,6 +125,17 @@ def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
     return list(map(TimeFormat(times).seconds, times))
 
 
+def hidden_server_lines(spec: TestSpec | None, anomaly: Anomaly) -> list[Line]:
+    """Point out that the substrate may have caused a crash, since it can be chosen automatically."""
+    if spec is None or anomaly.kind != NODE_CRASH or not spec.traits.hides_local_servers:
+        return []
+    text = (
+        f"on {spec.substrate}, nodes cannot reach other servers, including those on 127.0.0.1; "
+        "if yours need one, make it a service of a stack, or use --on local"
+    )
+    return [("hint", text)]
+
+
 def level_lines(anomaly: Anomaly) -> list[Line]:
     """Name the isolation level that forbids the anomaly, because weaker levels may allow it."""
     level = anomaly.forbidden_by

@@ -11,6 +11,7 @@ import msgspec
 from splitbrain.checkers.statement import Statement
 from splitbrain.results.text import (
     count,
+    join_lines,
     key_text,
     shorten,
     value_text,
@@ -82,7 +83,7 @@ _TEXT_MAX: Final = 20_000
 
 
 def one_line(text: str) -> str:
-    return visible(" ".join(text.split()))
+    return visible(join_lines(text))
 
 
 def fits_headline(text: str) -> bool:
