@@ -240,3 +240,14 @@ def test_greedy_checkers_run_last():
     result = compose(parts).check(History(), {}, machine.budget(100))
     assert checked == [("c", 100), ("d", 90), ("a", 40), ("b", 40)]
     assert list(result.checkers) == list("abcd")
+
+
+def test_keys_that_were_not_attempted_for_lack_of_memory_are_not_blamed_on_time():
+    ops = [
+        Op(process=0, type=kind, f="read", key=key)
+        for key in (1, 2)
+        for kind in ("invoke", "ok")
+    ]
+    budget = Budget(megabytes=1, whole=True, memory=lambda: 2 * MIB)
+    result = LinearizableChecker("register").check(History(renumbered(ops)), {}, budget)
+    assert (result.reason, result.statement.exhausted) == ("budget", "memory")

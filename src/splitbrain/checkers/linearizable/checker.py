@@ -145,8 +145,8 @@ class LinearizableChecker:
         try:
             keys.parts = model.split(history)
             keys.decide(deciding)
-        except BudgetExhausted:
-            keys.was_stopped = True
+        except BudgetExhausted as spent:
+            keys.stopped_by = str(spent)
         reason: str | None = None
         undecided, total, stats = keys.undecided(), len(keys.parts), keys.stats()
         count = len(undecided)
@@ -282,7 +282,7 @@ def _why_unknown(
         RequestError: the requested order applies to no operation.
     """
     undecided, total, model = keys.undecided(), len(keys.parts), keys.model
-    if undecided or keys.was_stopped:
+    if undecided or keys.stopped_by is not None:
         count = len(undecided)
         listed = ", ".join(name for name, _ in undecided[:5])
         if count > 5:
@@ -290,7 +290,8 @@ def _why_unknown(
         scope = f" with {count} of {_key_count(total)} undecided ({listed})"
         if not undecided or list(keys.parts) == [None]:
             scope = ""
-        resource = "memory" if {why for _, why in undecided} == {"memory"} else "time"
+        limits = {keys.stopped_by} if keys.stopped_by else {why for _, why in undecided}
+        resource = "memory" if limits == {"memory"} else "time"
         return "budget", ran_out_of(
             resource, f"the search for a linearization ran out of {resource}{scope}"
         )

@@ -75,7 +75,7 @@ class HistoryKeys:
         misordered: for each otherwise valid key whose versions contradict its operations, the
             anomaly.
         operations: the number of operations on all keys that were attempted.
-        was_stopped: whether the budget interrupted the check.  Keys that were decided stay decided.
+        stopped_by: the limit that interrupted the check, or None.  Keys that were decided stay decided.
         keep_orders: whether outcomes keep their ``order``.
         keep_states: whether the ``states`` of a valid register are some of its final states.
         order_field: the field that holds versions.  See ``version_order``.
@@ -97,7 +97,8 @@ class HistoryKeys:
         self.order_field: str | None = None
         self.unobserved: set[Any] | None = None
         self.operations = self.order_unchecked = self.versions_used = self.versions_skipped = 0
-        self.was_stopped = self.keep_orders = self.keep_states = self.is_observed = False
+        self.stopped_by: str | None = None
+        self.keep_orders = self.keep_states = self.is_observed = False
         self._calls: dict[Any, Calls] = {}
         self._hard_s = HARD_SECONDS
         self._search_s = 0.0
@@ -121,7 +122,9 @@ class HistoryKeys:
         for number, key in enumerate(keys):
             if self._search_s > ALONE_SECONDS and self._may_fork:
                 self._decide_in_parallel([*keys[number:], *self._calls], budget)
-            if budget.exceeded():
+            if resource := budget.why():
+                if self.undecided():
+                    self.stopped_by = resource
                 return
             if key not in self.outcomes:
                 share = max(FIRST_SHARE, 0.5 / (len(keys) - number))

@@ -15,6 +15,7 @@ They are drawn from the events that nodes report in ``events.jsonl``, and do not
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import accumulate
 from typing import Any, NamedTuple
 
 import msgspec
@@ -424,18 +425,19 @@ def timestamp_strip(
     strip = Strip(
         name="timestamps",
         title="Timestamp issuers",
-        summary=_timestamp_summary(issuers, events),
+        summary=_timestamp_summary(issuers, timestamps),
         height=0,
         svg=svg_markup(()),
     )
     return holder_strip(strip, issuers, events, nodes=nodes, bands=bands, horizon_ns=horizon_ns)
 
 
-def _timestamp_summary(issuers: Sequence[Holding], events: Sequence[HolderEvent]) -> str:
+def _timestamp_summary(issuers: Sequence[Holding], timestamps: Sequence[Timestamp]) -> str:
     names = list(dict.fromkeys(visible(issuer.node) for issuer in issuers))
     shown_names = and_list([*names[:5], "others"] if names[5:] else names)
     parts = [f"{shown_names}, as reported by the nodes"]
-    steps_back = [event for event in events if event.text.startswith("back")]
+    highest_ms = accumulate((timestamp.ms for timestamp in timestamps), max)
+    steps_back = [each for each, ms in zip(timestamps, highest_ms, strict=True) if each.ms < ms]
     if steps_back:
         times = plural(len(steps_back), "time")
         parts.append(
