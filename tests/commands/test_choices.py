@@ -11,6 +11,7 @@ from click.testing import Result
 
 import splitbrain
 from splitbrain.runner.catalog import builtin, load
+from splitbrain.runner.request import ARGUMENTS, Request
 from splitbrain.runner.system_choice import with_endpoint_system
 from splitbrain.substrates import netns, user_namespace
 
@@ -158,3 +159,10 @@ def test_the_error_names_the_missing_flag(
     assert result.exit_code == 2
     assert message in result.stderr
     assert "secret" not in result.output
+
+
+def test_a_list_of_endpoints_selects_the_system_in_python():
+    urls = ["redis://127.0.0.1:1", "redis://127.0.0.1:2"]
+    given = {"workload": "register", "on": "local", "endpoints": urls}
+    spec = Request.from_python(given, ARGUMENTS).spec
+    assert (spec.system, spec.options["endpoints"]) == ("redis", ",".join(urls))

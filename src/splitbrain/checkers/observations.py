@@ -122,6 +122,8 @@ def _statement(entry: Observation) -> Statement:
         # This is the default reason, so it does not imply that final reads are missing.
         advice = f"make sure that the test observes all {entry.subject} before it ends"
         return Statement(headline=_text(entry), advice=advice)
+    if declared and (declared.details or declared.advice) and not declared.summary:
+        return replace(declared, headline=declared.headline or _text(entry))
     return statement_of(
         Result(verdict=UNKNOWN, reason=entry.reason, summary=_text(entry), statement=declared)
     )

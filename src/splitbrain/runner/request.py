@@ -297,6 +297,8 @@ def _validated(given: Mapping[str, Any], defaults: Mapping[str, Any]) -> dict[st
             name: ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
             for name, value in settings["options"].items()
         }
+    if isinstance(settings.get("endpoints"), list | tuple):
+        settings["endpoints"] = ",".join(map(str, settings["endpoints"]))
     for name, value in settings.items():
         setting = SETTINGS[name]
         if name in _NOT_ONLY_TEXT or value is setting.default:

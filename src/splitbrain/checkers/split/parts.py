@@ -21,12 +21,13 @@ from splitbrain.checkers.restating import (
     restated,
     statement_of,
     undecided_names,
+    with_notes,
     with_undecided,
 )
 from splitbrain.checkers.result_text import LISTED_MAX, counted, total_stats
 from splitbrain.checkers.split.archive import Archive, PartState
 from splitbrain.checkers.split.sampler import Sampler
-from splitbrain.checkers.statement import in_detail
+from splitbrain.checkers.statement import Note, in_detail
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Checker, Result
 from splitbrain.checkers.workloads.final_reads import LastAccesses, coverage_result
 from splitbrain.history.contradictions import find_contradictions
@@ -40,6 +41,11 @@ _FAILURES_MAX: Final = 5
 _PART_EVENTS: Final = 100_000
 """A larger part gets proportionally more time."""
 _PART_MIN_S: Final = 2.0
+_ONE_PART: Final = Note(
+    label="note",
+    lines=("the history was checked in parts, and this describes the first undecided one",),
+    verdicts=(UNKNOWN,),
+)
 
 
 class Failures:
@@ -76,7 +82,7 @@ class Failures:
         statement = in_detail(anomalies[0].explanation) if anomalies else statement_of(first)
         names = undecided_names(self.unknown) if self.unknown else ()
         return restated(
-            valid,
+            valid if self.invalid else with_notes(valid, _ONE_PART),
             replace(statement, undecided=names),
             verdict=first.verdict,
             reason=first.reason,
