@@ -148,7 +148,7 @@ def test_no_server_is_left_behind(machines, end):
         machines.scheduler.kill()
         assert hunt.wait() == 4
     elif end == "supervisor":
-        machines.processes("a", "dask_supervisor")[0].kill()
+        machines.processes("a", "dask.supervisor")[0].kill()
     else:
         hunt.kill()
     wait_until(lambda: machines.is_clean("a"), 200)

@@ -2,7 +2,7 @@
 
 For each state that was possible just before the offending operation, linearizability checkers
 record an order that leads to it, and why no operation can come next (see
-``checkers.linearizable.states``). Other checkers can provide ``states`` as plain text or as
+``checkers.linearizable.explain``). Other checkers can provide ``states`` as plain text or as
 ``{"state": ..., "why": ...}``, and ``impossible`` as ``{"op": index, "state": ..., "why": ...}``.
 Data of any other form is ignored, so that it cannot break the report.
 """

@@ -2,7 +2,7 @@
 
 Dask's scheduler cannot place these tasks, because it does not measure whether a machine has room for
 another cluster, and cannot give a run a machine to itself. The hunt therefore polls a supervisor on
-each worker (``dask_supervisor``), and assigns the tasks itself.
+each worker (``supervisor``), and assigns the tasks itself.
 """
 
 from __future__ import annotations
