@@ -217,7 +217,7 @@ def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
         assert verdict_text(each).evidence == (("because", "it broke"), ("kinds", "odd: 1"))
 
 
-@pytest.mark.parametrize("own", [msgspec.UNSET, sb.Statement(details=("the list ended",))])
+@pytest.mark.parametrize("own", [None, sb.Statement(details=("the list ended",))])
 def test_a_plugins_shortfall_is_not_blamed_on_final_reads(own) -> None:
     orders = sb.Observation(subject="orders", expected=100, observed=9, statement=own)
     result = require_observed(sb.Result.of("valid", sb.Statement(advice="list them")), orders)

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checkers.restating import declared_statement, restated, statement_of
@@ -43,7 +42,7 @@ def all_of(
         observed=expected - missed,
         problem=shortfall_text(subject, expected, missed, problem) if missed else "",
         reason=reason,
-        predicate=problem if missed else msgspec.UNSET,
+        predicate=problem if missed else "",
     )
 
 

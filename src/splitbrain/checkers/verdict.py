@@ -175,9 +175,9 @@ class Observation(msgspec.Struct, frozen=True, kw_only=True):
     observed: int
     problem: str = ""
     reason: str | None = "unread"
-    predicate: str | msgspec.UnsetType = msgspec.UNSET
-    extent: Literal["key", "cluster"] | msgspec.UnsetType = msgspec.UNSET
-    statement: Statement | msgspec.UnsetType = msgspec.UNSET
+    predicate: str = ""
+    extent: Literal["key", "cluster"] | None = None
+    statement: Statement | None = None
 
 
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

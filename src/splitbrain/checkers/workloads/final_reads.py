@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final, Literal
 
-import msgspec
 from msgspec.structs import replace
 
 from splitbrain.checkers.bands import value_of
@@ -211,7 +210,7 @@ def _operations(attempted: int, failed: int, stopped: bool) -> list[Observation]
             observed=int(not stopped),
             problem=f"the final generator {problem}" if stopped else "",
             reason=None if attempted else "unread",
-            statement=Statement() if stopped else msgspec.UNSET,  # keeps the reason's advice
+            statement=Statement() if stopped else None,  # keeps the reason's advice
         ),
     ]
 
