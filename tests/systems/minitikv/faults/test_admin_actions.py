@@ -311,4 +311,5 @@ def test_key_between_lies_inside_the_range(first: bytes, second: bytes, share: f
         assert start < key
         assert not end or key < end
         assert encode_key(decode_key(key)) == key
-        assert decode_key(key).isascii()
+        if low.isascii():  # the key may begin with a part of this bound
+            assert decode_key(key).isascii()
