@@ -61,7 +61,7 @@ _NOT_AS_EXPECTED = ("failed", "error", "unknown")
 
 def escape(text: str) -> str:
     """Collapse text to one line, and escape it so that Markdown and HTML show it literally."""
-    text = join_lines(visible(text))
+    text = " ".join(visible(text).split())
     text = _SPECIAL.sub(lambda match: f"&#{ord(match.group())};", text)
     return _REFERENCE.sub(lambda match: f"{match.group()}<!-- -->", text)
 
