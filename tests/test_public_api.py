@@ -37,7 +37,7 @@ PUBLIC = {
         SqlDatabase SqlDeployment StandardOptions Node Links Testbed RunContext Installation
         Endpoint split_address decode_value CallThread Grpc end_tasks Txn TxnOptions Footprint
         HostError NotInstalled install_hint
-        encode_value undetermined_after_retry OTHER_VERSION reads_own_node may_have_fault
+        encode_value undetermined_after_retry OTHER_VERSION reads_own_node may_have_fault Evidence
         op_timeout_of GO_DURATION_UNITS QUERY_TIMEOUT_S protocols
     """,
     "splitbrain.protocols": """

@@ -36,7 +36,8 @@ TOPICS = {
     "Systems": "SystemUnderTest Deployment Server Driver Timeouts FaultModel Fault Limit "
     "Variations OnlyIf stand_in",
     "Deployment protocols": "protocols",
-    "Options and server settings": "StandardOptions reads_own_node may_have_fault op_timeout_of "
+    "Options and server settings": "StandardOptions reads_own_node may_have_fault Evidence "
+    "op_timeout_of "
     "Setting GO_DURATION_UNITS QUERY_TIMEOUT_S",
     "Nodes and servers": "Program together Node Links Testbed Installation Endpoint split_address",
     "SQL databases": "SqlDatabase SqlDeployment Dialect",

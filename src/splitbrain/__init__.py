@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from splitbrain.contracts.clients import DriverOptions, proxied
     from splitbrain.contracts.declarations import Driver, FaultModel, Server, Timeouts
     from splitbrain.contracts.deployment import Deployment
+    from splitbrain.contracts.evidence import Evidence
     from splitbrain.contracts.fault import Fault, Injection, Limit, Proof, Shape
     from splitbrain.contracts.objects import ObjectPage, StoredObject
     from splitbrain.contracts.option import Options, option
@@ -123,6 +124,7 @@ __all__ = [
     "DriverOptions",
     "Endpoint",
     "EndpointSystem",
+    "Evidence",
     "Fault",
     "FaultInjector",
     "FaultModel",
@@ -234,6 +236,7 @@ _HOMES = {
     "DriverOptions": "splitbrain.contracts.clients",
     "Endpoint": "splitbrain.systems.endpoints",
     "EndpointSystem": "splitbrain._compat.systems.programs",
+    "Evidence": "splitbrain.contracts.evidence",
     "Fault": "splitbrain.contracts.fault",
     "FaultInjector": "splitbrain.nemesis.base",
     "FaultModel": "splitbrain.contracts.declarations",

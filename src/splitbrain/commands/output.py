@@ -208,12 +208,13 @@ def result_row(
 ) -> dict[str, Any]:
     """Return the JSON object for one verdict."""
     from splitbrain.results.anomaly_kinds import kind_records
-    from splitbrain.results.stored_result import tried_faults_of
+    from splitbrain.results.stored_result import stored_suspect, tried_faults_of
 
     checkers = {name: msgspec.to_builtins(checker) for name, checker in result.checkers.items()}
     anomalies = [msgspec.to_builtins(anomaly) for anomaly in result.evidence]
     earned = checkers.get("earned", {}).get("stats", {})
     tried = tried_faults_of(result)
+    suspect = stored_suspect(result)
     return {
         "verdict": result.verdict,
         "summary": sentence,
@@ -228,6 +229,7 @@ def result_row(
         "checkers": checkers,
         "faults": earned.get("faults", {}),
         **({"tried_faults": msgspec.to_builtins(tried)} if tried else {}),
+        **({"suspect": msgspec.to_builtins(suspect)} if suspect else {}),
     }
 
 

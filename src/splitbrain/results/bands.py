@@ -93,6 +93,11 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
         return any(item.get("masked") == NO_TRIGGER for item in self.proof)
 
     @property
+    def has_struck(self) -> bool:
+        """Whether the fault may have had an effect."""
+        return self.effect != "no-effect" and not self.missed
+
+    @property
     def removes_pod(self) -> bool:
         return removes_pod(self.fault, self.proof)
 

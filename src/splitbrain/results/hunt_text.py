@@ -11,7 +11,7 @@ from splitbrain.checkers.runs import outside_files
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
-from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput
+from splitbrain.results.hunts import NOT_REACHED, FailedRun, Finding, HuntOutput
 from splitbrain.results.text import and_list, plural, without_verdict
 
 _WIDTH = 100
@@ -85,8 +85,21 @@ def finding_lines(groups: Sequence[Sequence[Finding]]) -> Iterator[str]:
         also = f" (also in {', '.join(workloads)})" if workloads else ""
         headline = without_verdict(finding.sentence, INVALID).partition("\n")[0]
         yield from _rows(f"finding {number}", [f"{finding.title}{also}: {headline}"])
+        if finding.suspect:
+            yield from _rows("  suspect", [str(finding.suspect)])
         if finding.directory:
             yield f"{'  report':{_LABEL_WIDTH}}{finding.directory}/report.html"
+        yield from _example_lines([run for each in (finding, *others) for run in each.examples])
+
+
+def _example_lines(runs: Sequence[FailedRun]) -> Iterator[str]:
+    """List the runs of a finding, if it has several. The long commands are only on the page."""
+    for run in runs if len(runs) > 1 else ():
+        if run.directory:
+            yield from _rows("  run", [run.title])
+            yield f"{'':{_LABEL_WIDTH + 2}}{run.directory}/report.html"
+        else:
+            yield from _rows("  run", [f"{run.title} (seed {run.seed})"])
 
 
 def unreached_lines(hunt: HuntOutput) -> Iterator[str]:

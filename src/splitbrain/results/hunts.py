@@ -13,6 +13,7 @@ from splitbrain.checkers import kinds as anomaly_kinds
 from splitbrain.checkers.runs.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.provenance import Build
+from splitbrain.results.stored_result import Suspect
 
 NOT_REACHED = "not reached before the hunt ended"
 
@@ -54,6 +55,38 @@ class Cause(msgspec.Struct, frozen=True, omit_defaults=True, order=True):
         return f"{self.kind}{detail} in {self.workload}"
 
 
+class FailedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One of the runs that showed a finding.
+
+    Attributes:
+        seed: the seed of the run.
+        sequence: the fault sequence that led to the failure, if there is one.
+        faults: the kinds of faults in the run, if no sequence led to the failure.
+        suspect: the node and the faults that most likely led to the failure.
+        directory: the directory with the run's report. A simulated run usually has none.
+        command: the command that repeats the run, and writes its report.
+    """
+
+    seed: int
+    sequence: str = ""
+    faults: tuple[str, ...] = ()
+    suspect: Suspect | None = None
+    directory: str = ""
+    command: str = ""
+
+    @property
+    def trigger(self) -> str:
+        """The sequence, or else the most likely kind of fault, or ""."""
+        faults = self.suspect.faults if self.suspect else ()
+        return self.sequence or (faults[0].fault if faults else "")
+
+    @property
+    def title(self) -> str:
+        faults = f"faults {', '.join(self.faults)}" if self.faults else "no faults"
+        text = f"sequence {self.sequence}" if self.sequence else faults
+        return f"{text}: {self.suspect}" if self.suspect else text
+
+
 class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A group of failures with the same cause.
 
@@ -80,6 +113,9 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         kind_id: the kind of anomaly, which is the same for all names that checkers have for it. It
             is empty for other failures, and for the findings of earlier versions.
         confirmation: whether repeating only some plays of the failed run reproduced the failure.
+        suspect: the node and the faults that most likely led to the failure in `details`.
+        examples: one run for each fault sequence or set of faults that led to such a failure, up
+            to 12. They may show different bugs.
     """
 
     cause: Cause
@@ -102,6 +138,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     gone: str = ""
     kind_id: str = ""
     confirmation: str = ""
+    suspect: Suspect | None = None
+    examples: tuple[FailedRun, ...] = ()
 
     @property
     def identity(self) -> str:

@@ -2,7 +2,8 @@
 
 The suspect is normally the last play that injected a fault before the anomaly. Lost data may go
 unnoticed for several plays, so that rule would blame a later play. The suspect for a loss is the first
-play with an active fault after the data was last observed.
+play with an active fault after the data was last observed. If one node went wrong and that play did not
+affect it, the suspect is the play that last did.
 """
 
 from __future__ import annotations
@@ -19,6 +20,8 @@ from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.bands import Application
+from splitbrain.results.stored_result import Suspect
+from splitbrain.results.suspects import suspect_bands
 
 _LOSSES: Final = frozenset({"lost", "lost-write", "lost-element", "lost-event"})
 """The kinds of anomalies that a client may observe long after their cause."""
@@ -30,7 +33,7 @@ class SuspectPlay(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         number: its position in the run, from 1.
         steps: its steps up to the anomaly.
-        alternatives: the later plays that could also have lost the data.
+        alternatives: the later plays that could also have caused it.
     """
 
     play: PlayRecord
@@ -62,6 +65,7 @@ def suspect_of(
     history: Sequence[Op],
     plays: Sequence[PlayRecord],
     bands: Sequence[Application],
+    culprit: Suspect | None = None,
 ) -> SuspectPlay | None:
     """Return the last play that injected a fault before an anomaly, or None if none did.
 
@@ -87,6 +91,10 @@ def suspect_of(
             candidates = active_plays
     if not candidates:
         return None
+    own_faults = list(suspect_bands(culprit, bands)) if culprit and culprit.node else []
+    if not faults_in(candidates[0], plays, own_faults):
+        for own in (play for play in plays if faults_in(play, plays, own_faults[:1])):
+            candidates = [own, *(play for play in candidates if play.begin_ns > own.begin_ns)]
     play, *alternatives = candidates
     return SuspectPlay(
         play=play,

@@ -296,7 +296,12 @@ def with_overview(result: Result, run: StoredRun) -> StoredResult:
         figures = run_figures(run.history, run.events)
     text = verdict_text(result, run.history, run.spec, run.faults, run.events)
     return with_fields(
-        result, sentence=text.sentence, details=text.details, server=run.server, figures=figures
+        result,
+        sentence=text.sentence,
+        details=text.details,
+        server=run.server,
+        figures=figures,
+        suspect=text.suspect,
     )
 
 

@@ -37,7 +37,7 @@ from splitbrain.results.compare.record import Comparison
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
 from splitbrain.results.hunts import HuntOutput, ReplayOutput, SelftestOutput
-from splitbrain.results.stored_result import StoredResult, TriedFault
+from splitbrain.results.stored_result import StoredResult, Suspect, TriedFault
 from splitbrain.results.sweeps import SweepRecord
 from splitbrain.results.trends.text import TrendsOutput
 
@@ -63,6 +63,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
         faults: for each kind of fault, how often it was injected, proven effective and masked.
         overlap: for ``run``, the fraction of the time in which two or more faults were active.
         server: for ``run``, the name and version of the tested servers.
+        suspect: the node and the faults that most likely led to the failure, if any stand out.
         tried_faults: for an invalid simulated run, the results of repeating it without individual
             faults.
         path: for ``check``, the path that was checked.
@@ -95,6 +96,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
     details: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET
     overlap: float | msgspec.UnsetType = msgspec.UNSET
     server: str | msgspec.UnsetType = msgspec.UNSET
+    suspect: Suspect | msgspec.UnsetType = msgspec.UNSET
     tried_faults: tuple[TriedFault, ...] | msgspec.UnsetType = msgspec.UNSET
     path: str | msgspec.UnsetType = msgspec.UNSET
     notes: tuple[str, ...] | msgspec.UnsetType = msgspec.UNSET

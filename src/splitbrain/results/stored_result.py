@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from math import ceil
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar
 
 import msgspec
 
@@ -116,6 +116,47 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
     clean: bool
 
 
+Sign = Literal["crash", "stuck", "replica", "wrong-results", "disagreement", "missed-write"]
+
+
+class SuspectFault(msgspec.Struct, frozen=True, kw_only=True):
+    """A fault that may have led to a failure.
+
+    Attributes:
+        fault: the fault's name, such as `partition`.
+        op: the index of the history event that started the fault.
+        nodes: its targets, or the smaller side of a partition.
+    """
+
+    fault: str
+    op: int
+    nodes: tuple[str, ...]
+
+
+class Suspect(msgspec.Struct, frozen=True, kw_only=True):
+    """Where to look for the cause of a failure. It is inferred from the history, and is no proof.
+
+    Attributes:
+        node: the node that went wrong; null if no single node stands out.
+        sign: what singles out that node.
+        time_ns: when the failure first became visible.
+        faults: the faults that may have led to it, starting with the most likely one.
+    """
+
+    node: str | None = None
+    sign: Sign | None = None
+    time_ns: int
+    faults: tuple[SuspectFault, ...] = ()
+
+    def __str__(self) -> str:
+        subject = f"{self.node} went wrong" if self.node else "failed"
+        faults = " or ".join(
+            f"{each.fault} on {', '.join(each.nodes)}" if each.nodes else each.fault
+            for each in self.faults
+        )
+        return f"{subject} after {faults}" if faults else subject
+
+
 class StoredResult(Result, frozen=True, kw_only=True):
     """The combined result of all checkers, with additional information about the run.
 
@@ -131,6 +172,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
             operations per second) and the latencies ``p50-ms`` and ``p99-ms``.
         typed_text: true in files that splitbrain 0.3 or later wrote. Earlier versions stored
             headlines, advice and hints only within sentences.
+        suspect: the node and the faults that most likely led to the failure.
     """
 
     sites: Mapping[str, Site] = {}
@@ -141,6 +183,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
     server: str = ""
     figures: Mapping[str, float] = {}
     typed_text: bool = False
+    suspect: Suspect | None = None
 
 
 def decode_result(data: bytes, kind: type[R]) -> R:
@@ -159,6 +202,14 @@ def tried_faults_of(result: Result | None) -> tuple[TriedFault, ...]:
 
 def with_tried_faults(result: Result, tried: tuple[TriedFault, ...]) -> Result:
     return with_fields(result, tried_faults=tried) if tried else result
+
+
+def stored_suspect(result: Result) -> Suspect | None:
+    return result.suspect if isinstance(result, StoredResult) else None
+
+
+def with_suspect(result: Result, suspect: Suspect | None) -> Result:
+    return with_fields(result, suspect=suspect) if suspect else result
 
 
 def complete_result(

@@ -16,6 +16,7 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.pod_events import PODS
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
 from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.evidence import call_explain
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import op_timeout_of
@@ -28,6 +29,7 @@ from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import bands_of
+from splitbrain.results.leaders import with_leaders
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
 from splitbrain.results.pod_logs import container_ends
@@ -37,6 +39,7 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.stored_result import with_fields
 from splitbrain.results.stored_sweeps import is_attempt, is_sweep
+from splitbrain.results.suspects import Suspects
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.checking.evaluation import evaluate_run, stored_verdict
@@ -61,12 +64,15 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     settings_events = (event for event in run.events if event.get("kind") == "settings")
     settings = next((event["values"] for event in settings_events), None)
     kind = anomalies[0].anomaly.kind
-    explanation = parts.system.explain(run.spec, kind, settings)
+    bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
+    evidence = Suspects(result, run.history, run.spec, bands, run.events).evidence(
+        anomalies[0].anomaly
+    )
+    explanation = call_explain(parts.system.explain, run.spec, kind, settings, evidence)
     explanation = with_retries(explanation, parts.spec, kind)
     if not explanation or len(run.spec.nodes) == 1:  # a single server is not a leader
         return explanation
     times = [op.time_ns for op in pick(run.history, anomalies[0].anomaly.ops).values()]
-    bands = bands_of(run.history, run.faults)
     terms_by_node = {
         term.node: term
         for term in reversed(leader_terms(run.events, bands, run.history[-1].time_ns))

@@ -14,7 +14,7 @@ from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.anomaly_kinds import AnomalyKind
 from splitbrain.results.runs import StoredRun, read_run
-from splitbrain.results.stored_result import decode_result
+from splitbrain.results.stored_result import decode_result, stored_suspect, with_suspect
 from splitbrain.results.verdict_text import VerdictText, verdict_text
 from splitbrain.runner.checking.evaluation import EXIT_CODES
 
@@ -155,6 +155,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     def portable(self) -> RunResult:
         """Return a small copy for another process, without the in-memory history or plugin objects."""
         result = decode_result(msgspec.json.encode(self.result), Result)
+        result = with_suspect(result, stored_suspect(self.result))
         return msgspec.structs.replace(self, result=result, in_memory=None)
 
     @cached_property

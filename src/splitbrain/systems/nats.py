@@ -23,6 +23,7 @@ from splitbrain import (
     Definite,
     Deployment,
     Driver,
+    Evidence,
     Fault,
     FaultModel,
     Installation,
@@ -293,15 +294,29 @@ class NatsSystem(SystemUnderTest):
                 )
 
     def explain(
-        self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
+        self,
+        spec: TestSpec,
+        kind: str,
+        settings: Mapping[str, str] | None = None,
+        *,
+        evidence: Evidence | None = None,
     ) -> str:
+        if kind == "node-crash":
+            return ""
+        evidence = evidence or Evidence()
         options = NatsOptions.of(spec)
-        if options.storage == "memory":
+        if options.storage == "memory" and evidence.may_follow(
+            "kill", "power", "oom", "restart", "upgrade"
+        ):
             return (
                 "with storage=memory, messages are lost when a majority of the replicas restart"
             )
         interval = options.sync_interval or "2m"
-        if interval != "always" and may_have_fault(spec, "power"):
+        if (
+            interval != "always"
+            and may_have_fault(spec, "power")
+            and evidence.may_follow("power")
+        ):
             return f"acknowledged messages are synced only every {interval} (sync-interval)"
         return ""
 

@@ -22,6 +22,7 @@ from splitbrain import (
     Deployment,
     Driver,
     DriverOptions,
+    Evidence,
     Fault,
     FaultModel,
     Links,
@@ -222,7 +223,12 @@ class ZooKeeperSystem(SystemUnderTest):
         return replace(super().timeouts(spec), election_s=self.election_s * tick_ms / _TICK_MS)
 
     def explain(
-        self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
+        self,
+        spec: TestSpec,
+        kind: str,
+        settings: Mapping[str, str] | None = None,
+        *,
+        evidence: Evidence | None = None,
     ) -> str:
         """Explain stale reads. No option permits a lost write or a crash."""
         if not kind.startswith(_STALE_KINDS):
@@ -231,7 +237,9 @@ class ZooKeeperSystem(SystemUnderTest):
             return (
                 "a server serves reads from its local state unless the client calls sync first"
             )
-        if may_have_fault(spec, "partition", "pause"):
+        evidence = evidence or Evidence()
+        faults = "partition", "pause"
+        if may_have_fault(spec, *faults) and evidence.may_follow(*faults, on_leader=True):
             return (
                 "a partitioned or paused leader still acknowledges sync until it steps down "
                 "(syncLimit)"

@@ -15,6 +15,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
 from splitbrain.results.bands import bands_of
 from splitbrain.results.plays import plays_of, suspect_of
+from splitbrain.results.stored_result import Suspect
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.sequence_selection import SequenceSupport
@@ -33,7 +34,9 @@ class RepeatRun(msgspec.Struct, frozen=True):
     part: str = ""
 
 
-def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[RepeatRun, ...]:
+def repeats_of(
+    run: RunResult, anomaly: Anomaly, catalog: Catalog, culprit: Suspect | None = None
+) -> tuple[RepeatRun, ...]:
     """Return the runs that confirm an anomaly, in the order in which to try them.
 
     The suspected play gets two attempts alone. If data was lost, a later play may be responsible, and
@@ -45,7 +48,7 @@ def repeats_of(run: RunResult, anomaly: Anomaly, catalog: Catalog) -> tuple[Repe
     )
     if not plays or is_single_play(run.spec) or is_overridden:
         return ()
-    suspect = suspect_of(anomaly, run.history, plays, bands_of(run.history))
+    suspect = suspect_of(anomaly, run.history, plays, bands_of(run.history), culprit)
     candidates = (suspect.play, *suspect.alternatives) if suspect else plays[:1]
     first = plays.index(candidates[0])
     last = plays.index(candidates[-1])

@@ -24,6 +24,7 @@ node's disk fail or damages its data.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -36,7 +37,7 @@ from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.checkers.result_text import step
 from splitbrain.checkers.statement import ROUTINE
 from splitbrain.checkers.time_text import MILLISECONDS, when
-from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result
+from splitbrain.checkers.verdict import INVALID, VALID, Anomaly, Result, Step
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 
@@ -56,8 +57,24 @@ SUPERVISED_EXIT = "-- restarting after exit status"
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
+_FATAL_LEVEL = re.compile(
+    r"""
+      \d\ C\ \|\ (.*)                               # capnslog, as in etcd 3.4
+    | \bF\d{4,8}\ [\d:.]+\ +\d+\ (.*)               # glog
+    | (?:\b(?:FATAL|FTL|CRITICAL|CRIT)\b|\[(?:fatal|crit|critical|emerg)\]|\tfatal\t)[\]:\s]*(.*)
+    | \blevel=(?:fatal|crit|critical)\ (.*)         # logfmt
+    """,
+    re.VERBOSE,
+)
+_FATAL_JSON = re.compile(r'"(?:level|severity|s)": ?"(?:fatal|critical|F)"', re.IGNORECASE)
+_JSON_MESSAGE = re.compile(r'"(?:msg|message|error)": ?"((?:[^"\\]|\\.)*)"')
+_GO_LOG = re.compile(r"\d{4}/\d\d/\d\d [\d:.]{8,} (?!\[|[A-Z]+\b)(.*)")
+"""A line of Go's standard logger that has no level."""
+_IDENTIFIERS = re.compile(r"\b[0-9a-f]{8,}\b|(?<!\w)/[^\s:]+")
+"""IDs and paths, which differ between runs."""
 _NOT_READY = "the database system is"
 """PostgreSQL's response to clients that connect while it is starting up or shutting down."""
+_TRACEBACK = "Traceback (most recent call last)"
 _LINE_MAX = 300
 _NOTICE_DELAY_NS = 3_000_000_000
 """How long it can take to notice an exit.  The fault may have ended by then."""
@@ -229,10 +246,20 @@ def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anom
     status = value.get("exit")
     status_text = "" if status is None else f" (exit status {status})"
     fatal = fatal_line(lines_since_start(log))
+    signature = ""
+    last_lines: tuple[Step, ...] = ()
     if panic is not None:  # a long stack trace pushes the message out of the log's last lines
         status_text = f" ({reason.replace(': ', ', ')})"
         reason = fatal = str(value_of(panic).get("reason"))
         log = [str(line) for line in value_of(panic).get("log") or ()]
+    elif reason.startswith(("exit code ", "signal SIGABRT")):
+        lines = [line.strip() for line in lines_since_start(log) if line.strip()]
+        if message := _exit_message(lines, reason):
+            status_text = f" ({reason})"
+            reason = fatal = message
+            signature = _IDENTIFIERS.sub("#", message)
+        elif lines and lost_power_ns is None and _TRACEBACK not in "".join(lines):
+            last_lines = (step(op, f"its last log line was: {lines[-1][:_LINE_MAX]}"),)
     if lost_power_ns is None:
         event, time = "crashed", when(op)
     else:
@@ -246,9 +273,23 @@ def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anom
         explanation=f"node {op.node} {event} at {time}{status_text}: {reason}",
         ops=(op.index,),
         picture={"node": op.node, "time_ns": op.time_ns, "exit": status, "log": log},
-        steps=(step(op, f"{op.node} {event}{status_text}: {reason}"),),
-        crash_signature=reason,
+        steps=(step(op, f"{op.node} {event}{status_text}: {reason}"), *last_lines),
+        crash_signature=signature or reason,
     )
+
+
+def _exit_message(log: Sequence[str], status: str) -> str:
+    """Return the last message with a fatal level, or "".
+
+    Go's ``log.Fatal`` prints no level, but its line is the last one before exit code 1.
+    """
+    for line in reversed(log):
+        if _FATAL_JSON.search(line):
+            return (": ".join(_JSON_MESSAGE.findall(line)) or line)[:_LINE_MAX]
+        if (match := _FATAL_LEVEL.search(line)) and _NOT_READY not in line:
+            return "".join(match.groups(""))[:_LINE_MAX]
+    match = _GO_LOG.search(log[-1]) if log and status == "exit code 1" else None
+    return match[1][:_LINE_MAX] if match else ""
 
 
 def fatal_line(log: Sequence[str]) -> str:

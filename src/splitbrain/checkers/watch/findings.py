@@ -19,12 +19,14 @@ class Findings:
         self.anomalies: list[Anomaly] = []
         self.counts = Counter[str]()
 
-    def add(self, kind: str, culprit: Op, key: Any, reason: str, *steps: Step) -> None:
+    def add(
+        self, kind: str, culprit: Op, key: Any, reason: str, *steps: Step, **picture: Any
+    ) -> None:
         """Record an anomaly that became visible in ``culprit``."""
         self.counts[kind] += 1
         if self.counts[kind] <= _LISTED_PER_KIND:
             lines = [*dict.fromkeys(steps), because(reason)]
             ops = (line.op for line in steps)
             self.anomalies.append(
-                anomaly_from_steps(kind, lines, *ops, key=key, culprit=culprit.index)
+                anomaly_from_steps(kind, lines, *ops, key=key, culprit=culprit.index, **picture)
             )

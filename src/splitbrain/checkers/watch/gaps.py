@@ -103,7 +103,7 @@ def _report_gap(
         else:
             continue
         steps = [*evidence(write), before, *resumption_since(before.op, batch), after]
-        findings.add(kind, batch.op, change[0], reason, *steps)
+        findings.add(kind, batch.op, change[0], reason, *steps, skipped=_kind_of(change))
         return
 
 
@@ -151,8 +151,20 @@ def check_unseen(
                 f"{describe(missing[0])} must come {after}before revision {high + 1}, but no "
                 "watch delivered it, and no compaction explains the gap"
             )
-            findings.add("lost-event", write.last, missing[0][0], reason, write.step(), *steps)
+            findings.add(
+                "lost-event",
+                write.last,
+                missing[0][0],
+                reason,
+                write.step(),
+                *steps,
+                skipped=_kind_of(missing[0]),
+            )
     return excused, undecided
+
+
+def _kind_of(change: Change) -> str:
+    return "delete" if change[1] is None else "put"
 
 
 def _further(first: Span, second: Span) -> Span:

@@ -11,7 +11,7 @@ import msgspec
 
 from splitbrain.contracts.settings import duration_text
 from splitbrain.results.hunt_text import undecided_text
-from splitbrain.results.hunts import Finding, PlaceCoverage, SequenceTally, by_reason
+from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage, SequenceTally, by_reason
 from splitbrain.results.report.template import page_assets, resource, templates_of
 
 _HERE = "splitbrain.results.hunt_page"
@@ -22,6 +22,7 @@ class ListedFinding(msgspec.Struct, frozen=True):
 
     finding: Finding
     report: str
+    examples: Sequence[tuple[FailedRun, str]] = ()
 
 
 class ListedPoint(msgspec.Struct, frozen=True):

@@ -300,7 +300,13 @@ def _card(number: int, checker: str, case: _Case, page: Page, limits: CardLimits
     node = data.get("node") if isinstance(data.get("node"), str) else None
     log = as_list(data.get("log")) or list(page.data.log_tails.get(node or "", ()))
     text = anomaly_text(
-        anomaly, history, page.bands, page.nodes, aftermath_ns=AFTERMATH_NS, plays=page.plays
+        anomaly,
+        history,
+        page.bands,
+        page.nodes,
+        aftermath_ns=AFTERMATH_NS,
+        plays=page.plays,
+        suspect=page.suspects.of_anomaly(anomaly),
     )
     has_cause = any(band.caused(case.occurred_ns) for band in page.bands)
     messages, more_messages = _node_messages(case, page, limits)

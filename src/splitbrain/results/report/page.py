@@ -33,6 +33,7 @@ from splitbrain.results.report.size_limits import (
     cut,
 )
 from splitbrain.results.stored_result import tried_faults_of
+from splitbrain.results.suspects import Suspects
 from splitbrain.results.verdict_text import with_witness_text
 
 T = TypeVar("T")
@@ -140,6 +141,7 @@ class Page:
             [],
         )
         self.plays = self.make_part("Fault sequences", lambda: plays_of(data.history), ())
+        self.suspects = Suspects(data.result, data.history, data.spec, self.bands, data.events)
         self.drawn_bands = _choose_drawn(self.bands)
         self.nemesis = [op for op in data.history if op.process == NEMESIS]
         self.frame = self.make_part("Operations", lambda: frame_of(data.history), frame_of(()))

@@ -23,7 +23,9 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
         return None
     suspect = None
     if page.findings:
-        suspect = suspect_of(page.findings[0].anomaly, page.data.history, plays, page.bands)
+        anomaly = page.findings[0].anomaly
+        culprit = page.suspects.of_anomaly(anomaly)
+        suspect = suspect_of(anomaly, page.data.history, plays, page.bands, culprit)
     rows: list[dict[str, Any]] = []
     for number, play in enumerate(plays, start=1):
         steps = ((step.time_ns, cut(step.text, _TEXT_MAX)) for step in play.steps)

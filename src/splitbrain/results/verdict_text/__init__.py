@@ -9,20 +9,20 @@
     6 anomalies on 6 keys in 1,655 operations (22.6 s run, seed 1)
 
 The headline and the evidence describe the most harmful kind of anomaly, and ``kinds`` lists them all.
-A fault is labeled ``cause`` only if the same run without that fault had no anomaly.  Any other fault
-that was active is labeled ``fault``, which does not claim that it caused the anomaly.  If no fault
-was active, the one that ended most recently is shown, if it ended within ``AFTERMATH_NS``.  A run
+A fault is labeled ``cause`` only if the same run without that fault had no anomaly.  The label
+``fault`` is for those that ``results.suspects`` chooses, and ``nearby`` for others that were active or
+had just ended.  Without a suspect, the latter are labeled ``fault``.  A run
 with fault sequences also shows the steps of the play that led to the anomaly.
 
 The text is a pure function of the result, the history and the events, and never changes the verdict.
 """
 
+from splitbrain.results.suspects import AFTERMATH_NS as AFTERMATH_NS
 from splitbrain.results.verdict_text.advice import advice_for as advice_for
 from splitbrain.results.verdict_text.composition import anomaly_text as anomaly_text
 from splitbrain.results.verdict_text.composition import headline as headline
 from splitbrain.results.verdict_text.composition import verdict_sentence as verdict_sentence
 from splitbrain.results.verdict_text.composition import verdict_text as verdict_text
-from splitbrain.results.verdict_text.faults import AFTERMATH_NS as AFTERMATH_NS
 from splitbrain.results.verdict_text.faults import circumstances as circumstances
 from splitbrain.results.verdict_text.lines import EXPLANATION_MAX as EXPLANATION_MAX
 from splitbrain.results.verdict_text.lines import LINE_MAX as LINE_MAX

@@ -21,10 +21,11 @@ from splitbrain.results.anomaly_kinds import (
 )
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
-from splitbrain.results.plays import plays_of
+from splitbrain.results.plays import plays_of, suspect_of
 from splitbrain.results.pod_lines import failover_text
 from splitbrain.results.races import race_lines, unused_site_lines
-from splitbrain.results.stored_result import tried_faults_of
+from splitbrain.results.stored_result import Suspect, tried_faults_of
+from splitbrain.results.suspects import AFTERMATH_NS, Suspects, is_stuck
 from splitbrain.results.text import (
     plural,
 )
@@ -38,7 +39,7 @@ from splitbrain.results.verdict_text.evidence import (
     shared_endpoint_lines,
     traceback_lines,
 )
-from splitbrain.results.verdict_text.faults import AFTERMATH_NS, context_lines
+from splitbrain.results.verdict_text.faults import context_lines, stuck_lines
 from splitbrain.results.verdict_text.injected import injected_lines, leader_lines, skipped_lines
 from splitbrain.results.verdict_text.kinds import (
     keys_of,
@@ -90,15 +91,20 @@ def verdict_text(
     # Some callers do not read the events.
     restarts_nodes = spec is not None and spec.traits.restarts_nodes
     failover_lines = [("leader", failover_text(events))] if restarts_nodes and events else []
+    nodes = spec.nodes if spec else ()
+    suspect, play = None, None
     if lead is not None:
-        nodes = spec.nodes if spec else ()
         bands = with_leaders(bands_of(history, faults, tried_faults_of(result)), events, nodes)
         lines += anomaly_lines(anomalies[0], history)
         if len(lead.writes) > 1:  # otherwise the list of kinds states the outcome
             lines += write_lines(anomalies[0])
         lines += level_lines(anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
-        lines += context_lines(anomalies[0], history, bands, plays, nodes, AFTERMATH_NS)
+        suspect = Suspects(result, history, spec, bands, events).of_anomaly(anomalies[0])
+        play = suspect_of(anomalies[0], history, plays, bands, suspect)
+        lines += context_lines(
+            anomalies[0], history, bands, plays, nodes, AFTERMATH_NS, suspect
+        )
         if spec is not None and spec.is_simulated:
             times_ns = [op.time_ns for op in pick(history, anomalies[0].ops).values()]
             lines += race_lines(spec, events, max(times_ns, default=0))
@@ -128,6 +134,10 @@ def verdict_text(
         lines += [("skipped", text) for text in unchecked(result)]
         lines += unused_site_lines(spec, events) if spec else ()
     elif result.verdict == UNKNOWN:
+        if is_stuck(result):
+            bands = with_leaders(bands_of(history), events, nodes)
+            suspect = Suspects(result, history, spec, bands, events).of_stuck_cluster()
+            lines += stuck_lines(suspect, bands, nodes)
         lines += failover_lines
         lines += note_lines(result)
         lines += [("advice", advice_for(result, spec))]
@@ -139,6 +149,8 @@ def verdict_text(
         headline=title,
         evidence=printable(lines),
         totals=_totals(result, kinds, history, spec),
+        suspect=suspect,
+        sequence=play.play.sequence if play else "",
     )
 
 
@@ -150,12 +162,13 @@ def anomaly_text(
     *,
     aftermath_ns: int = -1,
     plays: Sequence[PlayRecord] = (),
+    suspect: Suspect | None = None,
 ) -> VerdictText:
     """Return one anomaly as a headline and evidence, including the faults around it."""
     title, lines = anomaly_headline(anomaly, history)
     lines += anomaly_lines(anomaly, history)
     lines += write_lines(anomaly)
-    lines += context_lines(anomaly, history, bands, plays, nodes, aftermath_ns)
+    lines += context_lines(anomaly, history, bands, plays, nodes, aftermath_ns, suspect)
     lines += traceback_lines([anomaly], history)
     return VerdictText(verdict=INVALID, headline=title, evidence=printable(lines))
 

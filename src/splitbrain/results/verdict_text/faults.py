@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -15,6 +15,8 @@ from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.bands import Application, describe
 from splitbrain.results.plays import faults_in, suspect_of
+from splitbrain.results.stored_result import Sign, Suspect
+from splitbrain.results.suspects import suspect_bands
 from splitbrain.results.text import (
     key_text,
     plural,
@@ -24,8 +26,14 @@ from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided
 
 FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""
-AFTERMATH_NS = 5_000_000_000
-"""If no fault was active, the verdict names one that ended at most this long before the anomaly."""
+_SIGNS: Final[Mapping[Sign | None, str]] = {
+    "stuck": "stopped serving at {time}, and was the only node that did not recover",
+    "replica": "has different data than the other nodes, which first showed at {time}",
+    "wrong-results": "returned most or all of the wrong results, starting at {time}",
+    "disagreement": "returned a wrong result at {time}, while another node was correct",
+    "missed-write": "was unreachable while the others continued, and returned a wrong result at {time}",
+}
+"""What singles out a node. The evidence of a crash already names its node."""
 
 
 def circumstances(
@@ -51,22 +59,42 @@ def context_lines(
     plays: Sequence[PlayRecord],
     nodes: Sequence[str],
     aftermath_ns: int,
+    culprit: Suspect | None = None,
 ) -> list[Line]:
-    """Describe the faults around an anomaly, and the play that led to it."""
-    suspect = suspect_of(anomaly, history, plays, bands)
+    """Describe the node that went wrong, the faults around an anomaly, and the play that led to it."""
+    lines = _node_lines(culprit)
+    suspect = suspect_of(anomaly, history, plays, bands, culprit)
     if suspect is None:
-        return _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+        return lines + _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
     own_bands = faults_in(suspect.play, plays, bands)
     bands = [band for band in bands if band in own_bands or (band.tried and band.tried.clean)]
-    lines = _fault_lines(anomaly, history, bands, nodes, aftermath_ns)
+    lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
     position = f" (play {suspect.number} of {len(plays)})" if len(plays) > 1 else ""
     lines.append(("sequence", f"{suspect.play.sequence}{position}"))
     steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in suspect.steps]
     lines += elided(steps, STEPS_MAX)
     if names := list(dict.fromkeys(play.sequence for play in suspect.alternatives)):
         later = f"{plural(len(suspect.alternatives), 'later play')} ({name_list(names)})"
-        lines.append(("note", f"{later} could also have lost the data"))
+        harm = "lost the data" if anomaly.kind.startswith("lost") else "caused the anomaly"
+        lines.append(("note", f"{later} could also have {harm}"))
     return lines
+
+
+def stuck_lines(
+    suspect: Suspect | None, bands: Sequence[Application], nodes: Sequence[str]
+) -> list[Line]:
+    """Describe the node that did not recover, and what last happened to it."""
+    texts = (
+        describe(band, nodes) + band.leader_clause for band in suspect_bands(suspect, bands)
+    )
+    return _node_lines(suspect) + [("fault", text) for text in texts]
+
+
+def _node_lines(suspect: Suspect | None) -> list[Line]:
+    if suspect is None or suspect.sign not in _SIGNS:
+        return []
+    text = _SIGNS[suspect.sign].format(time=f"{suspect.time_ns / 1e9:.3f} s")
+    return [("node", f"{suspect.node} {text}")]
 
 
 def _fault_lines(
@@ -75,6 +103,7 @@ def _fault_lines(
     bands: Sequence[Application],
     nodes: Sequence[str],
     aftermath_ns: int = -1,
+    suspect: Suspect | None = None,
 ) -> list[Line]:
     operation = failing_operation(anomaly, pick(history, anomaly.ops)) if bands else None
     if operation is None:
@@ -95,9 +124,11 @@ def _fault_lines(
             text += f" (its end reset the clock {span(gap_ns)} before the anomaly)"
         elif gap_ns > 0:
             text += f" (the fault ended {span(gap_ns)} before the anomaly)"
+        elif band.start_ns > last_ns:  # the evidence is a write that was lost later
+            text += f" ({span(band.start_ns - last_ns)} after the write)"
         return "; ".join([text, *_discarded_data(band)])
 
-    bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
+    bands = [band for band in bands if band.has_struck]
     causes = [band for band in bands if band.caused(last_ns)]
     others = [
         band
@@ -106,19 +137,23 @@ def _fault_lines(
         and band.until_ns(last_ns) >= first_ns
         and band not in causes
     ]
+    likely = [] if causes else list(suspect_bands(suspect, bands))
     if not causes and not others:
         recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
-        others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
+        if not any(band in recent for band in likely):
+            others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
         # Jumps accumulate, so a large one still matters after a later, smaller one.
         jumps = [band for band in recent if band.fault == "clock-jump"]
         others += sorted(jumps, key=_jump_ms)[-1:]
+    likely = likely or others
+    others = [band for band in others if band not in likely]
     # A service may lose work long after it has acknowledged the client's operation.
     at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
     return [
         (label, text)
-        for label, group in (("cause", causes), ("fault", others))
+        for label, group in (("cause", causes), ("fault", likely), ("nearby", others))
         for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
-    ] + event_lines(others or at_calls)
+    ] + event_lines([*likely, *others] or at_calls)
 
 
 def _jump_ms(band: Application) -> float:

@@ -9,6 +9,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.statement import Statement
+from splitbrain.results.stored_result import Suspect
 from splitbrain.results.text import (
     count,
     join_lines,
@@ -47,12 +48,15 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
         headline: what was found.  It has at most 15 words, including the verdict.
         evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
         totals: the closing line, with the numbers of anomalies and operations.  It may be empty.
+        suspect, sequence: the node, the faults and the fault sequence that the evidence names.
     """
 
     verdict: str
     headline: str
     evidence: tuple[tuple[str, str], ...] = ()
     totals: str = ""
+    suspect: Suspect | None = None
+    sequence: str = ""
 
     @property
     def sentence(self) -> str:

@@ -62,7 +62,12 @@ from splitbrain.results.runs import (
     with_overview,
     write_result,
 )
-from splitbrain.results.stored_result import complete_result, tried_faults_of, with_tried_faults
+from splitbrain.results.stored_result import (
+    complete_result,
+    tried_faults_of,
+    with_suspect,
+    with_tried_faults,
+)
 from splitbrain.results.stored_sweeps import (
     attempt_result,
     is_attempt,
@@ -430,7 +435,7 @@ def _check_run(path: Path, options: CheckOptions, catalog: Catalog, began: float
     text = verdict_text(result, run.history, run.spec, run.faults, run.events)
     return Checked(
         path=path,
-        result=result,
+        result=with_suspect(result, text.suspect),
         sentence=text.sentence,
         details=text.details,
         operations=run.operations,

@@ -4,7 +4,16 @@ from __future__ import annotations
 
 from typing import Final, Literal
 
-from splitbrain import Links, Node, Options, RequestError, TestSpec, may_have_fault, option
+from splitbrain import (
+    Evidence,
+    Links,
+    Node,
+    Options,
+    RequestError,
+    TestSpec,
+    may_have_fault,
+    option,
+)
 from splitbrain.systems.common.options import reject_server_options
 
 CONFIG_FILE: Final = "etcd.yaml"
@@ -73,7 +82,7 @@ def numbers_of(version: str) -> tuple[int, ...]:
     return tuple(int(part) for part in version.partition("-")[0].split("."))
 
 
-def bug_behind(spec: TestSpec, version: str) -> str:
+def bug_behind(spec: TestSpec, version: str, evidence: Evidence | None = None) -> str:
     """Describe a known bug of this version that the test may trigger, or return "".
 
     >>> bug_behind(TestSpec(workload="register", nemesis=("pause",)), "3.4.23")
@@ -82,10 +91,13 @@ def bug_behind(spec: TestSpec, version: str) -> str:
     ''
     """
     major, minor, *_ = numbers = numbers_of(version)
-    if (3, 5, 0) <= numbers < (3, 5, 3) and may_have_fault(spec, "kill"):
+    evidence = evidence or Evidence()
+    may_have_crashed = may_have_fault(spec, "kill") and evidence.may_follow("kill")
+    if (3, 5, 0) <= numbers < (3, 5, 3) and may_have_crashed:
         return f"etcd {version} may lose writes when a member is killed; this is fixed in 3.5.3"
     fixed_in = _STALE_READS_FIXED.get(minor, "")
     may_have_paused = may_have_fault(spec, "pause", "cpu")
+    may_have_paused &= evidence.may_follow("pause", "cpu", on_leader=True)
     if major == 3 and fixed_in and numbers < numbers_of(fixed_in) and may_have_paused:
         return (
             f"etcd {version} may return stale reads after its leader was paused; this is "

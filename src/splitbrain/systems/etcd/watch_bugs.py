@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from splitbrain import TestSpec, may_have_fault
+from splitbrain import Evidence, TestSpec, may_have_fault
 from splitbrain.systems.etcd.settings import EtcdOptions, numbers_of
 
 _BUGS: Final = {
@@ -25,12 +25,14 @@ _BUGS: Final = {
 """For each number in etcd's bug tracker, the symptom and the releases that fixed it."""
 
 
-def watch_bugs_behind(spec: TestSpec, kind: str, version: str) -> str:
-    """Describe the bugs of this version that can cause such an anomaly in this test, or return ""."""
+def watch_bugs_behind(
+    spec: TestSpec, kind: str, version: str, evidence: Evidence | None = None
+) -> str:
+    """Describe the bugs of this version that fit the test and the evidence, or return ""."""
     numbers = numbers_of(version)
     causes = [
         f"{symptom} (etcd bug {bug}, fixed in {fix})"
-        for bug in _candidates(spec, kind)
+        for bug in _candidates(spec, kind, evidence or Evidence())
         for symptom, *fixes in [_BUGS[bug]]
         for fix in fixes
         if numbers[:2] == numbers_of(fix)[:2] and numbers < numbers_of(fix)
@@ -38,22 +40,28 @@ def watch_bugs_behind(spec: TestSpec, kind: str, version: str) -> str:
     return f"etcd {version} may {', or '.join(causes)}" if causes else ""
 
 
-def _candidates(spec: TestSpec, kind: str) -> Iterator[int]:
+def _candidates(spec: TestSpec, kind: str, evidence: Evidence) -> Iterator[int]:
+    def follows(*faults: str) -> bool:
+        return may_have_fault(spec, *faults) and evidence.may_follow(*faults)
+
+    anomaly = evidence.anomaly
+    may_be_delete = anomaly is None or (anomaly.picture or {}).get("skipped") == "delete"
     options = EtcdOptions.of(spec)
     is_replicated = len(spec.nodes) > 1
-    was_compacted = may_have_fault(spec, "compact")
-    was_interrupted = was_compacted and may_have_fault(spec, "kill", "power")
+    was_compacted = follows("compact")
+    was_interrupted = was_compacted and follows("kill", "power")
     if kind in ("false-progress", "stale-progress") and options.watch_progress == "requested":
         yield 15220
     if kind == "stale-progress" and is_replicated:
         yield 20221
-    if is_replicated and may_have_fault(spec, "partition", "pause"):
+    if is_replicated and follows("partition", "pause"):
         yield from {"duplicate-event": [15271], "event-order": [15271, 20221]}.get(kind, [])
     if kind in ("lost-event", "false-progress") and was_compacted:
         if options.watch_copies:
             yield 17529
-        yield 18089
-        if was_interrupted:
+        if may_be_delete:
+            yield 18089
+        if may_be_delete and was_interrupted:
             yield 19179
     if kind in ("revision-conflict", "version-order") and was_interrupted:
         yield 17780

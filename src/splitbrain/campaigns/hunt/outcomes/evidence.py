@@ -6,6 +6,7 @@ import msgspec
 
 from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
 from splitbrain.results.anomaly_kinds import kinds_of
+from splitbrain.results.stored_result import Suspect
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 
@@ -15,11 +16,14 @@ class AnomalyEvidence(msgspec.Struct, frozen=True):
 
     Attributes:
         repeats: on real nodes, the shorter runs that may reproduce the anomaly.
+        suspect, sequence: see ``VerdictText``.
     """
 
     sentence: str
     details: tuple[str, ...]
     repeats: tuple[RepeatRun, ...] = ()
+    suspect: Suspect | None = None
+    sequence: str = ""
 
 
 def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
@@ -28,8 +32,15 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
         return {}
     evidence = {}
     for position, kind in enumerate(kinds_of(run.result)):
+        text = run.text_of(kind)
         # The run's own verdict already describes the first kind.
-        text = run if position == 0 else run.text_of(kind)
-        repeats = () if run.spec.is_simulated else repeats_of(run, kind.example, catalog)
-        evidence[kind.id] = AnomalyEvidence(text.sentence, text.details, repeats)
+        verdict = run if position == 0 else text
+        repeats = (
+            ()
+            if run.spec.is_simulated
+            else repeats_of(run, kind.example, catalog, text.suspect)
+        )
+        evidence[kind.id] = AnomalyEvidence(
+            verdict.sentence, verdict.details, repeats, text.suspect, text.sequence
+        )
     return evidence

@@ -24,7 +24,8 @@ from splitbrain.checkers.runs.plays import PlayRecord, without_particulars
 from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of
-from splitbrain.results.hunts import Cause, Finding, SequenceTally
+from splitbrain.results.hunts import Cause, FailedRun, Finding, SequenceTally
+from splitbrain.results.stored_result import stored_suspect
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -47,6 +48,7 @@ _BROKEN = ("checker-crashed", "broken-contract")
 """Reasons for an unknown verdict that indicate a bug in splitbrain or a plugin."""
 _DETAIL_MAX = 120
 CONFIGURATIONS_MAX = 4
+_EXAMPLES_MAX = 12
 
 
 def is_violation(cause: Cause) -> bool:
@@ -99,9 +101,19 @@ def failures_of(
     if isinstance(run, BrokenRun):
         error = Cause(run.error, HARNESS, spec.workload, without_numbers(run.sentence))
         return (Failure(Finding(cause=error, spec=spec, sentence=run.sentence)),)
-    verdict = AnomalyEvidence(run.sentence, run.details)
+    verdict = AnomalyEvidence(run.sentence, run.details, suspect=stored_suspect(run.result))
+    earned = run.result.checkers.get("earned")
+    faults = tuple(sorted(earned.stats.get("faults", ()) if earned else spec.fault_names))
 
     def finding(cause: Cause, text: AnomalyEvidence, kind_id: str = "") -> Finding:
+        example = FailedRun(
+            seed=spec.seed,
+            sequence=text.sequence,
+            faults=() if text.sequence else faults,
+            suspect=text.suspect,
+            directory=str(run.directory or ""),
+            command=run.again,
+        )
         return Finding(
             cause=cause,
             kind_id=kind_id,
@@ -112,6 +124,8 @@ def failures_of(
             digest=run.digest,
             directory=str(run.directory or ""),
             command=run.again if run.directory else "",
+            suspect=text.suspect,
+            examples=(example,),
         )
 
     failures = []
@@ -334,4 +348,18 @@ def _merge_findings(older: Finding, newer: Finding) -> Finding:
         first_seen=min(older.first_seen, newer.first_seen),
         last_seen=latest.last_seen,
         gone=latest.gone,
+        examples=() if latest.gone else _distinct_runs((*older.examples, *newer.examples)),
     )
+
+
+def _distinct_runs(runs: Iterable[FailedRun]) -> tuple[FailedRun, ...]:
+    """Keep the first run for each sequence or set of faults.
+
+    The first run with each trigger has priority, so that a frequent bug cannot displace a rare one.
+    """
+    by_faults: dict[Hashable, FailedRun] = {}
+    by_trigger: dict[str, FailedRun] = {}
+    for run in runs:
+        by_faults.setdefault((run.trigger, run.faults), run)
+        by_trigger.setdefault(run.trigger, run)
+    return tuple(dict.fromkeys((*by_trigger.values(), *by_faults.values())))[:_EXAMPLES_MAX]

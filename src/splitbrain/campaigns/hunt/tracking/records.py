@@ -39,7 +39,7 @@ from splitbrain.results.hunt_page import (
     ListedPoint,
     hunt_page,
 )
-from splitbrain.results.hunts import Finding, PlaceCoverage
+from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
@@ -164,7 +164,14 @@ def write_page(
         )
 
     def listed(findings: Sequence[Finding]) -> Sequence[ListedFinding]:
-        return [ListedFinding(finding, _report_url(finding, records)) for finding in findings]
+        return [
+            ListedFinding(
+                finding,
+                _report_url(finding, records),
+                [(run, _report_url(run, records)) for run in finding.examples],
+            )
+            for finding in findings
+        ]
 
     findings = knowledge.findings.values()
     failing = [finding for finding in findings if not finding.gone]
@@ -222,9 +229,9 @@ def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedC
     return ListedCode(system, files, commands)
 
 
-def _report_url(finding: Finding, records: Records) -> str:
+def _report_url(run: Finding | FailedRun, records: Records) -> str:
     """Return the report's URL relative to the page, even if the directory has been moved."""
-    parts = PurePath(finding.directory).parts
+    parts = PurePath(run.directory).parts
     for start in reversed(range(len(parts))):
         report = Path(*parts[start:], "report.html")
         if parts[start] == records.runs.name and (records.directory / report).is_file():

@@ -144,6 +144,7 @@ class Triage:
             finding = msgspec.structs.replace(
                 failure.finding if earlier is None or earlier.gone else earlier,
                 runs=1,
+                examples=failure.finding.examples,
                 after_s=self._state.total.processor_s,
                 first_seen=_today(),
                 last_seen=_today(),

@@ -1,0 +1,45 @@
+"""What a run observed, so that a system names only the explanations that fit."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+
+import msgspec
+
+from splitbrain.checkers.verdict import Anomaly
+from splitbrain.contracts.spec import TestSpec
+
+
+class Evidence(msgspec.Struct, frozen=True, kw_only=True):
+    """An anomaly and the faults before it. A field is None if it is unknown.
+
+    A system's ``explain`` method receives it if it has the keyword-only parameter ``evidence``.
+
+    Attributes:
+        anomaly: the anomaly to explain.
+        faults: the kinds of faults that struck before it. They are unknown for existing servers.
+        leader_faults: those that may have struck the leader, and ended at most 5 s before it.
+    """
+
+    anomaly: Anomaly | None = None
+    faults: frozenset[str] | None = None
+    leader_faults: frozenset[str] | None = None
+
+    def may_follow(self, *faults: str, on_leader: bool = False) -> bool:
+        """Return whether one of these kinds may be in ``faults``, or in ``leader_faults``."""
+        struck = self.leader_faults if on_leader else self.faults
+        return struck is None or not struck.isdisjoint(faults)
+
+
+def call_explain(
+    explain: Callable[..., str],
+    spec: TestSpec,
+    kind: str,
+    settings: Mapping[str, str] | None,
+    evidence: Evidence,
+) -> str:
+    parameter = inspect.signature(explain).parameters.get("evidence")
+    if parameter is not None and parameter.kind is parameter.KEYWORD_ONLY:
+        return explain(spec, kind, settings, evidence=evidence)
+    return explain(spec, kind, settings)

@@ -1,0 +1,172 @@
+"""A verdict names the node that went wrong, and the fault that led to it."""
+
+import random
+
+import pytest
+
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
+from splitbrain.campaigns.hunt.tracking.records import Records
+from splitbrain.checkers.budget import Budget
+from splitbrain.checkers.runs.node_crash import NodeCrashChecker
+from splitbrain.checkers.verdict import Anomaly, Result
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.history.history import History
+from splitbrain.history.op import NEMESIS, Op
+from splitbrain.results.hunt_text import finding_lines
+from splitbrain.results.hunts import Cause, FailedRun, Finding
+from splitbrain.results.verdict_text import verdict_text
+
+NODES = ("n1", "n2", "n3")
+SPEC = TestSpec(workload="register", nodes=NODES)
+
+
+class Recording:
+    """A history with one event per millisecond. The leader is n1."""
+
+    def __init__(self):
+        self.ops, self.anomalies = [], []
+
+    def event(self, f, process=NEMESIS, type_="info", **fields):
+        index = len(self.ops)
+        self.ops.append(
+            Op(index=index, time_ns=index * 10**6, process=process, type=type_, f=f, **fields)
+        )
+        return index
+
+    def call(self, node, f, value=None, outcome="ok"):
+        return tuple(
+            self.event(f, NODES.index(node), type_, node=node, key=0, value=value)
+            for type_ in ("invoke", outcome)
+        )
+
+    def fault(self, name, node, verbs=("start", "stop")):
+        for verb in sorted(verbs * 2):
+            self.event(
+                f"{verb}-{name}", value={"targets": [node], "parameters": {"leader": "n1"}}
+            )
+
+    def report(self, kind, *ops, **picture):
+        self.anomalies.append(Anomaly(kind=kind, explanation=kind, ops=ops, picture=picture))
+
+    def text(self, verdict="invalid", reason=None):
+        result = Result(
+            verdict=verdict, summary="", reason=reason, anomalies=tuple(self.anomalies)
+        )
+        return verdict_text(result, History(self.ops), SPEC)
+
+
+def after_three_faults():
+    run = Recording()
+    run.fault("pause", "n2")
+    run.fault("kill", "n2")
+    run.fault("pause", "n3")
+    return run
+
+
+def with_stale_reads(readers):
+    run = after_three_faults()
+    for value, reader in enumerate(readers, 1):
+        for node in sorted(set(NODES) - {reader}):
+            run.call(node, "read", -1)
+        run.report("stale-read", *run.call("n1", "write", value), *run.call(reader, "read", 0))
+        run.fault("power", "n2")
+    return run.text()
+
+
+def test_the_fault_before_a_nodes_first_wrong_result_is_named():
+    text = with_stale_reads(["n2"] * 4)
+    assert str(text.suspect) == "n2 went wrong after kill on n2"
+    assert dict(text.evidence)["node"].startswith("n2 ")
+    assert "n2 was killed" in str(text)
+    assert "paused" not in str(text)
+
+
+def test_wrong_results_on_random_nodes_rarely_name_one():
+    draws = random.Random(1)
+    texts = [with_stale_reads(draws.choices(NODES, k=draws.randint(1, 9))) for _ in range(100)]
+    assert sum("node" in dict(text.evidence) for text in texts) <= 5
+
+
+@pytest.mark.parametrize(
+    ("second_read", "suspect"),
+    [(1, "n2 went wrong after pause on n2"), (0, "failed after kill on n1")],
+)
+def test_a_write_is_lost_on_one_node_or_on_all(second_read, suspect):
+    run = Recording()
+    run.fault("pause", "n1")
+    write = run.call("n3", "write", 1)
+    run.fault("kill", "n1")
+    run.fault("pause", "n2")
+    run.report("lost-write", *write, *run.call("n2", "read", 0))
+    run.call("n3", "read", second_read)
+    assert str(run.text().suspect) == suspect
+
+
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_a_node_that_missed_a_write_is_named_unless_its_clients_use_other_nodes(fails_over):
+    run = Recording()
+    run.fault("kill", "n2", ["start"])
+    run.call("n2", "read", 0, "ok" if fails_over else "fail")
+    write = run.call("n1", "write", 1)
+    run.fault("kill", "n2", ["stop"])
+    run.report("stale-read", *write, *run.call("n2", "read", 0))
+    assert ("node" in dict(run.text().evidence)) != fails_over
+
+
+@pytest.mark.parametrize(
+    ("kind", "picture"),
+    [("node-crash", {"node": "n2"}), ("replica-divergence", {"dissenting_nodes": ["n2"]})],
+)
+def test_a_checker_can_name_the_node(kind, picture):
+    run = after_three_faults()
+    run.report(kind, run.event("phase"), **picture)
+    assert str(run.text().suspect).startswith("n2 went wrong after kill on n2")
+
+
+@pytest.mark.parametrize("stuck", [["n2"], ["n2", "n3"]])
+def test_a_single_stuck_node_is_named_with_the_fault_that_stopped_it(stuck):
+    run = Recording()
+    for fault, outcome in (("kill", "ok"), ("pause", "fail")):
+        run.call("n2", "read", outcome=outcome)
+        run.fault(fault, "n2")
+    run.event("phase", value={"phase": "final"})
+    for node in NODES:
+        run.call(node, "read", outcome="fail" if node in stuck else "ok")
+    suspect = run.text("unknown", "no-progress").suspect
+    assert suspect is None if stuck[1:] else str(suspect) == "n2 went wrong after kill on n2"
+
+
+@pytest.mark.parametrize(
+    ("log", "signature"),
+    [
+        (
+            ["2024-01-02 03:04:05.6 C | wal: bad 8e9e05c52164694d in /a/b", "bye"],
+            "wal: bad # in #",
+        ),
+        (['{"level":"fatal","ts":"1","msg":"bad","error":"EOF","stacktrace":"x"}'], "bad: EOF"),
+        (["F0102 03:04:05.678901   17 db.go:9] bad", "goroutine 1"], "db.go:9] bad"),
+        (["[7] 2024/01/02 03:04:05.6 [FTL] bad"], "bad"),
+        (["FATAL:  bad", "FATAL:  the database system is starting up"], "bad"),
+        (["2024/01/02 03:04:05 ready", "2024/01/02 03:04:05 bad"], "bad"),
+        (["FATAL: old", "-- start 2 of db", "2024/01/02 03:04:05 [INF] bad"], "exit code 1"),
+    ],
+)
+def test_an_exit_quotes_the_fatal_log_line_or_else_the_last(log, signature):
+    run = Recording()
+    run.event("node-crash", node="n2", value={"reason": "exit code 1", "log": log})
+    result = NodeCrashChecker().check(History(run.ops), {}, Budget())
+    assert result.anomalies[0].crash_signature == signature
+    text = str(verdict_text(result))
+    assert "bad" in text
+    assert "exit code 1" in text
+
+
+def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):
+    runs = [FailedRun(seed=seed, faults=(f"fault-{seed // 2}",)) for seed in range(30)]
+    runs.append(FailedRun(seed=99, sequence="blackout", directory="rare"))
+    for run in runs:
+        found = Finding(cause=Cause("lost-write", "", "register"), spec=SPEC, examples=(run,))
+        Records(tmp_path).add(HuntTotals(findings={found.key: found}))
+    (finding,) = Records(tmp_path).read().findings.values()
+    assert sorted(run.seed for run in finding.examples) == [*range(0, 22, 2), 99]
+    assert "rare/report.html" in "".join(finding_lines([[finding]]))
