@@ -8,6 +8,10 @@
 
 The hunt stops at its first finding, or with ``--until``, at the first whose kind matches a regular
 expression. The script prints one JSON line for each seed, and asserts nothing.
+
+``time_shares`` divides the time for which tasks occupied a worker. ``faults`` and ``no_faults`` are
+the main phases of runs with and without faults. ``other`` is the start of workers, teardown, checks,
+reports, and runs without a result. ``clusters`` is the mean number of tasks at once.
 """
 
 from __future__ import annotations
@@ -18,14 +22,20 @@ import os
 import re
 import signal
 import tempfile
+import time
+from collections import Counter
 from pathlib import Path
+from unittest import mock
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.execution import run_hunt
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest
+from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers
+from splitbrain.campaigns.hunt.workers.tasks import Reply
 from splitbrain.commands.hunt import hunt_output
 from splitbrain.results.hunts import Finding
+from splitbrain.runner.result import RunResult
 
 LOCATIONS = ("context", "namespace", "selector", "statefulset", "endpoints")
 
@@ -49,6 +59,40 @@ class Stopwatch:
         print(f"# {text}")
 
 
+def phase_seconds(run: RunResult) -> dict[str, float]:
+    """Return the length of each phase of a run."""
+    assert run.directory is not None
+    with (run.directory / "history.jsonl").open() as file:
+        events = [json.loads(line) for line in file if '"f":"phase"' in line]
+    main_phase = "faults" if run.spec.nemesis or run.spec.sequences else "no_faults"
+    seconds, phase, began_ns = {}, "start", 0
+    for event in events:
+        seconds[main_phase if phase == "main" else phase] = (event["time_ns"] - began_ns) / 1e9
+        phase, began_ns = event["value"]["phase"], event["time_ns"]
+    return seconds
+
+
+def timed_workers(seconds: Counter[str]) -> type[ClusterWorkers]:
+    """Return workers that add up the time of each phase, before the hunt deletes the runs."""
+
+    class TimedWorkers(ClusterWorkers):
+        polled_s = 0.0
+
+        def replies(self, timeout_s: float) -> list[Reply]:
+            tasks, began_s = len(self._jobs), self.polled_s or time.monotonic()
+            replies = super().replies(timeout_s)
+            self.polled_s = time.monotonic()
+            seconds["other"] += tasks * (self.polled_s - began_s)
+            for run in (each.value for reply in replies for each in (reply, *reply.later)):
+                if isinstance(run, RunResult):
+                    phases = phase_seconds(run)
+                    seconds.update(phases)
+                    seconds["other"] -= sum(phases.values())
+            return replies
+
+    return TimedWorkers
+
+
 def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[str, object]:
     names = ("system", "on", "nemesis", "bugs", "options", *LOCATIONS)
     settings = {name: value for name in names if (value := getattr(arguments, name))}
@@ -59,7 +103,9 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         shrink=False,
     )
     catalogs, stopwatch = Catalogs(), Stopwatch(arguments.until)
-    result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
+    seconds: Counter[str] = Counter()
+    with mock.patch(f"{run_hunt.__module__}.ClusterWorkers", timed_workers(seconds)):
+        result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
     output = hunt_output(request, result, ())
     return {
         "seed": seed,
@@ -68,6 +114,10 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
         "seconds": round(output.seconds),
         "runs": output.runs,
         "faults_per_minute": round(60 * output.faults / output.seconds),
+        "clusters": round(seconds.total() / output.seconds, 1),
+        "time_shares": {
+            name: round(s / seconds.total(), 2) for name, s in seconds.most_common()
+        },
         "undecided": output.undecided,
         "load_average": round(os.getloadavg()[0], 1),
     }
