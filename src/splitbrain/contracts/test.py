@@ -133,6 +133,8 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         checks_failovers: whether the history lists the leaders, and writes must succeed again.
         recovers_when_stopped: called when the run is stopped. It returns whether the system
             still gets all of its time to recover.
+        shortens_waits: whether a violation ends the wait for a slow recovery, and a cluster that
+            has not recovered gets little time for its final reads.
         ends_at_crash: whether the run ends as soon as a crash has made it invalid.
         log_failures: recognizes the failures in the logs of programs.
         burst_size: the option ``burst-size``.
@@ -158,6 +160,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     checks_restarts: bool = False
     checks_failovers: bool = False
     recovers_when_stopped: Callable[[], bool] = lambda: False
+    shortens_waits: bool = False
     ends_at_crash: bool = False
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     named: frozenset[Fault] = frozenset()

@@ -66,6 +66,7 @@ from splitbrain.harness.phases import (
     scheduled_faults,
     without_rate,
 )
+from splitbrain.harness.recovery_wait import RecoveryWait
 from splitbrain.harness.saturation import SaturationMeter
 from splitbrain.harness.setup import Interrupted, Setup
 from splitbrain.harness.validate import MistakeDetector
@@ -98,6 +99,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
         playing: the sequence that has taken that step, or "" between two plays.
         checked_s: the time up to which a long history has been checked, if that has begun.
         has_anomaly: whether that check has found one.
+        slow_recovery_s: how long the cluster has been recovering, or 0 unless that is unusual.
+        unserved_nodes: the nodes whose clients have not all succeeded since the last heal.
     """
 
     time_s: float
@@ -113,6 +116,8 @@ class Progress(msgspec.Struct, frozen=True, kw_only=True):
     playing: str = ""
     checked_s: float | None = None
     has_anomaly: bool = False
+    slow_recovery_s: float = 0.0
+    unserved_nodes: tuple[str, ...] = ()
 
 
 async def drive(
@@ -130,6 +135,7 @@ async def drive(
     Setting ``stop`` ends the main phase early. Faults are healed, everything is closed, and the
     final state is ``interrupted``. Canceling the task also cleans up, but skips the remaining
     phases. ``cut_short`` also ends the main phase early, but the final reads still take place.
+    With ``Test.shortens_waits``, it also ends the wait for a slow recovery.
 
     ``progress`` and ``read_marks`` are called about five times per second. ``read_marks`` returns
     the external faults that the user has marked as active, as a mapping from mark name to fault
@@ -208,7 +214,9 @@ class _Driver:
         self._op_counts = dict.fromkeys(("invoke", "ok", "fail", "info"), 0)
         self.is_stopped = False
         self._is_interrupted = self._is_decided = self._is_cut_short = False
-        self.skips_recovery = False
+        self.skips_recovery = self._has_given_up = False
+        self._recovery = RecoveryWait(setup)
+        self._final_period_s = setup.recovery_s
         self._nemesis_events: list[Op] = []
         self._recorder = recorder
         self._spec = setup.test.spec
@@ -303,6 +311,7 @@ class _Driver:
         for observer in self._observers:
             observer.after_heal()
         await self._final(remaining)
+        self._recovery.begin()
         for observer in self._observers:
             await observer.after_final()
 
@@ -376,6 +385,7 @@ class _Driver:
 
     async def _heal(self) -> None:
         self._begin_phase("heal")
+        self._recovery.end()
         for package in self._packages:
             if package.end_waits is not None:
                 package.end_waits()
@@ -398,6 +408,7 @@ class _Driver:
         self._begin_phase("final")
         if self._is_decided:
             return
+        self._recovery.begin()
         workload = self.setup.test.workload
         limit_s = _INTERRUPTED_RECOVERY_S if self.skips_recovery else self.setup.recovery_s
         concurrency = self._spec.concurrency
@@ -427,6 +438,7 @@ class _Driver:
                 ends_when_served=True,
                 served_rest=rests,
                 relief_from_ns=self._now() if rests and not self._spec.is_simulated else 0,
+                is_over=lambda: self._has_given_up,
             )
             await self._execute(recovery, interruptible=not self.is_stopped)
             if self.is_stopped and not self.skips_recovery:
@@ -436,10 +448,16 @@ class _Driver:
             ended_recovery = await self._await_write(ended_recovery)
             final_generator = ended_recovery.final_generator
             unserved_mask = ended_recovery.unserved_mask
-            if unserved_mask and self.setup.run.power and not self.is_stopped:
+            has_waited = not (self.is_stopped or self._has_given_up)
+            if unserved_mask and self.setup.run.power and has_waited:
                 self._silent_node_logs = await self._logs_of_silent_nodes(unserved_mask)
         if self.is_stopped:
             return
+        is_stuck = unserved_mask or self._has_given_up or FAILING_WRITES in self._write_wait
+        if not is_stuck:
+            self._recovery.end()
+        if self.setup.test.shortens_waits and (is_stuck or self._is_cut_short):
+            self._final_period_s = min(self._final_period_s, self._recovery.usual_s)
         if workload.final_generator is not None:
             operations = clients(limit_rate(rate, final_generator))
             progress = await self._final_operations(operations, workload.final_wait_s)
@@ -475,18 +493,18 @@ class _Driver:
     async def _final_operations(
         self, generator: Generator, wait_s: float = 0.0
     ) -> FinalProgress:
-        """Run a generator for periods of ``recovery_s``, until it ends or stops making progress.
+        """Run a generator for one period after another, until it ends or stops making progress.
 
         The first period is longer by ``wait_s``, the time for which the generator waits on purpose.
         """
         limit = self._spec.concurrency * self._interpreter.count
         # Stored simulations must replay identically, and their operations were not paced.
-        pause_ns = 0 if self._spec.is_simulated else round(self.setup.recovery_s * 1e9 / 200)
+        pause_ns = 0 if self._spec.is_simulated else round(self._final_period_s * 1e9 / 200)
         progress = FinalProgress(self.setup.test.workload.answers, limit, pause_ns)
         generator = Tracked(generator, progress)
         while True:
             begin_ns = self._now()
-            end_ns = begin_ns + round((wait_s + self.setup.recovery_s) * 1e9)
+            end_ns = begin_ns + round((wait_s + self._final_period_s) * 1e9)
             wait_s = 0.0
             await self._execute(Until(generator, end_ns))
             if self.is_stopped or not progress.continues(begin_ns, end_ns):
@@ -612,6 +630,10 @@ class _Driver:
     def record_step(self, value: Mapping[str, Any]) -> None:
         self._step = ": ".join(filter(None, (value["sequence"], value.get("text"))))
         self._playing = value["sequence"] if value.get("text") else ""
+        if "problem" in value:  # the last record of a play, whose faults have been healed
+            self._recovery.begin()
+        else:
+            self._recovery.end()
         self.record_event(SEQUENCE_STEP, value)
         self._recorder.flush()  # the step's first operation may crash a native driver
 
@@ -781,10 +803,17 @@ class _Driver:
 
     def _stop(self) -> None:
         self.is_stopped = True
-        self.skips_recovery = self._is_decided or not self.setup.test.recovers_when_stopped()
+        self.skips_recovery |= self._is_decided or not self.setup.test.recovers_when_stopped()
         if self._director is not None:
             self._director.cancel()
         self._waker.wake()
+
+    def _cut_short(self) -> None:
+        if self._phase == "main":
+            self._end_main_phase()
+        elif self.setup.test.shortens_waits and self._recovery.slow_s:
+            self._is_cut_short = self._has_given_up = self.skips_recovery = True
+            self._waker.wake()
 
     def _end_main_phase(self) -> None:
         self._is_cut_short = True
@@ -816,8 +845,8 @@ class _Driver:
                 self._recorder.flush()
                 if self._progress is not None:
                     self._progress(self.progress())
-                if cut_short is not None and cut_short.is_set() and self._phase == "main":
-                    self._end_main_phase()
+                if cut_short is not None and cut_short.is_set():
+                    self._cut_short()
         except Exception as exc:  # noqa: BLE001  # aborts the test
             self._fail(exc)
 
@@ -841,7 +870,20 @@ class _Driver:
             interrupted=self._is_interrupted,
             step=self._step,
             playing=self._playing,
+            slow_recovery_s=self._recovery.slow_s,
+            unserved_nodes=self._unserved_nodes(),
         )
+
+    def _unserved_nodes(self) -> tuple[str, ...]:
+        campaign, nodes = self._interpreter.generator, self.setup.test.client_nodes
+        if not isinstance(campaign, Campaign):
+            return ()
+        unserved = {
+            nodes[thread % len(nodes)]
+            for thread in range(self._spec.concurrency)
+            if campaign.unserved_mask & thread_bit(thread)
+        }
+        return tuple(sorted(unserved))
 
     # --- recording ----------------------------------------------------------------------------
 

@@ -178,7 +178,7 @@ def run(
         if from_python:
             task = partial(run, test, catalog)
         else:
-            task = partial(_run_by_names, test.spec, catalog.loaded)
+            task = partial(_run_by_names, test.spec, catalog.loaded, test.shortens_waits)
         task = partial(task, stop_on_anomaly=stop_on_anomaly, end_on_anomaly=end_on_anomaly)
         try:
             return run_in_user_namespace(
@@ -211,9 +211,13 @@ def run(
         raise
 
 
-def _run_by_names(spec: TestSpec, plugins: Sequence[str], **arguments: Any) -> RunResult:
+def _run_by_names(
+    spec: TestSpec, plugins: Sequence[str], shortens_waits: bool, **arguments: Any
+) -> RunResult:
     """Run a test in a new interpreter, which must load the plugin files again."""
-    return run(spec, load(plugins, builtin()), **arguments)
+    catalog = load(plugins, builtin())
+    test = msgspec.structs.replace(resolve(spec, catalog), shortens_waits=shortens_waits)
+    return run(test, catalog, **arguments)
 
 
 def _require_substrate(test: Test) -> None:
@@ -380,6 +384,10 @@ class _Execution:
         self, recorder: Recorder, stop: asyncio.Event, cut_short: asyncio.Event, state: Progress
     ) -> None:
         if self._follower is not None:
+            is_waiting = state.phase == "final" and state.slow_recovery_s > 0
+            if is_waiting and self._test.shortens_waits and not self._keeps_final_reads:
+                self._stops_on_anomaly = self._keeps_final_reads = True
+                self._follower.seek_violation()
             state = self._follower.poll(state)
         if self._progress is not None:
             self._progress(state)
@@ -390,7 +398,7 @@ class _Execution:
         elif (violation := self._violation(recorder, state)) is None:
             return
         elif self._keeps_final_reads:
-            reason, event = f"ending the main phase early: {violation}", cut_short
+            reason, event = f"ending the {state.phase} phase early: {violation}", cut_short
         else:
             reason = f"stopped by --stop-on-anomaly: {violation}"
             # Other workloads still need their final reads, which confirm the anomaly.

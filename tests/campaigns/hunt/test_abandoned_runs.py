@@ -23,7 +23,7 @@ pytestmark = pytest.mark.processes
 
 EXAMPLE = Path(__file__).parents[3] / "examples/own_service"
 PLUGIN = """
-import asyncio, ctypes, itertools, os, pathlib, sys
+import asyncio, ctypes, itertools, os, pathlib, sys, threading
 sys.path.insert(0, {example!r})
 import own_service, splitbrain as sb
 
@@ -223,6 +223,24 @@ def test_a_hunt_that_ends_while_its_server_does_not_serve_is_unknown(tmp_path, m
     assert not hunt_until_action("healthy", "pass").unconfirmed
     (failure,) = hunt_until_action("stuck", STOP_SERVING).unconfirmed
     assert "had not recovered" in failure.sentence
+
+
+@pytest.mark.deep
+def test_an_anomaly_ends_the_wait_for_a_stuck_cluster(tmp_path):
+    (finding,) = hunt(tmp_path, plugin(tmp_path, STOP_SERVING)).findings
+    assert finding.cause.kind == "garbage-read"
+    end = read_run(Path(finding.directory)).history[-1].value
+    assert end.get("cut_short")
+    assert not end.get("interrupted"), "the final reads must still take place"
+
+
+@pytest.mark.deep
+def test_a_slow_recovery_is_announced_but_is_not_a_finding(tmp_path, capsys):
+    resume = "threading.Timer(25, setattr, (Client, 'admit', Client.admit)).start()"
+    result = hunt(tmp_path, plugin(tmp_path, f"{resume}; {STOP_SERVING}", lies=False))
+    assert (result.findings, result.unconfirmed) == ((), ())
+    err = capsys.readouterr().err
+    assert err.index("may be stuck") < err.index("has recovered")
 
 
 def test_clients_that_never_worked_are_not_a_finding(tmp_path, capsys):

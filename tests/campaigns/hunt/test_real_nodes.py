@@ -14,6 +14,7 @@ from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals, by_
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
 from splitbrain.campaigns.hunt.workers import cluster_workers
+from splitbrain.campaigns.hunt.workers.heartbeat import Heartbeat
 from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run
 from splitbrain.commands.hunt import Screen
@@ -175,7 +176,7 @@ class Crowded(Scripted):
 def test_a_doubtful_failure_counts_only_if_it_recurs_alone(cause, overloaded, recurs, tmp_path):
     workers = Crowded(cause, overloaded=overloaded, recurs=recurs)
     result, _ = hunt(tmp_path, workers, seconds=12, substrate="local", shrink=False)
-    assert (workers.tasks[1].spec.seed, workers.tasks[1].alone) == (1, True)
+    assert (workers.tasks[1].spec.seed, workers.tasks[1].alone) == (1, not overloaded)
     assert [finding.cause.kind for finding in result.findings] == [cause.kind] * recurs
     assert result.own.undecided
 
@@ -220,13 +221,13 @@ class Pool:
     free = 1
 
     def __init__(self, _jobs):
-        self.running, self.ended = [], []
+        self.running, self.ended, self.heartbeats = [], [], {}
 
     def submit(self, number, *_):
         self.running.append(number)
 
-    def status(self, _number):
-        return None
+    def status(self, number):
+        return self.heartbeats.get(number)
 
     def replies(self, _timeout_s):
         replies, self.ended = self.ended, []
@@ -258,6 +259,29 @@ def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
     pool.ended = [Reply(1, None)]
     assert workers.replies(0) == [], "an aborted run is not a finding"
     assert (free_after(4, 0.1), pool.running) == (0, [2])
+
+
+def test_a_waiting_cluster_is_reported_once_and_holds_up_no_run(monkeypatch):
+    monkeypatch.setattr(cluster_workers, "LocalWorkers", Pool)
+    monkeypatch.setattr(cluster_workers, "jobs_here", lambda *_, **__: 2)
+    warnings = []
+    workers = cluster_workers.ClusterWorkers(None, complain=warnings.append, clock=lambda: 0.0)
+    waiting = Heartbeat("final", slow_recovery_s=11, unserved_nodes=("n2",))
+
+    def free_after(number, heartbeat):
+        workers._pool.heartbeats[number] = heartbeat
+        workers.replies(0)
+        return workers.free
+
+    workers.start(Run(1, SPEC))
+    assert [free_after(1, Heartbeat(phase)) for phase in ("start", "main")] == [0, 1]
+    workers.start(Run(2, SPEC))
+    assert [free_after(2, it) for it in (Heartbeat("main"), waiting, waiting)] == [0, 1, 1]
+    (warning,) = warnings
+    assert "clients of n2" in warning
+    workers.start(Run(3, SPEC, alone=True))
+    assert (free_after(1, waiting), workers._pool.running) == (0, [1, 2, 3])
+    assert free_after(3, waiting) == 1
 
 
 @pytest.mark.parametrize("is_excused", [False, True])

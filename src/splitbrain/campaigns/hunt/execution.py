@@ -40,7 +40,7 @@ from splitbrain.campaigns.hunt.tracking.policies import (
 from splitbrain.campaigns.hunt.tracking.records import Records, write_page
 from splitbrain.campaigns.hunt.tracking.state import HuntState
 from splitbrain.campaigns.hunt.tracking.triage import Triage
-from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers, clusters_here
+from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers
 from splitbrain.campaigns.hunt.workers.tasks import (
     LocalWorkers,
     Reply,
@@ -93,7 +93,7 @@ def run_hunt(
             )
             workers = stack.enter_context(cluster)
         elif target.real is not None:
-            jobs = 1 if target.real.has_existing_nodes else jobs or clusters_here()
+            jobs = 1 if target.real.has_existing_nodes else jobs
             workers = stack.enter_context(ClusterWorkers(jobs, complain=reporter.complain))
         else:
             workers = pool = stack.enter_context(LocalWorkers(jobs or jobs_here()))

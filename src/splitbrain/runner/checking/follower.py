@@ -154,6 +154,12 @@ class Follower:
     def has_crashed(self) -> bool:
         return self._worker is not None and isinstance(self._worker.outcome, WorkerExit)
 
+    def seek_violation(self) -> None:
+        """Look for a violation from now on, in the whole history."""
+        if not self._seeks_violation:
+            self.close()
+            self._seeks_violation, self._has_started = True, False
+
     def poll(self, state: Progress) -> Progress:
         """Continue the check, and add its state to a progress report."""
         if self._parts.spec.is_simulated:

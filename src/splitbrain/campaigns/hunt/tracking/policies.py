@@ -55,8 +55,8 @@ _SHRINK_RUNS_MIN = 4
 _UNSHARED_FACTOR = 6
 """A shared run is repeated this much longer, in case its failure needs the cluster's whole uptime."""
 _CONFIRMATIONS_MAX = 3
-"""How many doubtful failures with one cause are rerun alone."""
-_WATCHED_MIN_S = 10.0
+"""How many doubtful failures with one cause are rerun."""
+_WATCHED_MIN_S = 15.0
 """A shorter run is not worth the process that looks for its first violation."""
 _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
@@ -266,9 +266,9 @@ class SimulatedProgramPolicy(SimulationPolicy):
 class RealPolicy(HuntPolicy):
     """Runs on real nodes are slow, and their failures depend on timing.
 
-    An error, or a failure that overload may have caused, becomes a finding only if it recurs with
-    no other run on the machine. A failure with prefixed keys must recur on a new cluster, because a
-    plugin's client may map different keys to one.
+    An error becomes a finding only if it recurs with no other run on the machine, and a failure
+    during a stall only if it recurs without one. A failure with prefixed keys must recur on a new
+    cluster, because a plugin's client may map different keys to one.
 
     Args:
         fixed: the options that shrinking must keep.
@@ -280,7 +280,7 @@ class RealPolicy(HuntPolicy):
         super().__init__(state)
         self._fixed = fixed
         self._confirmations: Counter[str] = Counter()
-        """The number of doubtful failures that were rerun alone, by finding key."""
+        """The number of doubtful failures that were rerun, by finding key."""
         self._unconfirmed: dict[int, Finding] = {}
         """Doubtful failures, by the number of the task that reruns them."""
         self._followed_groups: set[Hashable] = set()
@@ -388,14 +388,15 @@ class RealPolicy(HuntPolicy):
         return ""
 
     def _confirm(self, failure: Finding) -> None:
-        """Queue a rerun of a doubtful failure, with no other run on the machine."""
+        """Queue a rerun of a doubtful failure. Emptying the machine for it is the last resort."""
         self._confirmations[failure.key] += 1
         if self._confirmations[failure.key] <= _CONFIRMATIONS_MAX:
-            task = self._state.make_run(failure.spec, alone=True)
+            alone = failure.cause.checker == HARNESS or self._confirmations[failure.key] > 1
+            task = self._state.make_run(failure.spec, alone=alone)
             self._unconfirmed[task.number] = failure
-            self._state.complain_once(
-                f"repeating a run alone, to rule out overload: {failure.sentence}"
-            )
+            if self._state.seconds < self._state.request.seconds:
+                action = "repeating a run alone" if alone else "repeating a run"
+                self._state.complain_once(f"{action}, to rule out overload: {failure.sentence}")
             self._state.queue.append(task)
 
     def _repeat_unshared(self, failure: Finding) -> None:

@@ -1,5 +1,8 @@
 """Runs several clusters of real nodes at once, while the machine's CPUs have room.
 
+A cluster that is slow to recover is *waiting*. It is reported at once, and other runs start beside
+it. It keeps its full time to recover, because only that distinguishes a stuck cluster from a slow one.
+
 A client or its driver can block a run in ways that the run's own process cannot end. A run that is
 hung, or still running at the end of the hunt, is therefore stopped from outside: it is interrupted,
 then aborted, and then killed. If a run ends without a verdict for any reason, a worker cleans up
@@ -42,6 +45,7 @@ from splitbrain.campaigns.hunt.workers.tasks import (
     check_abandoned,
     perform,
 )
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.env.native_crash import ClientCrash
 from splitbrain.runner.pool import cpu_usage, jobs_here, report_status, worker_signals
 from splitbrain.runner.result import RunResult
@@ -51,11 +55,11 @@ from splitbrain.substrates.heal import heal
 _CLUSTER_BYTES = 1 << 30
 _CLUSTERS_PER_CORE = 3
 _BUSY_MAX = 0.7
-"""No cluster is added while the CPUs are busier than this."""
+"""The CPUs have no room for another cluster while they are busier than this."""
 _WINDOW_S = 1.5
 """How long the CPUs are observed. It is also the least time between two starts."""
 _SLOW_RECOVERY_S = 60.0
-"""A cluster that has been recovering for this long gets the machine to itself."""
+"""A cluster that has been recovering for this long is probably stuck."""
 _NOTABLE_RECOVERY_S = 10.0
 """If the hunt ends without awaiting a run that has been recovering for this long, it names it."""
 _LAST_RECOVERY_S = 17.0
@@ -81,6 +85,7 @@ class _Job(msgspec.Struct):
         is_hung: whether it was interrupted because it had no heartbeat.
         is_awaited: whether the hunt has ended, and waits for the cluster to recover.
         is_unrecovered: whether the hunt ended during a slow recovery, which may be a failure.
+        is_reported: whether its slow recovery has been reported.
         broken: the reply of a task that ended without a verdict. Its history is being checked.
     """
 
@@ -92,7 +97,13 @@ class _Job(msgspec.Struct):
     is_hung: bool = False
     is_awaited: bool = False
     is_unrecovered: bool = False
+    is_reported: bool = False
+    longest_wait_s: float = 0.0
     broken: Reply | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        return self.heartbeat.slow_recovery_s > 0
 
     @property
     def extra_s(self) -> float:
@@ -104,25 +115,32 @@ class ClusterWorkers:
     """Implements ``Workers`` for runs on real nodes.
 
     Args:
-        jobs: the largest number of tasks at once.
+        jobs: the largest number of tasks at once. With None, the machine determines it, waiting
+            clusters count only against its memory, and two clusters run even on busy CPUs.
         complain: called with a problem that no reply reports.
         usage: returns the busy and the available CPU seconds since some fixed time.
     """
 
     def __init__(
         self,
-        jobs: int,
+        jobs: int | None,
         *,
         complain: Callable[[str], None] = lambda _: None,
         usage: Callable[[], tuple[float, float]] = cpu_usage,
         clock: Callable[[], float] = time.monotonic,
     ) -> None:
-        self._pool = LocalWorkers(jobs)
+        self._pool = LocalWorkers(
+            jobs or jobs_here(_CLUSTER_BYTES, per_core=2 * _CLUSTERS_PER_CORE)
+        )
+        self._active_max = jobs or clusters_here()
+        self._active_min = 1 if jobs else min(2, jobs_here())
+        self._reports_after_s = 0.0
+        """A shorter recovery is not reported, because this system has survived a similar one."""
         self._complain, self._usage, self._clock = complain, usage, clock
         self._samples: deque[tuple[float, float, float]] = deque()
         """The time and the CPU usage of recent polls, since the last task was started."""
         self._lone_task: Task | None = None
-        """A task that needs the machine to itself. It is waiting or running."""
+        """A task that needs the machine to itself. It may not have started yet."""
         self._jobs: dict[int, _Job] = {}
 
     def __enter__(self) -> Self:
@@ -134,9 +152,21 @@ class ClusterWorkers:
 
     @property
     def free(self) -> int:
-        if self._lone_task is not None or not self._pool.free:
+        active = self._active_jobs()
+        if (
+            self._lone_task is not None
+            or not self._pool.free
+            or len(active) >= self._active_max
+        ):
             return 0
-        return int(not self._pool.running or (self._has_room() and not self._is_any_slow()))
+        if not active or self._has_room():
+            return 1
+        # Startups and recoveries have time limits, so they must not compete for busy CPUs.
+        is_starting = any(job.heartbeat.phase == "start" for job in active)
+        return int(len(active) < self._active_min and not (is_starting or self._is_any_slow()))
+
+    def _active_jobs(self) -> list[_Job]:
+        return [job for job in self._jobs.values() if not job.is_waiting]
 
     def step_of(self, number: int) -> str:
         """Return the fault sequence that a task is playing, with its latest step, or ""."""
@@ -167,7 +197,7 @@ class ClusterWorkers:
     def start(self, task: Task) -> None:
         if isinstance(task, Run) and task.alone:
             self._lone_task = task
-        if self._lone_task is None or not self._pool.running:
+        if self._lone_task is None or not self._active_jobs():
             self._submit(task)
 
     def _submit(self, task: Task) -> None:
@@ -186,11 +216,35 @@ class ClusterWorkers:
         while len(self._samples) > 1 and now_s - self._samples[1][0] >= _WINDOW_S:
             self._samples.popleft()
         if self._lone_task is not None:
-            if any(reply.number == self._lone_task.number for reply in replies):
-                self._lone_task = None
-            elif not self._pool.running:
-                self._submit(self._lone_task)
+            self._advance_lone_task(self._lone_task, replies)
         return [reply for reply in replies if not _is_cut_short(reply)]
+
+    def _advance_lone_task(self, task: Task, replies: Sequence[Reply]) -> None:
+        """Start the task on an idle machine, and release the machine after its faults."""
+        if job := self._jobs.get(task.number):
+            if job.is_waiting and job.heartbeat.phase == "final":
+                self._lone_task = None
+        elif any(reply.number == task.number for reply in replies):
+            self._lone_task = None
+        elif not self._active_jobs():
+            self._submit(task)
+
+    def _waited_s(self, job: _Job) -> float:
+        """Return how long a cluster has been waiting, or 0."""
+        if not job.is_waiting:
+            return 0.0
+        return job.heartbeat.slow_recovery_s + self._clock() - job.heard_s
+
+    def _report_wait(self, job: _Job) -> None:
+        waited_s = self._waited_s(job)
+        if job.is_reported or job.stopped_s is not None or waited_s <= self._reports_after_s:
+            return
+        job.is_reported = True
+        limit_s = RunOptions.of(job.task.spec).recovery_seconds
+        self._complain(
+            f"a cluster may be stuck: it has not recovered after {waited_s:.0f} s without "
+            f"faults{_symptom_of(job)}. It gets {limit_s:g} s at the end of {_name_of(job)}"
+        )
 
     def _supervise(self, job: _Job) -> list[Reply]:
         """Take the next step in stopping a task, if one is due. Return its reply if it was killed."""
@@ -200,6 +254,8 @@ class ClusterWorkers:
             job.phase_s = now_s
         if heartbeat != job.heartbeat:
             job.heartbeat, job.heard_s = heartbeat, now_s
+        job.longest_wait_s = max(job.longest_wait_s, self._waited_s(job))
+        self._report_wait(job)
         is_silent = now_s - job.heard_s > silence_limit_s(job.task)
         if job.broken is not None:
             return [self._kill(number)] if is_silent else []
@@ -243,8 +299,14 @@ class ClusterWorkers:
         elif (job.is_unrecovered and not _has_failure(reply)) or _is_cut_short_and_stuck(
             job, reply
         ):
-            text = "a cluster had not recovered when the hunt ended; raise --minutes"
+            text = (
+                f"a cluster had not recovered when the hunt ended{_symptom_of(job)}. Raise "
+                f"--minutes, or see the logs of {_name_of(job)}"
+            )
         else:
+            if job.is_reported and _has_recovered(reply):
+                self._reports_after_s = max(self._reports_after_s, 2 * job.longest_wait_s)
+                self._complain(f"the cluster of {_name_of(job)} was slow, but has recovered")
             return reply
         hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
         return Reply(reply.number, hung, reply.processor_s)
@@ -307,6 +369,19 @@ class ClusterWorkers:
 
 def _name_of(job: _Job) -> str:
     return f"the run in {job.heartbeat.directory}" if job.heartbeat.directory else "a run"
+
+
+def _symptom_of(job: _Job) -> str:
+    nodes = ", ".join(job.heartbeat.unserved_nodes)
+    return nodes and f" (no operation succeeds for clients of {nodes})"
+
+
+def _has_recovered(reply: Reply) -> bool:
+    run = reply.value
+    if not isinstance(run, RunResult) or _has_failure(reply):
+        return False
+    stats = run.result.checkers["earned"].stats
+    return run.reason != "unfinished" and not stats.get("unrecovered")
 
 
 def _has_failure(reply: Reply) -> bool:

@@ -24,6 +24,7 @@ class Heartbeat(msgspec.Struct, frozen=True):
 
     Attributes:
         later_directories: the runs that have followed the first one on a shared cluster.
+        slow_recovery_s, unserved_nodes: see ``Progress``.
     """
 
     phase: str = "start"
@@ -32,6 +33,8 @@ class Heartbeat(msgspec.Struct, frozen=True):
     stall_s: float = 0.0
     step: str = ""
     later_directories: tuple[Path, ...] = ()
+    slow_recovery_s: float = 0.0
+    unserved_nodes: tuple[str, ...] = ()
 
 
 def silence_limit_s(task: Task) -> float:
@@ -73,7 +76,8 @@ class ReportingObserver(Observer):
         super().progress(state)
         if not self._main_end_s:
             self._main_end_s = state.time_s + self._time_limit_s
-        current = (min(state.time_s, self._main_end_s), state.phase, state.ops, state.faults)
+        time_s = min(state.time_s, self._main_end_s)
+        current = (time_s, state.phase, state.ops, state.faults, state.slow_recovery_s > 0)
         if current != self._reported and time.monotonic() >= self._next_s:
             self._reported = current
             self._next_s = time.monotonic() + _PERIOD_S
@@ -85,5 +89,7 @@ class ReportingObserver(Observer):
                     self.stall_s,
                     state.step,
                     self._later,
+                    state.slow_recovery_s,
+                    state.unserved_nodes,
                 )
             )

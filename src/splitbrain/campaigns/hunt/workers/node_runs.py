@@ -45,7 +45,7 @@ def run_on_nodes(
         return signals is not None and signals.count > 0
 
     result = run(
-        replace(test, recovers_when_stopped=is_hunt_over),
+        replace(test, recovers_when_stopped=is_hunt_over, shortens_waits=True),
         catalog,
         store=store,
         progress=observer.progress,
