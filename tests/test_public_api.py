@@ -43,7 +43,7 @@ PUBLIC = {
     "splitbrain.protocols": """
         AppliedSettings Cleanup Initialization JoiningProgram Launch LeaderCheck LeaderTransfer
         Leaders Membership Namespace Preflight Readiness SavedData ServerSettings ServerTime
-        ServerVersion Sessions Startup
+        ServerVersion Sessions Startup ReplicaContents
     """,
     "splitbrain.generators": """
         Context Emit Generator PENDING Promise Random any_of cache clients concat

@@ -42,7 +42,7 @@ class Store(SystemUnderTest):
         self.driver = Driver(timestamps=timestamps)
         self.damage = damage
         self.vocabularies = {"kv", "txn", "rpc", "watch", "predicate", "front-end", *native}
-        self.vocabularies.add("objects")
+        self.vocabularies |= {"objects", "leased-keys"}
         self.commits, self.versions, self.clock = [], {}, count(1)
         self.has_readers = False
         self.committed_offsets = {}  # never damaged, because a log may lose them
@@ -213,6 +213,29 @@ class Session(ObjectMethods):
 
     async def drain(self, queue):
         return await self.transact(lambda txn: txn.take(queue, 0))
+
+    async def grant_lease(self, lease, ttl_s):
+        await self.cas(lease, None, {"exists": True, "keys": {}})
+
+    async def _change_lease(self, lease, change, *, needs_lease=True, revokes=False):
+        async def body(txn):
+            old = txn.value(lease) or {"exists": False, "keys": {}}
+            if needs_lease and not old["exists"]:
+                raise Definite("no-lease")
+            exists = old["exists"] and not revokes
+            keys = {n: tied for n, tied in (old["keys"] | change).items() if exists or not tied}
+            await txn.put(lease, {"exists": exists, "keys": keys})
+
+        await self.transact(body)
+
+    async def revoke_lease(self, lease):
+        await self._change_lease(lease, {}, revokes=True)
+
+    async def put_lease_key(self, lease, number, is_attached):
+        await self._change_lease(lease, {number: is_attached}, needs_lease=is_attached)
+
+    async def lease_keys(self, lease):
+        return list((await self.get(lease) or {}).get("keys", ()))
 
     async def send(self, log, message):
         return await self.transact(lambda txn: txn.push(log, message))

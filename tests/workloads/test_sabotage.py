@@ -156,4 +156,5 @@ def test_a_total_loss_is_never_valid(name, variant):
     wiped, _ = run(name, variant, "wipe", **settings)
     assert wiped.verdict == "invalid", str(wiped)
     only_adds = (*EVENTUAL, "append", "txn-list-append", "set", "txn-set", "edge", "unique-ids")
+    only_adds += ("leased-keys",)
     assert "lost-witness" in wiped.kinds or name in only_adds or name.endswith("front-end")

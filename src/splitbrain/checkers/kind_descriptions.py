@@ -554,6 +554,16 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "One increment of a counter began after another had completed, but it produced a "
             "smaller value.",
         ),
+        "revoked-key": _Entry(
+            "key of a revoked lease",
+            "A read returned a key that is attached to a lease, although the lease had been "
+            "revoked before the read began.",
+        ),
+        "lost-lease": _Entry(
+            "lost lease or key",
+            "A lease or one of its keys was missing, although the lease was neither revoked nor "
+            "expired, or the key had been detached from it.",
+        ),
         "two-holders": _Entry(
             "mutual exclusion violation",
             "Two processes held the same lock at the same time.",
@@ -575,7 +585,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         ),
         "replica-divergence": _Entry(
             "diverged replicas",
-            "Replicas of the same key range (region) contain different data, although they "
+            "Replicas of the same keys contain different data, although they "
             "have applied the same log entries.",
         ),
         "replicas-differ": _Entry(

@@ -39,7 +39,7 @@ _INVARIANT_KINDS: Final = "any other kind of node-invariants"
 _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # Acknowledged data is lost.  Every read that should return it is stale.
     ("lost-table", LOST_WRITE, "lost-element", "missing-element", "half-transaction"),
-    (_PLUGIN_LOSSES,),
+    ("lost-lease", _PLUGIN_LOSSES),
     # Data was lost at an unknown time.  The kinds above show more precisely when and how.
     ("lost-witness",),
     # Timestamps were issued twice or out of order.  Every commit depends on them.
@@ -75,6 +75,8 @@ _ORDER: Final[tuple[tuple[str, ...], ...]] = (
     # An object store broke a condition, on which its clients rely to prevent the kinds above.
     ("ignored-put-condition", "matched-missing-object", "condition-race"),
     ("ignored-multipart-condition", "ignored-copy-condition", "ignored-delete-condition"),
+    # A deletion was acknowledged, but did not take effect.
+    ("revoked-key",),
     # Replicas differ permanently.  Reads from one of them are stale or go back in time.
     ("replicas-differ", "replica-divergence", "divergence"),
     # A read used the wrong snapshot, or several snapshots.  The stored data may be correct.

@@ -357,10 +357,23 @@ class SavedData(Protocol):
         """End all sessions, and return to the saved data. This is called many times."""
 
 
+@runtime_checkable
+class ReplicaContents(Protocol):
+    """A deployment that reports the data of single nodes, so that they can be compared."""
+
+    @abstractmethod
+    def replica_contents(self, node: str, /) -> MaybeAwaitable[Mapping[str, object]]:
+        """Return the node's values or hashes by name, or raise an exception if it lags.
+
+        The result must reflect every write that was committed before the call. An entry whose
+        value is None is not compared.
+        """
+
+
 PROTOCOLS: Final = (
     Launch, Initialization, Startup, Readiness, Sessions, Leaders, LeaderCheck, LeaderTransfer,
     Membership, JoiningProgram, Preflight, Namespace, Cleanup, ServerVersion, ServerTime,
-    ServerSettings, AppliedSettings, SavedData,
+    ServerSettings, AppliedSettings, SavedData, ReplicaContents,
 )  # fmt: skip
 
 

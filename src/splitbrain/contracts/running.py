@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any
 
+from splitbrain.contracts.replicas import ReplicaReader
 from splitbrain.contracts.testbed import Program
 from splitbrain.errors import HarnessError
 
@@ -60,6 +61,10 @@ class RunningSystem:
 
     async def settings(self) -> Mapping[str, str] | None:
         """Return the servers' settings that could explain an anomaly."""
+        return None
+
+    def replica_reader(self) -> ReplicaReader | None:
+        """Prepare to read single nodes. Call this before the test's sessions are opened."""
         return None
 
     async def run_routine(

@@ -98,6 +98,11 @@ class RunOptions(Options, owner="run"):
         "On real nodes, also make it unknown if a restarted node does not accept clients again. "
         "Hunts set this option.",
     )
+    compare_replicas: bool | None = option(
+        None,
+        "Compare the data of a real system's nodes at the end of the test. By default, they are "
+        "compared if strict-nodes is set, as in hunts, and if the system must keep them identical.",
+    )
     expected_log: str | None = option(
         None,
         "A regular expression for log lines that look like a panic or a failed assertion, but "

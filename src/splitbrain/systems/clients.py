@@ -28,6 +28,7 @@ _MAIN_METHODS: Final = (
     "whole",
     "transact_rows",
     "committed_offset",
+    "grant_lease",
     *(names[0] for names in METHODS.values() if names),
 )
 """Every client has one of these methods. The client is asynchronous if that method is."""

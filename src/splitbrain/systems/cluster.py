@@ -12,7 +12,7 @@ import logging
 import secrets
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from functools import partial
+from functools import cache, partial
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from splitbrain.contracts.capabilities import capabilities_of, routines_of
@@ -27,6 +27,7 @@ from splitbrain.contracts.deployment import (
     Namespace,
     PodRoles,
     Preflight,
+    ReplicaContents,
     ServerSettings,
     Sessions,
     Startup,
@@ -35,6 +36,7 @@ from splitbrain.contracts.deployment import (
     routes_connections,
 )
 from splitbrain.contracts.endpoint_hosts import direct_addresses, endpoints_by_node
+from splitbrain.contracts.replicas import ReplicaReader
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
@@ -56,6 +58,7 @@ from splitbrain.systems.deployment_calls import DeploymentCalls
 from splitbrain.systems.prefixed_objects import PrefixedObjects
 from splitbrain.systems.programs import program_on, start_programs
 from splitbrain.systems.read_back import verify_settings
+from splitbrain.systems.replica_readers import LocalReads, ReportedContents, with_local_reads
 from splitbrain.systems.written_keys import (
     ALL_WRITES,
     KEY_WRITES,
@@ -120,6 +123,7 @@ class DeployedCluster(RunningSystem):
         self.client_process: ClientProcess | None = None
         self._calls = DeploymentCalls(self.deployment)
         self._written_keys: set[str] = set()
+        self._compared_keys: set[str] | None = None
         self._may_have_data = False
         self._may_fail_over = False
         self._pod_leaders: PodLeaders | None = None
@@ -279,6 +283,8 @@ class DeployedCluster(RunningSystem):
 
     async def _session(self, vocabulary: str, node: str) -> Any:
         session = await self._calls.session(vocabulary, node)
+        if self._compared_keys is not None and vocabulary == "kv":
+            session = TrackedSession(session, self._compared_keys)
         deployment = self.deployment
         prefix = deployment.namespace
         if not prefix or isinstance(deployment, Namespace):
@@ -297,6 +303,16 @@ class DeployedCluster(RunningSystem):
         if prefixes_transactions(type(deployment)):
             return session
         return TrackedTransactions(session, prefix, self._written_keys)
+
+    def replica_reader(self) -> ReplicaReader | None:
+        if provides(self._testbed, Inhabited):  # the nodes may hold other data
+            return None
+        if isinstance(self.deployment, ReplicaContents):
+            return ReportedContents(self._calls)
+        self._compared_keys = set()
+        create = partial(self._create, testbed=self._testbed)
+        local = cache(partial(with_local_reads, self.deployment, create))
+        return LocalReads(local, self._compared_keys)
 
     async def accepts_clients(self, node: str) -> bool:
         if provides(self._testbed, ReportsReadiness):

@@ -84,7 +84,7 @@ class ClusterReuse:
             return spec.vocabulary == "kv" and is_same_level
         if spec.vocabulary == "txn":
             return issubclass(kind, Namespace) or prefixes_transactions(kind)
-        return spec.vocabulary in ("kv", "objects", "watch")
+        return spec.vocabulary in ("kv", "objects", "watch", "leased-keys")
 
     def _has_servers_for(self, spec: TestSpec) -> bool:
         """Whether the nodes have the configuration that the test would give them."""

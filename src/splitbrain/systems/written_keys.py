@@ -1,4 +1,4 @@
-"""Records the keys that a test writes to existing servers, so that a client can delete them.
+"""Records the keys that a test writes, so that a client can delete or compare them.
 
 A key is recorded before its request is sent, because a write that fails or times out may still take
 effect.

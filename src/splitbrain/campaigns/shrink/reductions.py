@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.shrink.flaky_search import Reduction
 from splitbrain.campaigns.shrink.plays import with_sequences
 from splitbrain.checkers.kinds import NODE_CRASH, NOT_RECOVERED
+from splitbrain.checkers.runs.replica_comparison import DIVERGENCE
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.choices import SettingChoices
 from splitbrain.contracts.fault import BETWEEN_NODES, minority_kinds
@@ -123,7 +124,7 @@ class Reductions:
         # With a shorter recovery time, a slow cluster would be mistaken for a stuck one.
         is_stuck = not is_invalid or kind == NOT_RECOVERED
         self._unneeded = frozenset() if is_stuck else self._builtin(_BOOKKEEPING)
-        if not is_stuck and kind != NODE_CRASH:
+        if not is_stuck and kind not in (NODE_CRASH, DIVERGENCE):
             self._unneeded |= self._builtin(frozenset(RunOptions.named(strict_nodes=True)))
 
     def _builtin(self, names: frozenset[str]) -> frozenset[str]:

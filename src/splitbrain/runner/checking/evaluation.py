@@ -35,6 +35,11 @@ from splitbrain.checkers.runs.invariants import InvariantChecker, breaks_invaria
 from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.runs.node_crash import NodeCrashChecker
 from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
+from splitbrain.checkers.runs.replica_comparison import (
+    REPLICA_COMPARISON,
+    ComparisonChecker,
+    has_comparison,
+)
 from splitbrain.checkers.runs.stats import StatsChecker
 from splitbrain.checkers.runs.undecodable import UNDECODABLE, UndecodableChecker, undecodable
 from splitbrain.checkers.runs.unhandled import UnhandledChecker
@@ -209,11 +214,16 @@ def evaluate_run(
     }
     if breaks_invariants(history):
         checkers[NODE_INVARIANTS] = InvariantChecker()
-    if misses_table(history):
-        checkers.setdefault(LOST_TABLE, LostTableChecker())
-    for name in (REPLICAS, DURABILITY):  # move these last, so that ``earned`` is reported first
-        if name in checkers:
-            checkers[name] = checkers.pop(name)
+    for name, applies, checker in (
+        (LOST_TABLE, misses_table, LostTableChecker),
+        (REPLICA_COMPARISON, has_comparison, ComparisonChecker),
+    ):
+        if applies(history):
+            checkers.setdefault(name, checker())
+    # Move these last, so that ``earned`` is reported first.
+    checkers |= {
+        name: checkers.pop(name) for name in (REPLICAS, DURABILITY) if name in checkers
+    }
     workload = parts.workload
     if workload.final_generator is not None:
         checkers.setdefault(

@@ -8,6 +8,8 @@ member.py    a connection to one member, and error classification
 metrics.py   the metrics of a member
 session.py   keys, transactions and locks
 watch.py     watches
+leases.py    leases and their keys
+contents.py  the data of one member, for the comparison of replicas
 operations.py  membership changes, leader transfers, compaction and defragmentation
 etcd.proto   the subset of etcd's messages that splitbrain uses
 """

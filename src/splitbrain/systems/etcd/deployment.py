@@ -91,6 +91,7 @@ class EtcdDeployment(Deployment):
         await check_members(self.spec, self.namespace, self.timeout_s)
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
+        from splitbrain.systems.etcd.leases import LeaseSession
         from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
         from splitbrain.systems.etcd.watch import WatchSession
 
@@ -100,11 +101,19 @@ class EtcdDeployment(Deployment):
             return TxnSession(member, self.namespace)
         if vocabulary == "watch":
             return WatchSession(member, EtcdOptions.of(self.spec))
+        if vocabulary == "leased-keys":
+            return LeaseSession(member)
         if vocabulary == "lock":
             return LockSession(member, timeout_s=self.timeout_s, lease_s=options.lease_s)
         if options.driver_retries:
             member.enable_retries()
         return KvSession(member, serializable=reads_own_node(self.spec))
+
+    async def replica_contents(self, node: str) -> Mapping[str, object]:
+        from splitbrain.systems.etcd.contents import contents_of
+
+        async with closing(self._connect(node)) as member:
+            return await contents_of(member)
 
     async def drop_namespace(self) -> None:
         from splitbrain.systems.etcd.existing import delete_prefix

@@ -57,6 +57,8 @@ _METHODS: Final[Mapping[type, tuple[str, Any]]] = {
     pb.AuthenticateRequest: ("/etcdserverpb.Auth/Authenticate", pb.AuthenticateResponse),
     pb.LeaseGrantRequest: ("/etcdserverpb.Lease/LeaseGrant", pb.LeaseGrantResponse),
     pb.LeaseRevokeRequest: ("/etcdserverpb.Lease/LeaseRevoke", pb.LeaseRevokeResponse),
+    pb.LeaseLeasesRequest: ("/etcdserverpb.Lease/LeaseLeases", pb.LeaseLeasesResponse),
+    pb.HashKVRequest: ("/etcdserverpb.Maintenance/HashKV", pb.HashKVResponse),
     pb.LockRequest: ("/v3lockpb.Lock/Lock", pb.LockResponse),
     pb.CompactionRequest: ("/etcdserverpb.KV/Compact", pb.CompactionResponse),
     pb.DefragmentRequest: ("/etcdserverpb.Maintenance/Defragment", pb.DefragmentResponse),

@@ -62,7 +62,7 @@ class EtcdSystem(SystemUnderTest):
     """An etcd cluster that splitbrain starts, or an existing one (--endpoints)."""
 
     name = "etcd"
-    vocabularies = frozenset({"kv", "txn", "lock", "watch"})
+    vocabularies = frozenset({"kv", "txn", "lock", "watch", "leased-keys"})
     server = Server(
         requires={"etcd": "etcd-server"},
         ports=(PEER,),

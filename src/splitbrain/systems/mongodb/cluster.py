@@ -159,6 +159,17 @@ class Cluster:
                 settings.append(Setting(key, value, reported.get(key)))
         return settings
 
+    async def hashes(self, node: str) -> dict[str, str]:
+        """Return the hash of each collection, if the node is at the same write as a primary."""
+        hellos = dict(zip(self._nodes, await self._hellos(self._sets[0]), strict=True))
+        latest = [h["lastWrite"]["opTime"] for h in hellos.values() if h.get("ismaster")]
+        if latest != [hellos[node].get("lastWrite", {}).get("opTime")]:
+            raise Definite("lagging", "the node has not applied the latest write")
+        database = self._admin.client(self.client_address(node))[DATABASE]
+        with reading():
+            hashes = (await database.command("dbHash"))["collections"]
+        return {f"the hash of collection {name}": value for name, value in hashes.items()}
+
     # --- primaries --------------------------------------------------------------------------------
 
     async def _hellos(self, replica_set: str) -> list[dict[str, Any]]:

@@ -149,6 +149,11 @@ class MongoDBDeployment(Deployment, SavedStates):
     async def applied_settings(self, node: str) -> Sequence[Setting]:
         return await self._cluster.read_back(node, self.system.server_parameters(self.spec))
 
+    async def replica_contents(self, node: str) -> Mapping[str, object]:
+        if MongoOptions.of(self.spec).shards:
+            raise Unsupported("the system is sharded")
+        return await self._cluster.hashes(node)
+
     async def save_state(self) -> Callable[[], Awaitable[None]]:
         from splitbrain.systems.mongodb.saved_data import save_collections
 

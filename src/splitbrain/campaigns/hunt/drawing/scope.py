@@ -42,6 +42,7 @@ WORKLOADS: Mapping[str, tuple[int, type[Options]]] = {
     "set": (5, KeyWindow),
     "cas-register": (1, KeyWindow),
     "watch": (8, KeyCount),
+    "leased-keys": (4, Options),
     "queue": (5, Options),
     "kafka": (5, KeyWindow),
     "objects": (9, KeyWindow),
@@ -63,7 +64,7 @@ WORKLOADS: Mapping[str, tuple[int, type[Options]]] = {
 """The default workloads, each with its weight and a class that declares the options to draw.
 
 A workload whose checker detects more kinds of anomalies has a higher weight. ``lock`` is missing,
-because leases expire by design when their holder is delayed.
+because leases expire by design when their holder is delayed. ``leased-keys`` tests them instead.
 """
 _PLUGIN_WEIGHT = 10
 

@@ -27,12 +27,12 @@ from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.kinds import NOT_RECOVERED, REPLICAS
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import anomaly, because, result, step, unknown
+from splitbrain.checkers.runs.replica_comparison import DIVERGENCE, values_text
 from splitbrain.checkers.scope import declare_scope
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
-DIVERGENCE: Final = "replica-divergence"
 KEYS_SHOWN: Final = 5
 _KEYS_IN_STEPS: Final = 3
 
@@ -129,7 +129,7 @@ def _lacked_recovery(regions: Sequence[Mapping[str, Any]], number: int) -> bool:
 def _anomaly(op: Op, region: Mapping[str, Any]) -> Anomaly:
     diff = region.get("diff") or []
     differences = [_difference_text(difference) for difference in diff[:KEYS_SHOWN]]
-    differences = differences or [f"the root hash is {_values_text(region['roots'])}"]
+    differences = differences or [f"the root hash is {values_text(region['roots'])}"]
     count = len(diff) + region.get("more", 0)
     total = [f"{count} entries differ in total"] if count > KEYS_SHOWN else []
     replicas = f"the replicas of region {region['region']}"
@@ -153,18 +153,7 @@ def _anomaly(op: Op, region: Mapping[str, Any]) -> Anomaly:
 def _difference_text(difference: Mapping[str, Any]) -> str:
     version = f" at version {difference['version']}" if difference["version"] else ""
     entry = f"key {difference['key']}{version} in column {difference['column']}"
-    return f"{entry} is {_values_text(difference['held'])}"
-
-
-def _values_text(values: Mapping[str, Any]) -> str:
-    """Format the value on each node, as in ``5 on n1 and n2, but absent on n3``."""
-    nodes_of_value: dict[Any, list[str]] = {}
-    for node, value in values.items():
-        nodes_of_value.setdefault(value, []).append(node)
-    return ", but ".join(
-        f"{'absent' if value is None else value} on {' and '.join(nodes)}"
-        for value, nodes in nodes_of_value.items()
-    )
+    return f"{entry} is {values_text(difference['held'])}"
 
 
 CHECKERS = {"replicas": ReplicaChecker}
