@@ -5,11 +5,9 @@ import os
 import pytest
 
 import splitbrain as sb
-from splitbrain.campaigns.hunt.drawing.goals import Sequences
-from splitbrain.campaigns.hunt.drawing.scope import HuntScope
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.outcomes.observations import Observer
-from splitbrain.campaigns.hunt.planning.first_pass import first_pass
-from splitbrain.campaigns.hunt.planning.inventory import Survey
+from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.results.runs import read_run
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.draws import possible_faults
@@ -136,8 +134,10 @@ def test_asynchronous_mode_withstands_only_routine_operations():
 @pytest.mark.usefixtures("network_namespaces")
 def test_a_hunt_with_slow_failovers_begins_with_a_single_play():
     settings = {"system": "patroni", "on": "netns", "nemesis": "partition"}
-    inventory = Survey(HuntScope(("kv", "register"), settings, builtin())).inventory(())
-    assert first_pass(inventory)[0] == (Sequences("register", ("divergent-log",)),)
+    chooser = Target(("kv", "register"), settings, builtin()).chooser(1)
+    first, second = (chooser.choose(number, HuntTotals()).goal for number in (1, 2))
+    assert (first.workload, first.names, first.rounds) == ("register", ("divergent-log",), 1)
+    assert second.strikes_leader
 
 
 @pytest.mark.parametrize(

@@ -10,6 +10,7 @@ import pytest
 
 import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands
+from splitbrain.checkers.first_write import is_read
 from splitbrain.checkers.runs.plays import NO_NEW_CALL, plays
 from splitbrain.errors import HarnessError, RequestError, Unsupported
 from splitbrain.harness.observers.invariants import Invariants
@@ -74,6 +75,29 @@ def test_sequence_finds_its_bug_without_internal_invariants(
     monkeypatch.setattr(Invariants, "poll", lambda _: None)
     monkeypatch.setattr(minitikv, "drawn_knobs", lambda _: {})
     assert play(sequence, bugs=bug, options={**options, "sequence-rounds": 3}).invalid
+
+
+def test_traffic_continues_on_every_node_while_steps_direct_the_other_clients(script):
+    steps = ('await play.reads("n1", count=100)', "await play.sleep(3)")
+    history = script(*steps, options={"sequence-traffic": True}).history
+    (played,) = plays(history)
+    ops = [
+        op
+        for op in history
+        if op.type == "invoke" and op.process >= 0
+        if played.begin_ns <= op.time_ns < played.end_ns
+    ]
+    directed = [op for op in ops if op.process // 3 % 2 == 0]
+    assert {(op.node, is_read(op)) for op in directed} == {("n1", True)}
+    assert len(directed) >= 100
+    steps_end = directed[-1].index
+    for is_during_step in (True, False):
+        writes = [
+            op for op in ops if not is_read(op) and (op.index < steps_end) == is_during_step
+        ]
+        assert {op.node for op in writes} == {"n1", "n2", "n3"}
+    with pytest.raises(sb.RequestError, match="raise --concurrency to 6"):
+        script(*steps, options={"sequence-traffic": True}, concurrency=5)
 
 
 def test_clients_work_only_as_directed_and_proofs_do_not_delay_steps(script):

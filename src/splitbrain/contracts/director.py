@@ -22,6 +22,8 @@ class ClientLoad(msgspec.Struct, kw_only=True, eq=False):
         prefers: the kind of operation to draw, as far as the workload's generator allows.
         nodes: the nodes whose clients work. If empty, all clients do.
         limit: the number of operations to invoke, or None for no limit.
+        is_background: whether every second client of each node performs this load until the main
+            phase ends. Later loads get only the other clients.
         on_change: called after each change of the counts.
         completed: the number of operations that have ended, whatever their outcome.
         served: the number of operations with a normal result, by the node of the client.
@@ -31,6 +33,7 @@ class ClientLoad(msgspec.Struct, kw_only=True, eq=False):
     prefers: Literal["", "reads", "writes"] = ""
     nodes: tuple[str, ...] = ()
     limit: int | None = None
+    is_background: bool = False
     on_change: Callable[[], None] = lambda: None
     invoked: int = 0
     completed: int = 0

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -22,8 +23,16 @@ Rejected offers do not advance the generator, so a workload's own order is never
 """
 
 
+class _Clients(msgspec.Struct):
+    """The workers that perform one load, and the time at which its next operation is due."""
+
+    load: ClientLoad
+    mask: int
+    due_ns: int = 0
+
+
 class LoadGate:
-    """The current load, and the load to which each operation in flight belongs.
+    """The current loads, and the load to which each operation in flight belongs.
 
     Args:
         worker_nodes: the node of each worker.
@@ -33,26 +42,53 @@ class LoadGate:
     def __init__(self, worker_nodes: Sequence[str], answers: Collection[str]) -> None:
         self._answers = answers
         self._worker_nodes = worker_nodes
-        self._load: ClientLoad | None = None
-        self._mask = self._due_ns = 0
+        self._directed: _Clients | None = None
+        self._background: _Clients | None = None
         self._loads_by_process: dict[int, ClientLoad] = {}
         self.is_closed = False
 
     def set_load(self, load: ClientLoad | None) -> None:
-        self._load = load
-        self._due_ns = 0
-        self._mask = sum(
+        if load is None:
+            self._directed = None
+            return
+        mask = sum(
             context.thread_bit(thread)
             for thread, node in enumerate(self._worker_nodes)
-            if load is not None and (not load.nodes or node in load.nodes)
+            if not load.nodes or node in load.nodes
         )
+        if load.is_background:
+            self._background = _Clients(load, mask & self._every_second_worker())
+        elif self._background is not None:
+            self._directed = _Clients(load, mask & ~self._background.mask)
+        else:
+            self._directed = _Clients(load, mask)
+
+    def _every_second_worker(self) -> int:
+        """Return the mask of the second, fourth, etc. worker of each node."""
+        counts: Counter[str] = Counter()
+        mask = 0
+        for thread, node in enumerate(self._worker_nodes):
+            counts[node] += 1
+            if counts[node] % 2 == 0:
+                mask |= context.thread_bit(thread)
+        return mask
 
     def offer(self, generator: Generator, test: Mapping[str, Any], ctx: Context) -> Offer:
-        """Return the generator's next operation, if the current load permits one."""
-        load, free_mask = self._load, ctx.free_mask & self._mask
+        """Return the generator's next operation, if a load permits one."""
         if self.is_closed:
             return None
-        if load is None or load.invoked == load.limit or not free_mask:
+        groups = filter(None, (self._directed, self._background))
+        for clients in sorted(groups, key=lambda group: group.due_ns):
+            offer = self._offer_to(clients, generator, test, ctx)
+            if offer is not PENDING:
+                return offer
+        return PENDING
+
+    def _offer_to(
+        self, clients: _Clients, generator: Generator, test: Mapping[str, Any], ctx: Context
+    ) -> Offer:
+        load, free_mask = clients.load, ctx.free_mask & clients.mask
+        if load.invoked == load.limit or not free_mask:
             return PENDING
         assert isinstance(ctx, context.Context)
         ctx = msgspec.structs.replace(ctx, free_mask=free_mask)  # the others appear to be busy
@@ -64,7 +100,7 @@ class LoadGate:
             if not load.prefers or is_preferred(offer.op):
                 break
         assert isinstance(offer, Emit)
-        op = at_time(offer.op, max(offer.op.time_ns, self._due_ns))
+        op = at_time(offer.op, max(offer.op.time_ns, clients.due_ns))
         return Emit(op, Gated(offer.next, self))
 
     def observe(self, op: Op) -> None:
@@ -75,13 +111,16 @@ class LoadGate:
             self._count_completion(op)
 
     def _count_invocation(self, op: Op) -> None:
-        load = self._load
-        if load is None:
+        clients = self._directed
+        worker_bit = context.thread_bit(op.process % len(self._worker_nodes))
+        if self._background is not None and worker_bit & self._background.mask:
+            clients = self._background
+        if clients is None:
             return
-        self._loads_by_process[op.process] = load
-        self._due_ns = op.time_ns
+        load = self._loads_by_process[op.process] = clients.load
+        clients.due_ns = op.time_ns
         if load.rate_hz:
-            self._due_ns += round(1e9 / load.rate_hz)
+            clients.due_ns += round(1e9 / load.rate_hz)
         load.invoked += 1
         load.on_change()
 

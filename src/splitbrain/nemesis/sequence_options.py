@@ -22,6 +22,11 @@ class SequenceOptions(Options, owner="nemesis"):
         "their nodes, and each round plays the next one.",
         between=(0, 1_000_000_000),
     )
+    sequence_traffic: bool = option(
+        False,
+        "Keep half of each node's clients working at the test's rate throughout the fault "
+        "sequences. The steps direct the other half.",
+    )
     tried_crash_points: str | None = option(
         None,
         "Comma-separated list of the crash points that fault sequences skip, each written as "

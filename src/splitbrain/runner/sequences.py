@@ -102,6 +102,13 @@ def program_of(
 ) -> SequenceProgram:
     """Return the sequences of a test, or raise RequestError or Unsupported if one cannot be played."""
     reject_conflicts(spec)
+    clients_min = 2 * len(client_nodes_of(system, spec))
+    if SequenceOptions.of(spec).sequence_traffic and spec.concurrency < clients_min:
+        raise RequestError(
+            "option sequence-traffic needs two clients for each node; raise --concurrency to "
+            f"{clients_min}",
+            option="sequence-traffic",
+        )
     nemeses = {name: faults.nemeses[name] for name in spec.nemesis}
     sequences = {name: sequence_named(name, catalog) for name in spec.sequences}
     usable: Mapping[str, list[str]] = {

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from itertools import count, groupby
+from collections import Counter, defaultdict
+from itertools import count
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.drawing.goals import (
     ClusterNeeds,
     ComposedFaults,
+    DenseFaults,
     Sequences,
     Smoke,
 )
@@ -20,6 +22,7 @@ from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.campaigns.hunt.planning.inventory import Inventory
 from splitbrain.campaigns.hunt.planning.plan import HuntPlan
+from splitbrain.campaigns.hunt.planning.untried import untried
 from splitbrain.checkers.runs.plays import CUT_SHORT, PlayRecord
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
@@ -37,21 +40,24 @@ def planned(count, totals=None, **settings):
     return target, chooser, choices, [target.configuration(choice) for choice in choices]
 
 
-def test_plan_covers_every_sequence_with_its_presets_before_random_runs():
-    target, _, choices, specs = planned(24)
-    steps = [step for step, _ in groupby(choice.step for choice in choices)]
-    assert steps[:6] == [
-        "each workload", "fault sequences", "each kind of fault",
-        "sequence variations", "random runs", "sequence variations",
+def test_plan_strikes_the_leader_first_and_covers_every_sequence_with_its_presets():
+    target, _, choices, specs = planned(50)
+    assert [choice.step for choice in choices[:6]] == [
+        "faults of the leader", "fault sequences", "dense faults",
+        "fault sequences", "each workload", "composed faults",
     ]  # fmt: skip
-    calm = [(spec.nemesis, spec.rate_hz, spec.concurrency) for spec in specs[:2]]
+    assert specs[0].nemesis == ("kill", "pause", "partition")
+    assert specs[0].options["targets"] == "leader"
+    assert specs[1].sequences[:3] == ("sleeping-leader", "fresh-leader", "deposed-leader")
+    by_step = defaultdict(list)
+    for choice, spec in zip(choices, specs, strict=True):
+        by_step[choice.step].append(spec)
+    calm = [(spec.nemesis, spec.rate_hz, spec.concurrency) for spec in by_step["each workload"]]
     assert calm == [((), 0, 10), ((), 0, 2)]
-    first = {
-        name: spec
-        for choice, spec in zip(choices, specs, strict=True)
-        for name in spec.sequences
-        if choice.step == "fault sequences"
-    }
+    assert {spec.options.get("keys") for spec in by_step["dense faults"]} >= {1, 50}
+    repeats = by_step["sequence variations"]
+    assert {SequenceOptions.of(spec).sequence_traffic for spec in repeats} == {False, True}
+    first = {name: spec for spec in by_step["fault sequences"] for name in spec.sequences}
     with_leader = {name for name, each in builtin().sequences.items() if not each.leaderless}
     assert {*first, "composed-faults"} == set(target.sequences) == with_leader
     assert first["rival-leaders"].options["entries-per-append"] == 1
@@ -90,10 +96,14 @@ class FakeHunt:
             full_loads=0,
             has_composed_faults=True,
             has_disk_calls=False,
-            faults=("kill",),
+            workload_groups={"kv": ("kv", "set"), "watch": ("watch",)},
+            main_faults={"kill": 3, "pause": 2, "partition": 4},
+            other_faults={"network": 1, "compact": 4, "clock": 1, "rate": 1},
+            fault_members={"network": {"delay"}},
+            has_leader=True,
+            is_simulated=False,
             is_stack=False,
             varies_clients=True,
-            starts_clusters=True,
             can_share=True,
         )
         self.now_s, self._seeds = 0.0, count(0, 100)
@@ -103,48 +113,70 @@ class FakeHunt:
         seed = next(self._seeds)
         return seed, *self.plan.next_goals(seed, Random(seed).stream("plan"), {}, ())
 
-    def finish(self, seed, seconds=0.0, plays=()):
+    def start_next(self, kind):
+        while not isinstance((started := self.start())[1], kind):
+            pass
+        return started
+
+    def finish(self, seed, seconds=0.0, plays=(), faults=()):
         self.now_s += seconds
         records = tuple(
             PlayRecord(sequence=name, variant=0, begin_ns=0, end_ns=0, problem=problem)
             for name, problem in plays
         )
         spec = TestSpec(workload="kv", seed=seed, nemesis=("kill",))
-        self.plan.learn(spec, None, Observation(plays=records))
+        self.plan.learn(spec, None, Observation(plays=records, faults=faults))
 
 
-@pytest.mark.parametrize("composed_run_s", [5, 60])
-@pytest.mark.parametrize("seconds", [60, 600])
-def test_composed_faults_get_a_third_of_the_time(seconds, composed_run_s):
-    hunt, composed_s = FakeHunt(seconds), 0.0
-    while hunt.now_s < seconds:
+@pytest.mark.parametrize("sequences_s", [5, 50])
+def test_dense_runs_get_their_share_and_pair_every_vocabulary_with_every_fault(sequences_s):
+    hunt, seconds, pairs = FakeHunt(900), Counter(), set()
+    while hunt.now_s < 900:
         seed, goal, later = hunt.start()
         for later_seed in later:
             hunt.finish(later_seed)
-        if isinstance(goal, ComposedFaults):
-            run_s = max(1, min(composed_run_s, goal.limit_s))
-            composed_s += run_s
-            hunt.finish(seed, run_s)
-        elif isinstance(goal, Sequences):
-            run_s = max(1, min(50, goal.limit_s))
-            hunt.finish(seed, run_s, [(name, "") for name in goal.names])
-        else:
-            hunt.finish(seed, 10)
-    assert 0.28 < composed_s / hunt.now_s < 0.4
+        run_s = sequences_s if isinstance(goal, Sequences) else 12
+        seconds[type(goal)] += run_s
+        names = getattr(goal, "names", ())
+        hunt.finish(seed, run_s, [(name, "") for name in names], faults=names)
+        if isinstance(goal, DenseFaults):
+            pairs.update((goal.workload == "watch", name) for name in names)
+    assert len(pairs) == 2 * 7
+    assert 0.3 < seconds[DenseFaults] / hunt.now_s < 0.5
+    assert 0.3 < seconds[Sequences] / hunt.now_s < 0.5
+    assert seconds[ComposedFaults] / hunt.now_s > 0.08
+
+
+def test_a_fault_that_did_not_strike_gets_the_next_dense_run():
+    hunt = FakeHunt(600)
+    runs = [hunt.start_next(DenseFaults) for _ in range(3)]
+    for seed, goal, _ in runs:
+        hunt.finish(seed, faults=("delay", *set(goal.names) - {"clock", "network"}))
+    assert hunt.start_next(DenseFaults)[1].names[2:] == ("clock",)
+
+
+def test_untried_lists_the_faults_that_a_vocabulary_never_met():
+    target = Target(["kv", "append"], {"on": "local"}, builtin())
+    both = {"kill": 1, "delay": 1}
+    tried = {"faults": both, "faults with kv": both, "faults with txn": {"kill": 1}}
+    left_out = untried(target, HuntTotals(tried=tried), {}, builtin())
+    assert list(left_out["faults with txn"]) == ["network", "one-way-delay"]
+    assert "faults with kv" not in left_out
+    assert "pause" in left_out["faults"]
 
 
 def test_plan_repeats_the_workloads_and_sequences_that_a_run_did_not_reach():
     hunt = FakeHunt(600)
-    seed, _, later = hunt.start()
+    seed, _, later = hunt.start_next(Smoke)
     *finished, _ = later
     for each in (*finished, seed):
         hunt.finish(each)
-    assert hunt.start()[1] == Smoke("register", 3.0)
-    seed, goal, _ = hunt.start()
+    assert hunt.start_next(Smoke)[1] == Smoke("register", 3.0)
+    seed, goal, _ = hunt.start_next(Sequences)
     while len(goal.names) > 1:  # each run ends after an anomaly in its first play
         first, *rest = goal.names
         hunt.finish(seed, plays=[(first, ""), (rest[0], CUT_SHORT)])
-        seed, goal, _ = hunt.start()
+        seed, goal, _ = hunt.start_next(Sequences)
         assert (goal.names, goal.variant) == (tuple(rest), 0)
 
 
@@ -166,14 +198,15 @@ def test_extremes_keep_to_the_values_that_a_system_declares(tmp_path):
 def test_plan_continues_after_earlier_hunts_and_repeats_a_lost_run():
     tally = SequenceTally(counted=7, crash_points=("after-rename(a)",))
     totals = HuntTotals(sequences={"minitikv": {"interrupted-catch-up": tally}})
-    _, chooser, _, specs = planned(6, totals, nemesis="kill")
+    _, chooser, _, specs = planned(12, totals, nemesis="kill")
     assert {spec.nemesis for spec in specs} == {("kill",)}
-    (spec,) = (spec for spec in specs if "interrupted-catch-up" in spec.sequences)
+    spec = next(spec for spec in specs if "interrupted-catch-up" in spec.sequences)
     options = SequenceOptions.of(spec)
     assert options.sequence_variant == 7
     assert options.crash_points == {"interrupted-catch-up": ["after-rename(a)"]}
     chooser.learn(spec, None, None, 0.0)
-    assert chooser.choose(6, totals).goal.names == spec.sequences
+    goals = (chooser.choose(number, totals).goal for number in count(12))
+    assert next(goal for goal in goals if isinstance(goal, Sequences)).names == spec.sequences
 
 
 @pytest.mark.parametrize("settings", [{}, {"nemesis": "kill"}])

@@ -107,6 +107,9 @@ class Player:
     async def _rounds(self) -> None:
         options = self._program.options
         await self._warm_up()
+        if options.sequence_traffic:
+            traffic = ClientLoad(rate_hz=self._run.spec.rate_hz, is_background=True)
+            self._controls.set_load(traffic)
         variants = itertools.count(options.sequence_variant)
         for variant in itertools.islice(variants, options.sequence_rounds):
             for name in self._program.sequences:

@@ -134,6 +134,7 @@ REAL = Distributions(
     chain_factor=2,
     restart_shares=(0.3, 0.6, 1.0),
     rates=(20.0, 50.0, 50.0, 100.0, 100.0, 100.0, 300.0, 0.0),
+    burst_sizes=(1, 6),
     calm_rates_hz=(0.0,),
     calm_lengths_s=(5.0, 10.0),
     lengths_t=(6.0, 10.0, 10.0, 15.0),

@@ -101,6 +101,12 @@ def _calm_draws(spec: TestSpec) -> Sequence[bool]:
     return (True, *[False] * (one_in - 1))
 
 
+def main_weights(spec: TestSpec) -> Mapping[str, int]:
+    """Return the main faults of the substrate, whether or not the system withstands them."""
+    crashes = {name: _EXTRA_CRASHES.get(name, 1) for name in spec.traits.extra_crashes}
+    return {**_MAIN, **crashes}
+
+
 def fault_groups(
     spec: TestSpec, system: SystemUnderTest, catalog: Catalog
 ) -> Mapping[str, Sequence[str]]:
@@ -109,8 +115,7 @@ def fault_groups(
         bundled_faults(instruments_of(system).faults_of).system,
         bundled_faults("").nemeses,
     )
-    crashes = {name: _EXTRA_CRASHES.get(name, 1) for name in spec.traits.extra_crashes}
-    main = {**_MAIN, **crashes}
+    main = main_weights(spec)
     weights = {**main, **_MILD, **own.hunt_weights, **dict.fromkeys(own.unsuitable(spec), 0)}
     groups: dict[str, list[str]] = {group: [] for group in _COUNTS}
     for name, fault in _candidates(spec, catalog, system).items():

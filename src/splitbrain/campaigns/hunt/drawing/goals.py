@@ -62,7 +62,8 @@ class Sequences(msgspec.Struct, frozen=True):
 
     Attributes:
         workload: "" for a random one.
-        is_varied: whether the settings are drawn. Otherwise only the presets change them.
+        is_varied: whether the settings are drawn, including whether clients work throughout.
+            Otherwise only the presets change them.
         crash_points: the crash points that each sequence has already tried.
         limit_s: the wall-clock time after which the run must end.
     """
@@ -90,14 +91,27 @@ class ComposedFaults(msgspec.Struct, frozen=True):
         return "composed faults"
 
 
-class RandomFaults(msgspec.Struct, frozen=True):
-    """A random run with these kinds of faults."""
+class DenseFaults(msgspec.Struct, frozen=True):
+    """A short run under steady load, in which these kinds of faults follow each other closely.
 
+    Attributes:
+        keys: the number of keys in use at a time, or None for a random number.
+        strikes_leader: whether the faults strike the leader in turn, with the default settings.
+        limit_s: the wall-clock time in which each kind must strike.
+    """
+
+    workload: str
     names: tuple[str, ...]
-    workload: str = ""
+    keys: int | None = None
+    strikes_leader: bool = False
+    limit_s: float = math.inf
+
+    @property
+    def is_varied(self) -> bool:
+        return not self.strikes_leader
 
     def __str__(self) -> str:
-        return "each kind of fault"
+        return "faults of the leader" if self.strikes_leader else "dense faults"
 
 
 class EachService(msgspec.Struct, frozen=True):
@@ -110,4 +124,4 @@ class EachService(msgspec.Struct, frozen=True):
         return "each service"
 
 
-Goal = Smoke | FullLoad | EachService | Sequences | ComposedFaults | RandomFaults
+Goal = Smoke | FullLoad | EachService | Sequences | ComposedFaults | DenseFaults

@@ -8,16 +8,17 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from splitbrain.campaigns.hunt.drawing import dense
 from splitbrain.campaigns.hunt.drawing.distributions import FAULT_OPTIONS
 from splitbrain.campaigns.hunt.drawing.draws import RETRY_TIMEOUT_T, Draws, Hints
-from splitbrain.campaigns.hunt.drawing.fault_draws import SILENT
+from splitbrain.campaigns.hunt.drawing.fault_draws import LOST_REPLY, SILENT
 from splitbrain.campaigns.hunt.drawing.goals import (
     ClusterNeeds,
     ComposedFaults,
+    DenseFaults,
     EachService,
     FullLoad,
     Goal,
-    RandomFaults,
     Sequences,
     Smoke,
 )
@@ -59,6 +60,7 @@ _NEW_KEYS = MicroOptions.named(key_life=3)
 _ONE_KEY = KeyCount.named(keys=1)
 _MANY_KEYS = KeyCount.named(keys=50)
 _RETRIES = DriverOptions.named(driver_retries=True)
+_TRAFFIC = SequenceOptions.named(sequence_traffic=True)
 _OPERATIONS_PER_T = 40.0
 _RATE_RANGE_HZ = (20.0, 100.0)
 _PLAY_LIMIT_T, _PLAY_LIMIT_STARTUPS = 60.0, 5.0
@@ -84,6 +86,11 @@ class PlanDraws(Draws):
             workload = probe_workload(workloads or list(self._scope.plain), choices)
             goal = replace(goal, workload=workload)
             presets = [_ALWAYS, *probe_presets(choices)]
+        elif isinstance(goal, DenseFaults):
+            choices = SettingChoices(Random(seed).child("dense"))
+            presets = [_ALWAYS, *probe_presets(choices)]
+            if LOST_REPLY in goal.names:
+                presets.append("retries")
         for attempt, (spec, system, choices) in enumerate(
             self._clusters(goal, seed, hints, presets)
         ):
@@ -92,15 +99,17 @@ class PlanDraws(Draws):
                     spec = self._calm(goal, spec, system, choices, hints)
                 elif isinstance(goal, EachService):
                     spec = self._on_each_service(goal.fault, spec, system)
-                elif isinstance(goal, RandomFaults):
+                elif isinstance(goal, DenseFaults):
                     possible = self._scope.faults_for(spec)
                     names = _possible_names(goal, possible, attempt)
-                    spec = self._faulty(names, spec, system, choices, hints)
+                    spec = self._dense(replace(goal, names=names), spec, system, choices, hints)
                 elif isinstance(goal, ComposedFaults):
                     spec = self._composed(goal, spec, system, choices, hints)
                 else:
                     spec = self._with_sequences(goal, spec, choices, attempt)
                     spec = self._sequenced(goal, spec, system, hints)
+                    if goal.is_varied and choices.choice("traffic", (False, True)):
+                        spec = self._with_defaults(spec, _TRAFFIC)
                 if self._scope.allows(spec):
                     return spec
         return self.draw(seed, hints)
@@ -141,7 +150,7 @@ class PlanDraws(Draws):
         """Yield candidates. Unless the goal is varied, each size comes first with default settings."""
         scope = self._scope
         workloads = [name for name in scope.workloads if name not in hints.skipped]
-        is_varied = isinstance(goal, RandomFaults) or getattr(goal, "is_varied", False)
+        is_varied = getattr(goal, "is_varied", False)
         for attempt in range(_ATTEMPTS):
             random = Random(seed).child("plan").child(str(attempt))
             choices = SettingChoices(random)
@@ -156,6 +165,8 @@ class PlanDraws(Draws):
             elif isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2:
                 drawn["nodes"] = counts[0]
             per_node = self._values.sequence_clients if presets else 1
+            if isinstance(goal, DenseFaults):
+                per_node = min(per_node, dense.CLIENTS_PER_NODE)
             drawn["concurrency"] = max(10, per_node * drawn["nodes"])
             if isinstance(goal, Smoke) and goal.has_two_clients:
                 drawn["concurrency"] = 2
@@ -196,7 +207,10 @@ class PlanDraws(Draws):
                     wanted[name] = value
         if not RunOptions.of(spec).endpoints:
             for preset in presets:
-                wanted |= self._own(spec, system.variations.presets.get(preset, {}))
+                options = self._own(spec, system.variations.presets.get(preset, {}))
+                if preset == _ALWAYS:  # it replaces only defaults, so that draws can vary them
+                    options = {name: spec.options.get(name, options[name]) for name in options}
+                wanted |= options
         for name, value in wanted.items():
             is_ruled_out = name in tables and not values_for(spec, name, tables[name])
             if name not in self._scope.given and not is_ruled_out:
@@ -257,23 +271,41 @@ class PlanDraws(Draws):
             spec = self._paced(spec, rate_hz, length_s)
         return replace(spec, time_limit_s=min(goal.seconds, spec.time_limit_s))
 
-    def _faulty(
+    def _dense(
         self,
-        names: Sequence[str],
+        goal: DenseFaults,
         spec: TestSpec,
         system: SystemUnderTest,
         choices: SettingChoices,
         hints: Hints,
     ) -> TestSpec:
-        """Let the faults overlap with one more, since few of them reveal a bug alone."""
-        main = self._with_faults(spec, system, choices, hints).nemesis[:1]
-        nemesis = tuple(dict.fromkeys((*names, *main, *self._scope.named_faults)))
-        spec = self._with_defaults(
-            replace(spec, nemesis=nemesis), RotationOptions.named(rotation="storm")
+        scope = self._scope
+        keys = self._declared(spec, dense.key_options(goal, choices))
+        spec = replace(
+            spec,
+            nemesis=tuple(dict.fromkeys((*goal.names, *scope.named_faults))),
+            options={**spec.options, **keys, **scope.given},
         )
-        return self._with_pace(
-            self._with_schedule(spec, system, choices), system, choices, hints
+        spec = self._with_defaults(spec, dense.schedule_options(goal, choices))
+        if spec.is_simulated:  # its random runs are already dense
+            spec = self._with_schedule(spec, system, choices)
+            return self._with_pace(spec, system, choices, hints)
+        limit_s = scope.settings.get("time_limit", goal.limit_s - hints.startup_s)
+        timing = dense.draw_timing(
+            replace(goal, limit_s=limit_s),
+            spec,
+            choices,
+            election_s=election_s_of(system, spec),
+            startup_s=hints.startup_s,
         )
+        options = {**FAULT_OPTIONS, **self._timeout_option(spec, system, choices)}
+        options |= RunOptions.named(
+            burst_size=choices.choice("burst", self._values.burst_sizes)
+        )
+        if RotationOptions.of(spec).rotation == "turns":
+            options |= RotationOptions.named(quiet=timing.quiet_s)
+        spec = replace(self._with_defaults(spec, options), nemesis_interval_s=timing.interval_s)
+        return self._paced(spec, timing.rate_hz, timing.length_s)
 
     def _on_each_service(self, fault: str, spec: TestSpec, system: SystemUnderTest) -> TestSpec:
         """Repeat one fault at a high rate of operations, so that it interrupts work in progress."""
@@ -354,7 +386,7 @@ def _needs_of(sequence: FaultSequence, spec: TestSpec, system: SystemUnderTest) 
 
 
 def _possible_names(
-    goal: Sequences | RandomFaults, possible: Collection[str], attempt: int
+    goal: Sequences | DenseFaults, possible: Collection[str], attempt: int
 ) -> tuple[str, ...]:
     """Return the goal's names that are possible. The first attempts require all of them."""
     names = tuple(name for name in goal.names if name in possible)

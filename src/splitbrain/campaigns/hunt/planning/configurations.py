@@ -10,7 +10,8 @@ settings. The draws themselves are in ``simulated_scope`` and ``draws``.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from functools import cached_property
 from typing import Any
 
@@ -35,6 +36,7 @@ from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.errors import RequestError
 from splitbrain.runner.catalog import Catalog, make_system, make_workload
 from splitbrain.runner.draws import possible_faults
+from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import options_of
 from splitbrain.runner.substrate_choice import hunt_candidates, prepared_on, simulated_system
 from splitbrain.workloads.object_store.traffic import hunt_estimate
@@ -103,7 +105,7 @@ class Target:
         """Return the chooser for a hunt with this seed and time limit, which begins now."""
         if self._scope is None:
             return SimulatedPlan(seed, self._simulated_scope)
-        plan = HuntPlan(self._survey.inventory(self.faults), seconds)
+        plan = HuntPlan(self._survey.inventory(self.faults, self.fault_members), seconds)
         return ProgramChooser(seed, self.configuration(ConfigurationChoice(0)), plan)
 
     @cached_property
@@ -131,6 +133,32 @@ class Target:
         return tuple(
             dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
         )
+
+    @cached_property
+    def fault_members(self) -> Mapping[str, frozenset[str]]:
+        """The names under which each fault is injected. A group, such as ``network``, has several."""
+        spec = self.configuration(ConfigurationChoice(0))
+        system = make_system(spec, self._catalog)
+        nemeses = faults_of(spec, system, self._catalog.families).nemeses
+        return {
+            name: frozenset((name, *(member.name for member in fault.members)))
+            for name, fault in nemeses.items()
+        }
+
+    def faults_by_vocabulary(self, skipped: Collection[str]) -> dict[str, list[str]]:
+        """Return the ``faults`` of a program that the workloads of each vocabulary can meet."""
+        if self._scope is None:
+            return {}
+        possible: defaultdict[str, set[str]] = defaultdict(set)
+        for spec in self._scope.plain.values():
+            if spec.workload not in skipped:
+                possible[spec.vocabulary].update(self._scope.faults_for(spec))
+        # The remaining faults depend on the cluster's size or settings.
+        remaining = set(self.faults).difference(*possible.values())
+        return {
+            vocabulary: [name for name in self.faults if name in names | remaining]
+            for vocabulary, names in possible.items()
+        }
 
     @property
     def all_faults(self) -> tuple[str, ...]:

@@ -1,24 +1,6 @@
-"""The first pass of a program's hunt, which tries everything once.
+"""The runs that a program's hunt performs once: each workload without faults, and each sequence.
 
-1. a few seconds of each workload without faults, on one cluster if possible
-2. full load with drawn settings, and for a stack, the main faults on each service
-3. each fault sequence that applies, starting with those for systems without a leader
-4. each kind of fault, alternating with the same sequences on the other lead workloads
-
-Step 1 includes a run with only two clients, at full speed. In step 3, sequences share a cluster if
-their presets have the same effect on the system. A system with both transactions and single-key
-operations plays them with one workload of each kind, and an object store with ``listing`` and
-``objects``.
-
-Some systems get another order:
-
-- A single server with transactions has four runs at full load, and starts with two of them.
-- If each workload needs a new cluster, only the first few precede step 2, and the others alternate
-  with the later steps. The simulator and existing servers start no cluster, so all come first.
-- With slow elections (``SLOW_ELECTION_S``), step 4 alternates with step 3 itself. The sequences
-  begin with a single play of ``divergent-log``, so that the first verdict comes early.
-- On Kubernetes, the hunt begins with that play, and the runs with faults alternate with those of
-  steps 1 and 2.
+Sequences share a cluster if their presets have the same effect on the system.
 """
 
 from __future__ import annotations
@@ -27,6 +9,7 @@ import math
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import chain, cycle, zip_longest
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -35,12 +18,12 @@ from splitbrain.campaigns.hunt.drawing.goals import (
     EachService,
     FullLoad,
     Goal,
-    RandomFaults,
     Sequences,
     Smoke,
 )
 from splitbrain.campaigns.hunt.planning.inventory import Inventory
 
+T = TypeVar("T")
 Batch = tuple[Goal, ...]
 """The goals of the runs that use one cluster."""
 
@@ -48,43 +31,47 @@ PLAYS_PER_RUN = 4
 _FIRST_PLAYS = 2
 """A sequence that needs its own cluster is played this many times."""
 _LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases", "long-timeouts"})
-_FAULTS_PER_RUN = 4
+_PLAIN = ("sleeping-leader", "fresh-leader", "deposed-leader", "blackout")
+"""These pause, crash and isolate the leader, so they are the first run of their group."""
 _STACK_FAULTS = ("kill", "lost-reply", "partition", "pause", "late-request")
 _SMOKE_TOTAL_S, _SMOKE_RANGE_S = 20.0, (1.5, 3.0)
 """The workloads divide this time among themselves, within this range."""
 _LEAD_S = 5.0
 _EARLY_FULL_LOADS = 2
 """If a system gets more full loads than this, they are its best tests, so this many come first."""
-_UNSHARED_FIRST = 4
-"""If each workload needs a new cluster, only this many precede the sequences."""
+_RUNS_PER_CLUSTER = 6
+"""Runs without faults keep the CPUs busy, so a longer series would delay the faults."""
 
 
-def first_pass(inventory: Inventory) -> list[Batch]:
-    """Return the batches in their order."""
-    lead = inventory.leads[0]
-    full_loads: list[Goal] = [FullLoad(lead, is_varied=True)] * inventory.full_loads
-    early_count = _EARLY_FULL_LOADS if inventory.full_loads > _EARLY_FULL_LOADS else 0
-    early: list[Batch] = [(goal,) for goal in full_loads[:early_count]]
-    goals = full_loads[early_count:]
-    if inventory.is_stack:
-        faults = (name for name in _STACK_FAULTS if name in inventory.faults)
-        goals += (EachService(lead, name) for name in faults)
-    first_round, second_round = _sequence_rounds(inventory)
-    fault_goals = map(RandomFaults, _chunks(inventory.faults, _FAULTS_PER_RUN))
-    has_slow_elections = any(needs.goes_first for needs in inventory.sequences[lead].values())
-    if has_slow_elections:  # the sequences alone would take over half an hour
-        goals += (*alternate(first_round, fault_goals), *second_round)
-    else:
-        goals += (*first_round, *alternate(fault_goals, second_round))
-    breadth = _breadth(inventory)
-    if inventory.has_slow_setup:
-        with_faults = [goal for goal in goals if not isinstance(goal, FullLoad)]
-        return [(goal,) for goal in alternate(with_faults, alternate(breadth, full_loads))]
-    if breadth and inventory.can_share:
-        return [*early, tuple(breadth), *((goal,) for goal in goals)]
-    count = _UNSHARED_FIRST if inventory.starts_clusters else len(breadth)
-    goals = [*breadth[:count], *alternate(goals, breadth[count:])]
-    return [*early, *((goal,) for goal in goals)]
+def opening_count(inventory: Inventory) -> int:
+    """Return how many of the ``calm_batches`` precede all faults."""
+    count = len(calm_batches(inventory))
+    if inventory.is_simulated:  # they take almost no time
+        return count
+    if inventory.full_loads > _EARLY_FULL_LOADS:
+        return _EARLY_FULL_LOADS
+    return 0 if inventory.has_leader else min(1, count)
+
+
+def calm_batches(inventory: Inventory) -> list[Batch]:
+    """Return the runs without faults."""
+    full_load: Batch = (FullLoad(inventory.leads[0], is_varied=True),)
+    early = _EARLY_FULL_LOADS if inventory.full_loads > _EARLY_FULL_LOADS else 0
+    goals = _breadth(inventory)
+    size = _RUNS_PER_CLUSTER if inventory.can_share else 1
+    breadth = [tuple(goals[start : start + size]) for start in range(0, len(goals), size)]
+    later_loads = [full_load] * (inventory.full_loads - early)
+    return [*[full_load] * early, *_alternate(breadth, later_loads)]
+
+
+def service_batches(inventory: Inventory) -> list[Batch]:
+    """Return the runs in which the main faults strike each service of a stack."""
+    if not inventory.is_stack:
+        return []
+    faults = {*inventory.main_faults, *inventory.other_faults}
+    return [
+        (EachService(inventory.leads[0], name),) for name in _STACK_FAULTS if name in faults
+    ]
 
 
 def _breadth(inventory: Inventory) -> list[Goal]:
@@ -102,49 +89,54 @@ def _breadth(inventory: Inventory) -> list[Goal]:
     return [*goals, *smokes.values()]
 
 
-def _sequence_rounds(inventory: Inventory) -> tuple[list[Goal], list[Goal]]:
-    """Return the runs that play each sequence once, and those that repeat it with other workloads.
+def sequence_batches(inventory: Inventory) -> list[Batch]:
+    """Return the runs that play each sequence once.
 
-    The workloads of plugins take turns with the lead that has the cheapest operations. A lead with
-    transactions starts at the other end, with the sequences that need special settings.
+    The workloads of plugins take turns with the lead that has the cheapest operations. Any workload
+    exercises the log, but a lead with transactions plays the sequences that need other presets.
     """
-    *costly_leads, cheap_lead = inventory.leads
+    costly_lead, cheap_lead = inventory.leads[0], inventory.leads[-1]
+    special = {
+        name: needs
+        for name, needs in inventory.sequences[costly_lead].items()
+        if name not in inventory.sequences[cheap_lead]
+        or (costly_lead != cheap_lead and needs.presets - _LOG_PRESETS)
+    }
+    costly = sorted(
+        _sequence_goals(inventory, costly_lead, special),
+        key=lambda goal: -len(special[goal.names[0]].presets),
+    )
+    rest = {
+        name: needs
+        for name, needs in inventory.sequences[cheap_lead].items()
+        if name not in special
+    }
     turns = cycle((*inventory.plugin_leads, cheap_lead))
-    cheap: list[Goal] = []
-    second_round: list[Goal] = []
-    for goal in _sequence_goals(inventory, cheap_lead):
-        able = [
-            workload
-            for workload in (*inventory.plugin_leads, cheap_lead)
-            if inventory.sequences[workload].keys() >= set(goal.names)
-        ]
-        first = next(workload for workload in turns if workload in able)
-        goes_first = inventory.sequences[cheap_lead][goal.names[0]].goes_first
-        if goes_first and first == "kv" and "register" in inventory.workloads:
-            first = "register"  # its checker can name the write that was lost
-        cheap.append(replace(goal, workload=first))
-        second_round += (replace(goal, workload=other) for other in able if other != first)
-    early: list[Sequences] = []
-    for workload in costly_leads:
-        for goal in _sequence_goals(inventory, workload):
-            needs = inventory.sequences[workload][goal.names[0]]
-            # Any workload exercises the log.
-            tests_log = needs.has_crash_points or not _LOG_PRESETS.isdisjoint(needs.presets)
-            if tests_log:
-                second_round.append(goal)
-            else:
-                early.append(goal)
-    early.sort(key=lambda goal: -len(inventory.sequences[goal.workload][goal.names[0]].presets))
-    return list(alternate(cheap, early)), second_round
+    cheap = []
+    for goal in _sequence_goals(inventory, cheap_lead, rest):
+        workload = next(
+            name for name in turns if inventory.sequences[name].keys() >= set(goal.names)
+        )
+        goes_first = rest[goal.names[0]].goes_first
+        if goes_first and workload == "kv" and "register" in inventory.workloads:
+            workload = "register"  # its checker can name the write that was lost
+        cheap.append(replace(goal, workload=workload))
+    return [(goal,) for goal in _alternate(cheap, costly)]
 
 
-def _sequence_goals(inventory: Inventory, workload: str) -> Iterator[Sequences]:
-    for needs, group in groups_of(inventory.sequences[workload]).items():
+def _sequence_goals(
+    inventory: Inventory, workload: str, sequences: Mapping[str, ClusterNeeds]
+) -> Iterator[Sequences]:
+    """Yield the first run of every group before the further runs of large groups."""
+    groups = []
+    for needs, group in groups_of(sequences).items():
         plays = 1 if needs.goes_first else _FIRST_PLAYS
         if needs.has_crash_points:
             plays = PLAYS_PER_RUN if inventory.has_disk_calls else 1
-        for names in _chunks(group, PLAYS_PER_RUN + 1):
-            yield Sequences(workload, names, max(1, plays // len(names)))
+        groups.append(
+            [Sequences(workload, names, max(1, plays // len(names))) for names in _runs(group)]
+        )
+    return _alternate(*groups)
 
 
 def groups_of(sequences: Mapping[str, ClusterNeeds]) -> dict[ClusterNeeds, list[str]]:
@@ -175,15 +167,18 @@ def groups_of(sequences: Mapping[str, ClusterNeeds]) -> dict[ClusterNeeds, list[
     return {needs: groups[needs] for needs in sorted(groups, key=priority, reverse=True)}
 
 
-def alternate(*goals: Iterable[Goal]) -> Iterator[Goal]:
-    return filter(None, chain.from_iterable(zip_longest(*goals)))
+def _alternate(*series: Iterable[T]) -> Iterator[T]:
+    return filter(None, chain.from_iterable(zip_longest(*series)))
 
 
-def _chunks(names: Sequence[str], size: int) -> list[tuple[str, ...]]:
-    """Split the names evenly into the fewest groups of at most ``size``.
+def _runs(group: Sequence[str]) -> list[tuple[str, ...]]:
+    """Split a group evenly into runs of about ``PLAYS_PER_RUN`` sequences.
 
-    >>> _chunks("abcde", 4)
-    [('a', 'c', 'e'), ('b', 'd')]
+    >>> _runs([*"abcde", "blackout"])
+    [('blackout', 'a', 'b'), ('c', 'd', 'e')]
     """
-    count = math.ceil(len(names) / size)
-    return [tuple(names[start::count]) for start in range(count)]
+    plain = [name for name in _PLAIN if name in group]
+    names = tuple(dict.fromkeys((*plain, *group)))
+    count = math.ceil(len(names) / (PLAYS_PER_RUN + 1))
+    size = math.ceil(len(names) / count)
+    return [names[start : start + size] for start in range(0, len(names), size)]

@@ -7,6 +7,7 @@ from functools import cached_property
 
 import msgspec
 
+from splitbrain.campaigns.hunt.drawing.fault_draws import fault_groups, main_weights
 from splitbrain.campaigns.hunt.drawing.goals import ClusterNeeds
 from splitbrain.campaigns.hunt.drawing.plan_draws import PlanDraws
 from splitbrain.campaigns.hunt.drawing.probing import COMPOSED
@@ -20,6 +21,8 @@ _STRONGEST = ("append", "kv", "register", "set", "queue")
 """The workloads whose checkers see the most in a few operations."""
 _LEADS_MAX = 2
 """Sequences are planned for this many bundled workloads, and for as many of a plugin's."""
+_OWN_WEIGHT = 4
+"""A system's own operations, such as compactions, run more of its code than other faults do."""
 _SERVER_FULL_LOADS = 4
 """Isolation is most of what a single transactional server can get wrong, and it needs no fault."""
 
@@ -37,12 +40,15 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         full_loads: the number of runs at full load with drawn settings.
         has_composed_faults: whether the system has replicas, and withstands their faults.
         has_disk_calls: whether sequences can step through crash points.
-        faults: the kinds of faults that the hunt draws.
+        workload_groups: the workloads of each vocabulary, repeated by weight, with the strongest
+            first. A plugin's workload is a group of its own.
+        main_faults: the weights of the faults that cause failovers.
+        other_faults: the weights of the remaining faults that the hunt draws.
+        fault_members: see ``Target.fault_members``.
+        has_leader: whether the system's usual cluster has several nodes, and reports a leader.
         is_stack: whether the system has services, which only random faults reach in turn.
         varies_clients: whether the user has left the number of clients to the hunt.
-        starts_clusters: whether each run has to wait for real servers to start.
-        can_share: whether several runs can use one such cluster.
-        has_slow_setup: whether the substrate makes even the shortest run slow to start.
+        can_share: whether several runs can use a cluster that the first of them starts.
     """
 
     workloads: Sequence[str]
@@ -53,12 +59,15 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
     full_loads: int
     has_composed_faults: bool
     has_disk_calls: bool
-    faults: Sequence[str]
+    workload_groups: Mapping[str, Sequence[str]]
+    main_faults: Mapping[str, int]
+    other_faults: Mapping[str, int]
+    fault_members: Mapping[str, frozenset[str]]
+    has_leader: bool
+    is_simulated: bool
     is_stack: bool
     varies_clients: bool
-    starts_clusters: bool
     can_share: bool
-    has_slow_setup: bool = False
 
 
 class Survey:
@@ -72,13 +81,15 @@ class Survey:
         self._bundled_workloads = [
             name for name in scope.plain if name not in self._plugin_workloads
         ]
-        by_vocabulary: dict[str, str] = {}
-        for name in (*_STRONGEST, *self._bundled_workloads):
+        self._by_vocabulary: dict[str, list[str]] = {}
+        for name in dict.fromkeys((*_STRONGEST, *self._bundled_workloads)):
             if name in self._bundled_workloads:
                 # Object stores serve listings and objects with different code.
                 vocabulary = name if name == "listing" else scope.plain[name].vocabulary
-                by_vocabulary.setdefault(vocabulary, name)
-        self._leads = list(by_vocabulary.values())[:_LEADS_MAX] or self._plugin_workloads[:1]
+                weight = scope.workloads.count(name)
+                self._by_vocabulary.setdefault(vocabulary, []).extend([name] * weight)
+        strongest = [names[0] for names in self._by_vocabulary.values()]
+        self._leads = strongest[:_LEADS_MAX] or self._plugin_workloads[:1]
         others = [name for name in self._plugin_workloads if name not in self._leads]
         self._plugin_leads = others[:_LEADS_MAX]
 
@@ -98,7 +109,15 @@ class Survey:
         _, reasons = self._results[self._leads[0]]
         return reasons
 
-    def inventory(self, faults: Sequence[str]) -> Inventory:
+    def _workload_groups(self) -> dict[str, list[str]]:
+        """Name each group after its first workload. The cheapest lead comes first."""
+        groups = {name: [name] for name in self._plugin_workloads}
+        groups |= {names[0]: names for names in self._by_vocabulary.values()}
+        return {self._leads[-1]: groups[self._leads[-1]], **groups}
+
+    def inventory(
+        self, faults: Sequence[str], fault_members: Mapping[str, frozenset[str]]
+    ) -> Inventory:
         scope = self._scope
         lead = scope.plain[self._leads[0]]
         system = make_system(lead, scope.catalog)
@@ -109,6 +128,10 @@ class Survey:
         if lead.vocabulary == "txn" and not needs_faults:
             full_loads = 1 if len(lead.nodes) > 1 else _SERVER_FULL_LOADS
         starts_clusters = not scope.is_simulated and not scope.has_running_servers
+        if scope.named_sequences:
+            faults = ()
+        main = main_weights(lead)
+        own = fault_groups(lead, system, scope.catalog)["own"]
         return Inventory(
             workloads=(*self._plugin_workloads, *self._bundled_workloads),
             leads=self._leads,
@@ -121,10 +144,15 @@ class Survey:
             full_loads=full_loads,
             has_composed_faults=COMPOSED in self.sequences,
             has_disk_calls=capabilities_of(system).is_external,
-            faults=() if scope.named_sequences else faults,
+            workload_groups=self._workload_groups(),
+            main_faults={name: main[name] for name in faults if name in main},
+            other_faults={
+                name: _OWN_WEIGHT if name in own else 1 for name in faults if name not in main
+            },
+            fault_members=fault_members,
+            has_leader=len(lead.nodes) > 1 and capabilities_of(system).has_leaders,
+            is_simulated=scope.is_simulated,
             is_stack=bool(services_of(system, lead)),
             varies_clients="concurrency" not in scope.settings,
-            starts_clusters=starts_clusters,
             can_share=starts_clusters and not isinstance(system, SelfManaged),
-            has_slow_setup=lead.traits.delays.setup_s > 0,
         )

@@ -1,36 +1,31 @@
 """The order of the runs in a hunt of a program.
 
-The runs of the ``first_pass`` are followed by variations of the sequences, which alternate with
-random runs. Composed faults are inserted whenever they have had less than a third of the time.
+Four *tracks* share the clusters' time from the start, and the next run belongs to the one that is
+furthest behind its share:
+
+- dense runs, beginning with faults of the leader, or of each service of a stack
+- each fault sequence once, and then repeats with drawn settings and traffic
+- each workload without faults, and then random runs
+- composed faults
 """
 
 from __future__ import annotations
 
 import math
-import statistics
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Mapping
+from typing import Literal
 
 import msgspec
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.drawing.goals import (
-    ComposedFaults,
-    Goal,
-    RandomFaults,
-    Sequences,
-)
-from splitbrain.campaigns.hunt.drawing.probing import COMPOSED_SHARE
+from splitbrain.campaigns.hunt.drawing.goals import ComposedFaults, DenseFaults, Goal, Sequences
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
-from splitbrain.campaigns.hunt.planning.first_pass import (
-    PLAYS_PER_RUN,
-    Batch,
-    first_pass,
-    groups_of,
-)
+from splitbrain.campaigns.hunt.planning import first_pass
+from splitbrain.campaigns.hunt.planning.dense_goals import DenseGoals
+from splitbrain.campaigns.hunt.planning.first_pass import PLAYS_PER_RUN, Batch, groups_of
 from splitbrain.campaigns.hunt.planning.inventory import Inventory
-from splitbrain.campaigns.hunt.planning.time_share import TimeShare
 from splitbrain.checkers.runs.plays import CUT_SHORT, NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Stream
@@ -39,13 +34,32 @@ from splitbrain.results.hunts import SequenceTally
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
-_HEAD_START_SHARE, _HEAD_START_MAX_S = 1 / 3, 180.0
-"""The first pass has this part of the hunt to itself. Composed faults then catch up."""
-_BREADTH_CLUSTERS = 3
-"""After this many clusters, the workloads that could not share one alternate with other runs."""
+Track = Literal["dense", "sequences", "random", "composed"]
+
+_CLUSTER_SHARES: Mapping[Track, int] = {
+    "dense": 38,
+    "sequences": 38,
+    "random": 12,
+    "composed": 12,
+}
+_SERVER_SHARES: Mapping[Track, int] = {
+    "dense": 25,
+    "sequences": 25,
+    "random": 40,
+    "composed": 10,
+}
+"""Most of what a single transactional server can get wrong needs load, but no fault."""
+_SIMULATED_SHARES: Mapping[Track, int] = {
+    "sequences": 35,
+    "dense": 10,
+    "random": 25,
+    "composed": 30,
+}
+_FIRST_ESTIMATE_S = 20.0
+_CHARGED_MAX = 3
+"""A run counts for at most this many typical runs, so a stuck cluster does not stop its track."""
 _NEW_POINTS_WEIGHT = 3
 """How much more often a sequence is varied while it keeps finding new crash points."""
-_RECENT_BATCHES = 10
 
 
 class _Started(msgspec.Struct):
@@ -54,13 +68,12 @@ class _Started(msgspec.Struct):
     Attributes:
         goal: the goal of its first run, or None for a random run.
         later: the goals of its further runs that have no result yet, by seed.
-        expected_s: the duration with which it counts until it has finished.
     """
 
+    track: Track
     goal: Goal | None
     later: dict[int, Goal]
     began_s: float
-    expected_s: float
 
 
 class HuntPlan:
@@ -79,23 +92,28 @@ class HuntPlan:
         self._inventory = inventory
         self._clock = clock
         self._end_s = clock() + seconds
-        self._head_start_end_s = clock() + min(_HEAD_START_SHARE * seconds, _HEAD_START_MAX_S)
-        self._batches = deque(first_pass(inventory))
+        self._shares = _shares_of(inventory)
+        self._opening_count = first_pass.opening_count(inventory)
+        self._batches: Mapping[Track, deque[Batch]] = {
+            "dense": deque(first_pass.service_batches(inventory)),
+            "sequences": deque(first_pass.sequence_batches(inventory)),
+            "random": deque(first_pass.calm_batches(inventory)),
+            "composed": deque([(ComposedFaults(),)] if inventory.has_composed_faults else []),
+        }
+        """The first pass of each track."""
+        self._dense = DenseGoals(inventory)
         self._started: dict[int, _Started] = {}
         """The unfinished batches, by the seed of their first run."""
+        self._spent_s: dict[Track, float] = dict.fromkeys(self._batches, 0.0)
+        self._finished_count = 0
         self._requeued: set[str] = set()
-        self._breadth_clusters = 0
         self._variants: Counter[str] = Counter()
         """The next variant of each sequence, counting the runs that have not finished."""
-        self._is_random_turn = True
-        self._composed = TimeShare(COMPOSED_SHARE)
-        self._has_composed = False
-        self._durations_s: deque[float] = deque(maxlen=_RECENT_BATCHES)
 
     @property
     def is_first_pass(self) -> bool:
-        """Whether some goals of the first pass have not been handed out yet."""
-        return bool(self._batches)
+        """Whether some workload, fault or sequence has not been handed out yet."""
+        return any(self._batches.values()) or self._dense.is_first_pass
 
     def next_goals(
         self,
@@ -112,39 +130,45 @@ class HuntPlan:
             tallies: the plays so far, including those of earlier hunts.
             skipped: the workloads that the client cannot run.
         """
-        goal: Goal | None
+        track = self._next_track()
+        goal: Goal | None = None
         others: list[Goal] = []
-        if self._is_composed_due():
-            limit_s, _ = self._time_left()
-            goal = ComposedFaults(is_varied=self._has_composed, limit_s=limit_s)
-            self._has_composed = True
-        elif self._batches:
-            goal, *others = self._batches.popleft()
-        else:
+        if self._batches[track]:
+            goal, *others = self._batches[track].popleft()
+        elif track == "dense":
+            goal = self._dense.next_goal(stream, skipped)
+        elif track == "sequences":
             goal = self._variation(stream, tallies)
+        elif track == "composed":
+            goal = ComposedFaults(is_varied=True)
         if goal is not None and goal.workload in skipped:
             goal = replace(goal, workload="")
         if isinstance(goal, Sequences):
             goal = self._continued(goal, tallies)
+        if isinstance(goal, Sequences | DenseFaults | ComposedFaults):
+            goal = replace(goal, limit_s=self._end_s - self._clock())
         later = dict(enumerate(others, seed + 1))
-        expected_s = statistics.fmean(self._durations_s or [0.0])
-        self._started[seed] = _Started(goal, dict(later), self._clock(), expected_s)
-        self._composed.add(expected_s, is_own=isinstance(goal, ComposedFaults))
+        self._started[seed] = _Started(track, goal, dict(later), self._clock())
         return goal, later
 
-    def _is_composed_due(self) -> bool:
-        has_head_start = self.is_first_pass and self._clock() < self._head_start_end_s
-        is_behind = self._composed.deficit_s > 0
-        return self._inventory.has_composed_faults and is_behind and not has_head_start
+    def _next_track(self) -> Track:
+        """Return the track that would be furthest behind its share halfway through its next run."""
+        if self._opening_count:
+            self._opening_count -= 1
+            return "random"
+        running = Counter(started.track for started in self._started.values())
 
-    def _time_left(self) -> tuple[float, float]:
-        """Divide the rest of the hunt into the times for composed faults and for other runs."""
-        remaining_s = self._end_s - self._clock()
-        if math.isinf(remaining_s) or not self._inventory.has_composed_faults:
-            return remaining_s, remaining_s
-        due_s = (1 - COMPOSED_SHARE) * self._composed.deficit_s + COMPOSED_SHARE * remaining_s
-        composed_s = min(remaining_s, max(0.0, due_s))
-        return composed_s, remaining_s - composed_s
+        def progress(track: Track) -> float:
+            pending_s = (running[track] + 0.5) * self._typical_s
+            return (self._spent_s[track] + pending_s) / self._shares[track]
+
+        return min(self._shares, key=progress)
+
+    @property
+    def _typical_s(self) -> float:
+        if not any(self._spent_s.values()):
+            return _FIRST_ESTIMATE_S
+        return sum(self._spent_s.values()) / self._finished_count
 
     def _continued(self, goal: Sequences, tallies: Mapping[str, SequenceTally]) -> Sequences:
         """Continue with the variants and the crash points that no run has played."""
@@ -153,16 +177,12 @@ class HuntPlan:
         for name in goal.names:
             self._variants[name] = max(self._variants[name], variant) + goal.rounds
         points = {name: current_pass(tally.crash_points) for name, tally in played.items()}
-        _, limit_s = self._time_left()
-        return replace(goal, variant=variant, crash_points=points, limit_s=limit_s)
+        return replace(goal, variant=variant, crash_points=points)
 
-    def _variation(self, stream: Stream, tallies: Mapping[str, SequenceTally]) -> Goal | None:
+    def _variation(self, stream: Stream, tallies: Mapping[str, SequenceTally]) -> Sequences:
         """Vary the sequences that have been played least, unless they rarely reach their states."""
-        self._is_random_turn = not self._is_random_turn
         sequences = self._inventory.sequences
         workloads = [name for name in sequences if sequences[name]]
-        if self._is_random_turn or not workloads:
-            return None
 
         def weight(name: str) -> float:
             tally = tallies.get(name, SequenceTally())
@@ -188,43 +208,48 @@ class HuntPlan:
         if (started := self._started.pop(spec.seed, None)) is None:
             return
         goal = started.goal
-        duration_s = self._clock() - started.began_s
-        self._durations_s.append(duration_s)
-        self._composed.add(
-            duration_s - started.expected_s, is_own=isinstance(goal, ComposedFaults)
-        )
+        charged_max_s = _CHARGED_MAX * max(self._typical_s, _FIRST_ESTIMATE_S)
+        self._spent_s[started.track] += min(self._clock() - started.began_s, charged_max_s)
+        self._finished_count += 1
         if isinstance(goal, Sequences) and not goal.is_varied:
             self._requeue_sequences(goal, observation)
-        elif isinstance(goal, RandomFaults):
-            has_ended_early = isinstance(run, RunResult) and run.invalid
-            injected = observation.faults if observation and has_ended_early else spec.nemesis
-            self._requeue(goal, injected, is_last_chance=True)
+        elif isinstance(goal, DenseFaults):
+            self._dense.learn(goal, observation.faults if observation else ())
         elif started.later:
             self._requeue_workloads(tuple(started.later.values()), run)
 
     def _requeue_sequences(self, goal: Sequences, observation: Observation | None) -> None:
+        """Queue the sequences that a run omitted. If it played none, they get one more chance."""
         plays = observation.plays if observation and not observation.unimplemented else ()
         played = {play.sequence for play in plays if play.problem != CUT_SHORT}
         for name in set(goal.names) - played:  # their variants are still to be played
             self._variants[name] -= goal.rounds
-        self._requeue(goal, played, is_last_chance=not played)
-
-    def _requeue(
-        self, goal: Sequences | RandomFaults, done: Collection[str], *, is_last_chance: bool
-    ) -> None:
-        """Queue the part of a goal that its run omitted."""
-        names = tuple(
-            name for name in goal.names if name not in done and name not in self._requeued
-        )
+        names = tuple(name for name in goal.names if name not in played | self._requeued)
         if names:
-            self._batches.appendleft((replace(goal, names=names),))
-        if is_last_chance:
+            self._batches["sequences"].appendleft((replace(goal, names=names),))
+        if not played:
             self._requeued.update(names)
 
     def _requeue_workloads(self, goals: Batch, run: RunResult | BrokenRun | None) -> None:
         """Queue the runs that could not share a cluster. After an error, any of them may cause it."""
         batches = [goals] if isinstance(run, RunResult) else [(goal,) for goal in goals]
-        self._breadth_clusters += 1
-        first_position = 0 if self._breadth_clusters < _BREADTH_CLUSTERS else 1
-        for number, batch in enumerate(batches):
-            self._batches.insert(first_position + 2 * number, batch)
+        self._batches["random"].extendleft(reversed(batches))
+
+
+def _shares_of(inventory: Inventory) -> dict[Track, int]:
+    """Return the shares of the tracks that apply. Of two that are equally due, the first runs."""
+    shares = dict(_CLUSTER_SHARES)
+    if inventory.is_simulated:
+        shares = dict(_SIMULATED_SHARES)
+    elif inventory.full_loads > 1 or not inventory.main_faults:
+        shares = dict(_SERVER_SHARES)
+    needs = [each for sequences in inventory.sequences.values() for each in sequences.values()]
+    if any(each.goes_first or each.is_leaderless for each in needs) and not inventory.is_stack:
+        shares = {"sequences": shares["sequences"], **shares}
+    if not needs:
+        del shares["sequences"]
+    if not (inventory.main_faults or inventory.other_faults):
+        del shares["dense"]
+    if not inventory.has_composed_faults:
+        del shares["composed"]
+    return shares

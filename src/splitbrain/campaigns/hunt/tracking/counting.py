@@ -13,6 +13,7 @@ from splitbrain.campaigns.hunt.outcomes.findings import (
     tried_in,
 )
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
+from splitbrain.campaigns.hunt.planning.untried import faults_with
 from splitbrain.campaigns.hunt.workers.tasks import Reply
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.restating import statement_of
@@ -40,6 +41,7 @@ def totals_of(
         counted += HuntTotals(
             faults=len(observation.faults),
             failovers=observation.failovers,
+            tried={faults_with(spec.vocabulary): tried["faults"]},
             sequences=played_in(spec, observation.plays),
         )
     if doubt:
