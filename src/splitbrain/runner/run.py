@@ -54,7 +54,7 @@ from splitbrain.results.runs import (
     with_overview,
     write_result,
 )
-from splitbrain.results.stored_result import complete_result, with_tried_faults
+from splitbrain.results.stored_result import complete_result, with_suspect, with_tried_faults
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import Catalog, Parts, builtin, load
 from splitbrain.runner.causes import try_faults
@@ -475,7 +475,7 @@ class _Execution:
         return RunResult(
             spec=spec,
             directory=directory,
-            result=result,
+            result=with_suspect(result, text.suspect),
             sentence=text.sentence,
             details=text.details,
             operations=recording.operations,

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from splitbrain import Anomaly, Evidence
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.systems.etcd import EtcdSystem
 from splitbrain.systems.etcd.settings import numbers_of
@@ -85,3 +86,18 @@ def test_options_without_an_effect_are_rejected(args, message, invoke, one_line)
     result = invoke("run", *args, "--system", "etcd")
     assert result.exit_code == 2
     assert message in one_line(result)
+
+
+@pytest.mark.parametrize(
+    ("skipped", "fault", "fits"),
+    [("delete", "compact", True), ("put", "compact", False), ("delete", "kill", False)],
+)
+def test_known_bug_is_named_only_if_the_evidence_fits(skipped, fault, fits):
+    spec = TestSpec(
+        workload="watch", system="etcd", vocabulary="watch", nemesis=("compact", "kill")
+    )
+    anomaly = Anomaly(kind="lost-event", explanation="", picture={"skipped": skipped})
+    evidence = Evidence(anomaly=anomaly, faults=frozenset({fault}))
+    cause = EtcdSystem().explain(spec, anomaly.kind, {"version": "3.4.23"}, evidence=evidence)
+    assert ("18089" in cause) == fits
+    assert "19179" not in cause

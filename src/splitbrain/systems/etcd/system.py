@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from splitbrain import (
     Driver,
+    Evidence,
     Fault,
     FaultModel,
     Links,
@@ -128,7 +129,12 @@ class EtcdSystem(SystemUnderTest):
         return "serializable" if reads_own_node(spec) else "strong-serializable"
 
     def explain(
-        self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
+        self,
+        spec: TestSpec,
+        kind: str,
+        settings: Mapping[str, str] | None = None,
+        *,
+        evidence: Evidence | None = None,
     ) -> str:
         """Explain an anomaly by the test's options, or by a known bug of the etcd version."""
         if kind == "two-holders" and StandardOptions.of(spec).locks != "transactions":
@@ -139,7 +145,7 @@ class EtcdSystem(SystemUnderTest):
             )
         if EtcdOptions.of(spec).unsafe_no_fsync and may_have_fault(spec, "power"):
             return "with unsafe-no-fsync, etcd acknowledges writes before they reach the disk"
-        if settings and (bugs := watch_bugs_behind(spec, kind, settings["version"])):
+        if settings and (bugs := watch_bugs_behind(spec, kind, settings["version"], evidence)):
             return bugs
         if kind == "version-order" and spec.vocabulary == "kv":
             kind = (
@@ -152,7 +158,7 @@ class EtcdSystem(SystemUnderTest):
                 "read-from=eventual uses etcd's serializable reads, which a member serves "
                 "from its local state without contacting the leader"
             )
-        return bug_behind(spec, settings["version"]) if settings else ""
+        return bug_behind(spec, settings["version"], evidence) if settings else ""
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""
