@@ -1,14 +1,15 @@
-"""Measure how tightly the recorded intervals enclose what the server did.
+"""Measure how tightly the recorded intervals enclose what the server did, and what escapes them.
 
-    python benchmarks/intervals.py [--seconds 3] [--clients 2 10 50] [--stale-ms 1]
+    python benchmarks/intervals.py [--seconds 3] [--clients 2 10 50] [--seed 1]
 
-Both parts run the ``register`` workload with ``--rate 0``. In the first, Redis's ``MONITOR`` gives
-the time at which each command ran. The table counts the reads that ran soon after a write of their
-key, and how many of those the history orders after the write. If one of the others were stale, the
-history would still be valid. No command may run outside its recorded interval.
+The first part runs ``register`` with ``--rate 0``, and Redis's ``MONITOR`` gives the time at which
+each command ran. The table counts the reads that ran soon after a write of their key, and how many of
+those the history orders after the write. If one of the others were stale, the history would still be
+valid. No command may run outside its recorded interval.
 
-In the second part, a small server hides each write from reads for ``--stale-ms``. The verdict should
-be invalid. The script asserts nothing.
+In the second part, a small server hides each write for a short time, either from reads or from the
+comparison of a compare-and-swap. The table counts the keys on which ten clients detect that under each
+load. The script asserts nothing.
 """
 
 from __future__ import annotations
@@ -34,6 +35,9 @@ import splitbrain
 
 GAPS_MS = (0.3, 1.0)
 HOST = "127.0.0.1"
+WINDOWS_MS = {"read": (0.1, 0.3, 1.0), "cas": (0.01, 0.1, 1.0)}
+LOADS = ((100, 1), (100, 6), (0, 1), (0, 6))
+"""Pairs of a rate and a burst size."""
 
 
 class Command(NamedTuple):
@@ -50,17 +54,14 @@ class Operation(NamedTuple):
     completed_ns: int
 
 
-def run_register(port: int, clients: int, seconds: float, directory: Path) -> Any:
+def run(workload: str, port: int, options: dict[str, int], **settings: Any) -> Any:
     """Run without witness keys, whose commands are not in the history."""
     return splitbrain.run(
-        "register",
+        workload,
         system="redis",
         endpoints=f"redis://{HOST}:{port}",
-        rate=0,
-        concurrency=clients,
-        time_limit=seconds,
-        options={"check-durability": False},
-        results_dir=directory / "results",
+        options={"check-durability": False, **options},
+        **settings,
     )
 
 
@@ -134,7 +135,7 @@ def read_gaps(operations: list[Operation]) -> Iterator[tuple[float, bool]]:
             yield gap_ms, write.completed_ns < operation.invoked_ns
 
 
-def monitor_row(clients: int, seconds: float, directory: Path) -> str:
+def monitor_row(clients: int, directory: Path, **settings: Any) -> str:
     with socket.create_server((HOST, 0)) as listener:
         port = listener.getsockname()[1]
     server = ("redis-server", "--bind", HOST, "--port", port, "--save", "", "--dir", directory)
@@ -144,7 +145,7 @@ def monitor_row(clients: int, seconds: float, directory: Path) -> str:
         stack.enter_context(
             running("redis-cli", "-p", port, "monitor", output=monitor, ready_text="OK")
         )
-        result = run_register(port, clients, seconds, directory)
+        result = run("register", port, {}, rate=0, concurrency=clients, **settings)
     operations = match_operations(result.directory / "history.jsonl", monitor)
     gaps = list(read_gaps(operations))
     latency_ms = statistics.median(op.completed_ns - op.invoked_ns for op in operations) / 1e6
@@ -157,33 +158,50 @@ def monitor_row(clients: int, seconds: float, directory: Path) -> str:
     return "  ".join(cells)
 
 
-# --- a server with stale reads --------------------------------------------------------------------
+# --- a server with short anomalies ----------------------------------------------------------------
 
 
 class StaleStore:
-    """Implements enough of Redis for the workload. A write becomes visible after a delay."""
+    """Implements enough of Redis for the workloads. The ``faulty`` operation misses recent writes."""
 
-    def __init__(self, delay_s: float) -> None:
+    def __init__(self, faulty: str, delay_s: float) -> None:
+        self._faulty = faulty
         self._delay_s = delay_s
         self._values: dict[bytes, bytes] = {}
+        self._old_values: dict[bytes, bytes] = {}
         self._hidden: deque[tuple[float, bytes, bytes]] = deque()
 
+    def _get(self, operation: str, key: bytes) -> bytes:
+        while self._hidden and self._hidden[0][0] <= time.monotonic():
+            _, written_key, self._old_values[written_key] = self._hidden.popleft()
+        return (self._old_values if operation == self._faulty else self._values).get(key, b"")
+
+    def _set(self, key: bytes, value: bytes) -> bytes:
+        self._values[key] = value
+        self._hidden.append((time.monotonic() + self._delay_s, key, value))
+        return b"+OK\r\n"
+
     def execute(self, name: bytes, *arguments: bytes) -> bytes:
-        now_s = time.monotonic()
-        while self._hidden and self._hidden[0][0] <= now_s:
-            _, key, self._values[key] = self._hidden.popleft()
         if name == b"SET":
-            self._hidden.append((now_s + self._delay_s, arguments[0], arguments[1]))
-            return b"+OK\r\n"
+            return self._set(*arguments)
         if name == b"GET":
-            value = self._values.get(arguments[0])
-            return b"$-1\r\n" if value is None else b"$%d\r\n%b\r\n" % (len(value), value)
+            return bulk_string(self._get("read", arguments[0]))
+        if name == b"EVAL":  # the client's compare-and-swap script
+            key, old, new = arguments[2:]
+            if old in (self._get("cas", key), self._values.get(key, b"")):
+                return self._set(key, new)
+            return b"*1\r\n" + bulk_string(self._values.get(key, b""))
         if name == b"MSET":  # only the check before the test uses it
-            self._values.update(zip(arguments[::2], arguments[1::2], strict=True))
+            for values in (self._values, self._old_values):
+                values.update(zip(arguments[::2], arguments[1::2], strict=True))
             return b"+OK\r\n"
         if name == b"SCAN":
             return b"*2\r\n$1\r\n0\r\n*0\r\n"
         return b"-NOPERM not implemented\r\n"
+
+
+def bulk_string(value: bytes) -> bytes:
+    return b"$%d\r\n%b\r\n" % (len(value), value) if value else b"$-1\r\n"
 
 
 def serve(listener: socket.socket, store: StaleStore) -> None:
@@ -203,41 +221,62 @@ def serve(listener: socket.socket, store: StaleStore) -> None:
                 ready.data.close()
 
 
-def stale_row(clients: int, seconds: float, stale_ms: float, directory: Path) -> str:
+def count_anomalies(faulty: str, window_ms: float, burst_size: int, **settings: Any) -> int:
+    """Keys are short-lived, because the checker reports at most one anomaly for each."""
+    workload = "cas-register" if faulty == "cas" else "register"
+    options = {"burst-size": burst_size, "ops-per-key-min": 20, "ops-per-key-max": 40}
     with socket.create_server((HOST, 0)) as listener:
-        store = StaleStore(stale_ms / 1000)
+        store = StaleStore(faulty, window_ms / 1000)
         server = multiprocessing.get_context("fork").Process(
             target=serve, args=(listener, store)
         )
         server.start()
         try:
-            result = run_register(listener.getsockname()[1], clients, seconds, directory)
+            result = run(
+                workload, listener.getsockname()[1], options, concurrency=10, **settings
+            )
         finally:
             server.terminate()
             server.join()
-    return f"{clients:7}  {result.sentence}\n{'':9}{result.details[-1]}"
+    if result.result.verdict == "unknown":
+        raise SystemExit(result.sentence)
+    return len(result.result.anomalies)
+
+
+def print_windows(**settings: Any) -> None:
+    loads = "".join(f"rate {rate}, burst {size}".rjust(20) for rate, size in LOADS)
+    print(f"\nfaulty   window{loads}")
+    for faulty, windows_ms in WINDOWS_MS.items():
+        for window_ms in windows_ms:
+            counts = (
+                count_anomalies(faulty, window_ms, size, rate=rate, **settings)
+                for rate, size in LOADS
+            )
+            cells = "".join(f"{count:20}" for count in counts)
+            print(f"{faulty:6}{window_ms:6g} ms{cells}", flush=True)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0])
     parser.add_argument("--seconds", type=float, default=3)
     parser.add_argument("--clients", type=int, nargs="+", default=[2, 10, 50])
-    parser.add_argument("--stale-ms", type=float, default=1)
+    parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
+        settings = {
+            "time_limit": arguments.seconds,
+            "seed": arguments.seed,
+            "results_dir": directory / "results",
+        }
         if shutil.which("redis-server") and shutil.which("redis-cli"):
             near = "".join(f"ordered within {gap:g} ms".rjust(23) for gap in GAPS_MS)
             print(f"clients  operations  median op.{near}  shortest gap  outside  verdict")
             for clients in arguments.clients:
-                print(monitor_row(clients, arguments.seconds, directory), flush=True)
+                print(monitor_row(clients, directory, **settings), flush=True)
         else:
             print("MONITOR: skipped, because redis-server or redis-cli is not installed")
-        print(f"\nclients  verdict with reads that are stale by {arguments.stale_ms:g} ms")
-        for clients in arguments.clients:
-            print(
-                stale_row(clients, arguments.seconds, arguments.stale_ms, directory), flush=True
-            )
+        print_windows(**settings)
 
 
 if __name__ == "__main__":
