@@ -14,6 +14,7 @@ from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.director import Director
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.replicas import ComparisonPlan
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
@@ -131,6 +132,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         serving: the nodes that clients connect to. If empty, clients connect to all nodes.
         checks_restarts: whether restarted nodes must accept clients again before the test ends.
         checks_failovers: whether the history lists the leaders, and writes must succeed again.
+        comparison: how the replicas of a real system are compared at the end, if they are.
         recovers_when_stopped: called when the run is stopped. It returns whether the system
             still gets all of its time to recover.
         shortens_waits: whether a violation ends the wait for a slow recovery, and a cluster that
@@ -159,6 +161,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     burst_size: int = 1
     checks_restarts: bool = False
     checks_failovers: bool = False
+    comparison: ComparisonPlan | None = None
     recovers_when_stopped: Callable[[], bool] = lambda: False
     shortens_waits: bool = False
     ends_at_crash: bool = False

@@ -71,6 +71,7 @@ from splitbrain.runner.catalog import (
 )
 from splitbrain.runner.checking.options import Guarantee
 from splitbrain.runner.faults import bundled_faults, fault_name, plugin_faults
+from splitbrain.runner.replica_plan import comparison_plan
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
@@ -239,6 +240,9 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         burst_size=run_options.burst_size,
         checks_restarts=run_options.strict_nodes and not spec.is_simulated,
         checks_failovers=_checks_failovers(spec),
+        comparison=comparison_plan(
+            spec, system, catalog, leaves_fault_model=bool(outside_model)
+        ),
         ends_at_crash=is_simulated_program and PythonOptions.of(spec).sim_version >= 2,
         log_failures=log_failures,
         start_client_proxy=start_client_proxy,

@@ -14,6 +14,7 @@ from splitbrain.harness.observers.failovers import Failovers
 from splitbrain.harness.observers.invariants import Invariants
 from splitbrain.harness.observers.marks import Marks
 from splitbrain.harness.observers.panics import Panics
+from splitbrain.harness.observers.replicas import ReplicaComparison
 from splitbrain.harness.observers.stuck_nodes import StuckNodes
 from splitbrain.harness.observers.testbeds import NodeEvents, Readiness
 
@@ -31,4 +32,7 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
         observers.append(NodeEvents(run, testbed))
     if spec.traits.controls_endpoints and len(spec.nodes) > 1:
         observers.append(Failovers(run))
-    return [*observers, marks, StuckNodes(run), Bypasses(run)]
+    observers += [marks, StuckNodes(run), Bypasses(run)]
+    if (comparison := run.setup.test.comparison) is not None:
+        observers.append(ReplicaComparison(run, comparison))
+    return observers
