@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
+from splitbrain import Definite
 from splitbrain.systems.etcd.member import Member
 
 _PAGE_KEYS: Final = 500
@@ -29,10 +30,19 @@ async def contents_of(member: Member) -> dict[str, object]:
     for lease in (await member.ask(pb.LeaseLeasesRequest())).leases:
         contents[f"lease {lease.id:x}"] = "present"
     contents["the current revision"] = revision
-    hashed = await member.ask(pb.HashKVRequest(revision=revision))
-    # After a compaction, the hash also depends on which revisions the member has removed.
-    contents["the hash of all revisions"] = None if hashed.compact_revision > 0 else hashed.hash
+    contents["the hash of all revisions"] = await _hash(member, revision)
     return contents
+
+
+async def _hash(member: Member, revision: int) -> int | None:
+    """Return None after a compaction, because the hash then depends on the member's progress."""
+    try:
+        response = await member.ask(pb.HashKVRequest(revision=revision))
+    except Definite as error:
+        if error.code != "collected":
+            raise
+        return None
+    return None if response.compact_revision > 0 else int(response.hash)
 
 
 def _describe(kv: pb.KeyValue) -> str:
