@@ -82,6 +82,7 @@ _STALLED_STEPS_MAX = 1_000_000
 """This many steps without the clock advancing indicate an infinite loop in virtual time."""
 _DRAIN_TIMEOUT_S = 3.0
 _INTERRUPTED_RECOVERY_S = 2.0
+_SLOW_RETRY_HZ = 20.0
 
 
 class Progress(msgspec.Struct, frozen=True, kw_only=True):
@@ -367,9 +368,7 @@ class _Driver:
             await self._execute(campaign, await_concurrent=False)
         finally:
             await end_tasks(tasks)
-        ended_campaign = self._interpreter.generator
-        assert isinstance(ended_campaign, Campaign)
-        return ended_campaign
+        return self._campaign()
 
     def _first_write_deadline_ns(self, now_ns: int) -> int:
         """Return until when random faults wait for a write that a crash could lose, or 0."""
@@ -385,6 +384,10 @@ class _Driver:
 
     async def _heal(self) -> None:
         self._begin_phase("heal")
+        is_healed = not (self._open_faults.names or self._crashes.count)
+        if self.setup.test.shortens_waits and is_healed:
+            # The wait after the last play counts toward the limit.
+            self.setup.recovery_s -= min(self._recovery.slow_s, self.setup.recovery_s / 2)
         self._recovery.end()
         for package in self._packages:
             if package.end_waits is not None:
@@ -440,12 +443,13 @@ class _Driver:
                 relief_from_ns=self._now() if rests and not self._spec.is_simulated else 0,
                 is_over=lambda: self._has_given_up,
             )
-            await self._execute(recovery, interruptible=not self.is_stopped)
+            if self.setup.test.shortens_waits and not self.is_stopped:
+                await self._recover_cheaply(recovery, rate)
+            else:
+                await self._execute(recovery, interruptible=not self.is_stopped)
             if self.is_stopped and not self.skips_recovery:
                 await self._execute(self._interpreter.generator, interruptible=False)
-            ended_recovery = self._interpreter.generator
-            assert isinstance(ended_recovery, Campaign)
-            ended_recovery = await self._await_write(ended_recovery)
+            ended_recovery = await self._await_write(self._campaign())
             final_generator = ended_recovery.final_generator
             unserved_mask = ended_recovery.unserved_mask
             has_waited = not (self.is_stopped or self._has_given_up)
@@ -465,6 +469,22 @@ class _Driver:
                 self._final_shortfall = progress.shortfall()
             await self._catch_up(rate, unserved_mask)
         await self._witness_keys.read(unserved_mask)
+
+    async def _recover_cheaply(self, recovery: Campaign, rate: float) -> None:
+        """Lower the rate of retries once a recovery is slow, to leave the CPUs to other runs."""
+        replace = msgspec.structs.replace
+        await self._execute(replace(recovery, is_over=lambda: self._recovery.slow_s > 0))
+        slow = self._campaign()
+        work = limit_rate(max(_SLOW_RETRY_HZ, self._spec.concurrency), without_rate(slow.work))
+        await self._execute(replace(slow, work=work, is_over=recovery.is_over))
+        ended = self._campaign()
+        self._interpreter.begin(replace(ended, work=limit_rate(rate, without_rate(ended.work))))
+
+    def _campaign(self) -> Campaign:
+        """Return the state of the campaign that has just ended."""
+        campaign = self._interpreter.generator
+        assert isinstance(campaign, Campaign)
+        return campaign
 
     async def _await_write(self, recovery: Campaign) -> Campaign:
         """Continue a successful recovery while the system rejects writes."""
@@ -486,9 +506,7 @@ class _Driver:
             self._write_wait = {AWAITED_WRITES: (begin_ns, self._now())}
         elif writes.lasting_error and not self.skips_recovery:
             self._write_wait = {FAILING_WRITES: writes.lasting_error}
-        ended = self._interpreter.generator
-        assert isinstance(ended, Campaign)
-        return ended
+        return self._campaign()
 
     async def _final_operations(
         self, generator: Generator, wait_s: float = 0.0
