@@ -116,7 +116,7 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
     clean: bool
 
 
-Sign = Literal["crash", "stuck", "replica", "wrong-results", "disagreement", "missed-write"]
+Sign = Literal["crash", "stuck", "replica", "wrong-results", "disagreement", "unreachable"]
 
 
 class SuspectFault(msgspec.Struct, frozen=True, kw_only=True):

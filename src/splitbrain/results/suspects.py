@@ -34,6 +34,8 @@ _MOST: Final = 0.75
 """The share of the wrong results that must have come through one node."""
 _CHANCE_MAX: Final = 0.05
 """The probability up to which such a share is not considered a coincidence."""
+_REJOIN_NS: Final = 100_000_000
+"""How long a former leader may take to hear from the other nodes after a fault."""
 _NEARBY_NS: Final = 500_000_000
 """The operations this close to the wrong results show how the traffic was spread over the nodes."""
 
@@ -45,12 +47,14 @@ class _Symptom(NamedTuple):
         wrong: the completion with the wrong result, or None if no single result was wrong.
         earlier: the completions in the evidence that precede it.
         begin_ns, end_ns: the period in which the damage was done.
+        invoked_ns: when the operation with the wrong result began.
     """
 
     wrong: Op | None
     earlier: Sequence[Op]
     begin_ns: int
     end_ns: int
+    invoked_ns: int = 0
 
 
 class Suspects:
@@ -139,7 +143,7 @@ class Suspects:
             return _Symptom(None, (last,), first.time_ns, self._history[-1].time_ns)
         earlier = [op for op in evidence.values() if op.type == "ok" and op.index < first.index]
         begin = earlier[-1] if earlier else first
-        return _Symptom(last, earlier, begin.time_ns, last.time_ns)
+        return _Symptom(last, earlier, begin.time_ns, last.time_ns, first.time_ns)
 
     @cached_property
     def _symptoms(self) -> list[tuple[Anomaly, _Symptom]]:
@@ -167,7 +171,7 @@ class Suspects:
         is_alone = all(op.node == node for op in of_kind)
         if self._is_contradicted(symptom) or (is_alone and self._has_other_watch(symptom)):
             return "disagreement"
-        return "missed-write" if is_alone and self._was_absent(node, symptom) else None
+        return "unreachable" if is_alone and self._was_absent(node, symptom) else None
 
     @cached_property
     def _successes(self) -> list[Op]:
@@ -220,10 +224,17 @@ class Suspects:
         return any(op.f in WATCH_FUNCTIONS and op.node != wrong.node for op in later)
 
     def _was_absent(self, node: str, symptom: _Symptom) -> bool:
-        """Whether the node alone was unreachable when another one gave the last correct result."""
+        """Whether the node alone was unreachable at the last correct result.
+
+        For a leader, the start of the wrong operation also counts.
+        """
+
+        def covers(band: Application, time_ns: int, after_ns: int = 0) -> bool:
+            return band.start_ns <= time_ns <= band.until_ns(time_ns) + after_ns
+
         return any(
-            op.node != node and band.start_ns <= op.time_ns <= band.until_ns(op.time_ns)
-            for op in symptom.earlier[-1:]
+            any(op.node != node and covers(band, op.time_ns) for op in symptom.earlier[-1:])
+            or (node in band.leaders and covers(band, symptom.invoked_ns, _REJOIN_NS))
             for band in self._bands
             if band.is_crash or band.fault in ("pause", "partition")
             if list(affected_nodes(band)) == [node]
@@ -252,7 +263,7 @@ class Suspects:
 
     def _node_suspect(self, node: str, sign: Sign, symptom: _Symptom) -> Suspect:
         """Choose the node's last fault, and any others that affected it since it was last correct."""
-        _, _, begin_ns, end_ns = symptom
+        begin_ns, end_ns = symptom.begin_ns, symptom.end_ns
         bands = [band for band in reversed(self._bands) if band.start_ns <= end_ns]
         own = [band for band in bands if node in _victims(band)]
         own = [band for band in own if band.until_ns(end_ns) >= begin_ns] or own[:1]
@@ -282,7 +293,7 @@ class Suspects:
 
     def _fault_suspect(self, symptom: _Symptom) -> Suspect | None:
         """Choose the first faults on the leader, then those on the writer's node or the cluster."""
-        _, earlier, begin_ns, end_ns = symptom
+        earlier, begin_ns, end_ns = symptom.earlier, symptom.begin_ns, symptom.end_ns
         if not earlier:
             return None
         writers = [op.node for op in earlier if is_write(op)][-1:]
