@@ -48,11 +48,11 @@ class Recording:
     def report(self, kind, *ops, **picture):
         self.anomalies.append(Anomaly(kind=kind, explanation=kind, ops=ops, picture=picture))
 
-    def text(self, verdict="invalid", reason=None):
+    def text(self, verdict="invalid", reason=None, events=()):
         result = Result(
             verdict=verdict, summary="", reason=reason, anomalies=tuple(self.anomalies)
         )
-        return verdict_text(result, History(self.ops), SPEC)
+        return verdict_text(result, History(self.ops), SPEC, events=events)
 
 
 def after_three_faults():
@@ -159,6 +159,16 @@ def test_an_exit_quotes_the_fatal_log_line_or_else_the_last(log, signature):
     text = str(verdict_text(result))
     assert "bad" in text
     assert "exit code 1" in text
+
+
+def test_a_new_leader_is_named_instead_of_the_node_that_forwarded_its_result():
+    run = Recording()
+    write = run.call("n1", "write", 1)
+    run.fault("kill", "n1")
+    election = {"kind": "leader", "node": "n3", "time_ns": run.ops[-1].time_ns}
+    run.report("stale-read", *write, *run.call("n2", "read", 0))
+    run.call("n3", "read", 1)
+    assert str(run.text(events=[election]).suspect) == "n3 went wrong after kill on n1"
 
 
 def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):

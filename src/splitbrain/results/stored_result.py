@@ -116,7 +116,9 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
     clean: bool
 
 
-Sign = Literal["crash", "stuck", "replica", "wrong-results", "disagreement", "unreachable"]
+Sign = Literal[
+    "crash", "stuck", "replica", "wrong-results", "disagreement", "unreachable", "new-leader"
+]
 
 
 class SuspectFault(msgspec.Struct, frozen=True, kw_only=True):

@@ -23,7 +23,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.bands import Application, affected_nodes
-from splitbrain.results.stored_result import Sign, Suspect, SuspectFault
+from splitbrain.results.stored_result import SHARD_FIELD, Sign, Suspect, SuspectFault
 
 AFTERMATH_NS: Final = 5_000_000_000
 """A fault counts as recent for this long after its end."""
@@ -37,7 +37,7 @@ _CHANCE_MAX: Final = 0.05
 _REJOIN_NS: Final = 100_000_000
 """How long a former leader may take to hear from the other nodes after a fault."""
 _NEARBY_NS: Final = 500_000_000
-"""The operations this close to the wrong results show how the traffic was spread over the nodes."""
+"""Traffic and elections this close to a wrong result count as simultaneous with it."""
 
 
 class _Symptom(NamedTuple):
@@ -87,7 +87,11 @@ class Suspects:
         if node in self._nodes and _is_divergence(anomaly):
             return self._node_suspect(node, "replica", self._first_on(node, symptom))
         node = symptom.wrong.node or "" if symptom.wrong else ""
-        if node in self._nodes and (sign := self._sign(node, anomaly, symptom)):
+        sign = self._sign(node, anomaly, symptom) if node in self._nodes else None
+        # The node of a single wrong result may only have forwarded it.
+        if sign in (None, "disagreement") and (leader := self._outdated_leader(symptom)):
+            return self._node_suspect(leader, "new-leader", symptom)
+        if sign:
             return self._node_suspect(node, sign, self._first_on(node, symptom))
         return self._fault_suspect(symptom)
 
@@ -160,7 +164,7 @@ class Suspects:
         """Return what singles out the node that returned a wrong result, if anything does."""
         if not self._has_own_endpoints:
             return None
-        if any(_is_divergence(a) and _declared_node(a) == node for a, _ in self._symptoms):
+        if self._differs(node):
             return "replica"
         of_kind = _wrong_results(s for a, s in self._symptoms if a.kind == anomaly.kind)
         of_run = _wrong_results(each for _, each in self._symptoms)
@@ -169,9 +173,41 @@ class Suspects:
         if self._clients_fail_over:
             return None
         is_alone = all(op.node == node for op in of_kind)
-        if self._is_contradicted(symptom) or (is_alone and self._has_other_watch(symptom)):
+        if is_alone and self._was_absent(node, symptom):
+            return "unreachable"
+        if is_alone and (self._is_contradicted(symptom) or self._has_other_watch(symptom)):
             return "disagreement"
-        return "unreachable" if is_alone and self._was_absent(node, symptom) else None
+        return None
+
+    def _outdated_leader(self, symptom: _Symptom) -> str | None:
+        """Return the leader that took over before a wrong result, if its own state was behind."""
+        if symptom.wrong is None or symptom.wrong.f in WATCH_FUNCTIONS:
+            return None
+        leads = [lead for lead in self._leads if lead[0] <= symptom.end_ns + _NEARBY_NS]
+        if not leads:
+            return None
+        elected_ns, node = leads[-1]
+        if elected_ns <= symptom.begin_ns:
+            return None
+        is_fresh = elected_ns >= symptom.invoked_ns - _NEARBY_NS
+        is_behind = self._differs(node) or self._was_absent(node, symptom)
+        return node if is_behind or (is_fresh and self._is_contradicted(symptom)) else None
+
+    @cached_property
+    def _leads(self) -> list[tuple[int, str]]:
+        """When each leader was first observed. It is empty for a system with several shards."""
+        events = [
+            event
+            for event in self._events
+            if event.get("kind") == "leader" and event.get("node") in self._nodes
+            if isinstance(event.get("time_ns"), int)
+        ]
+        if len({str(event.get(SHARD_FIELD)) for event in events}) > 1:
+            return []
+        return sorted((event["time_ns"], event["node"]) for event in events)
+
+    def _differs(self, node: str) -> bool:
+        return any(_is_divergence(a) and _declared_node(a) == node for a, _ in self._symptoms)
 
     @cached_property
     def _successes(self) -> list[Op]:
@@ -284,10 +320,9 @@ class Suspects:
         if not _struck_leader(band) or node in band.leaders:
             return False
         successors = (
-            event.get("node")
-            for event in self._events
-            if event.get("kind") == "leader" and isinstance(event.get("time_ns"), int)
-            if 0 < event["time_ns"] - band.start_ns <= AFTERMATH_NS
+            leader
+            for time_ns, leader in self._leads
+            if 0 < time_ns - band.start_ns <= AFTERMATH_NS
         )
         return next(successors, None) == node
 
@@ -306,6 +341,8 @@ class Suspects:
             or not set(writers).isdisjoint(_victims(band))
         ]
         chosen.sort(key=lambda band: not _struck_leader(band))
+        if symptom.wrong and symptom.wrong.f in WATCH_FUNCTIONS:  # it needs no leader
+            chosen.sort(key=lambda band: bool(_victims(band)))
         return Suspect(time_ns=end_ns, faults=_listed(chosen)) if chosen else None
 
 

@@ -31,6 +31,7 @@ _SIGNS: Final[Mapping[Sign | None, str]] = {
     "replica": "has different data than the other nodes, which first showed at {time}",
     "wrong-results": "returned most or all of the wrong results, starting at {time}",
     "disagreement": "returned a wrong result at {time}, while another node was correct",
+    "new-leader": "had become the leader by {time}, and its data may have been out of date",
     "unreachable": "was unreachable while the others continued, and returned a wrong result at {time}",
 }
 """What singles out a node. The evidence of a crash already names its node."""
