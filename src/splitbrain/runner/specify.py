@@ -110,7 +110,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     reject_foreign_options(given_options, system, catalog)
     spec = with_checks(spec, system)
-    if values["operations"] is None:
+    # Except in a hunt, minitikv keeps the histories of its documented seeds.
+    if values["operations"] is None and spec.system != "minitikv":
         spec = with_simulator_version(spec, catalog)
     if _names_random_faults(values["faults"], system, catalog):
         given_names = (*faults_of(values["nemesis"]), *faults_of(values["faults"]))
@@ -190,9 +191,7 @@ def _with_system(
 def with_simulator_version(spec: TestSpec, catalog: Catalog) -> TestSpec:
     """Make a new simulation use the latest rules, unless it names a version."""
     latest = PythonOptions.named(sim_version=LATEST_VERSION)
-    # minitikv's seeds keep their histories. Its invariants detect a loss without witness keys.
-    is_simulated = spec.is_simulated and spec.system != "minitikv"
-    if not is_simulated or not catalog.overridden_options.isdisjoint(latest):
+    if not spec.is_simulated or not catalog.overridden_options.isdisjoint(latest):
         return spec
     return msgspec.structs.replace(spec, options={**latest, **spec.options})
 

@@ -13,6 +13,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.resolve import resolve
+from splitbrain.substrates.sim.python.options import LATEST_VERSION
 from tests.runs import run_in_memory
 
 CATALOG = catalogs.builtin()
@@ -32,8 +33,8 @@ def planned_runs(scope: SimulatedScope, count: int, composed_s: float) -> list[T
 def test_everything_is_tried_once_while_composed_faults_get_a_third_of_the_cpu_time():
     scope = SimulatedScope((), {}, CATALOG)
     specs = planned_runs(scope, 115, composed_s=2.0)
-    workloads = [spec.workload for spec in specs if not spec.sequences]
-    assert sorted(workloads[: len(scope.workloads)]) == sorted(scope.workloads)
+    assert {spec.workload for spec in specs[:50]} == set(scope.workloads)
+    assert {spec.options["sim-version"] for spec in specs} == {LATEST_VERSION}
     assert any((spec.concurrency, spec.rate_hz, spec.nemesis) == (2, 0, ()) for spec in specs)
     plays = Counter(name for spec in specs for name in spec.sequences)
     composed_runs = plays.pop(COMPOSED)
@@ -41,6 +42,22 @@ def test_everything_is_tried_once_while_composed_faults_get_a_third_of_the_cpu_t
     assert len(plays) >= 22
     assert 2 * composed_runs / (len(specs) + composed_runs) == pytest.approx(1 / 3, abs=0.02)
     assert COMPOSED in specs[1].sequences
+
+
+def test_races_get_a_quarter_of_a_hunt_from_outside_and_soon_cover_their_settings():
+    scope = SimulatedScope((), {"options": {**OUTSIDE, "lock-ttl-ms": 77}}, CATALOG)
+    plan = SimulatedPlan(1, scope)
+    choices = [plan.choose(number, HuntTotals()) for number in range(48)]
+    races = [scope.configuration(choice) for choice in choices if choice.race]
+    assert len(races) == 12
+    assert {spec.workload for spec in races[:2]} == {"append", "bank"}
+    assert {spec.options["commit-path"] for spec in races[:7]} >= {"2pc", "async", "group"}
+    assert {name for spec in races for name in spec.nemesis} >= {"kill", "gc", "client-net"}
+    assert {(spec.options["replicas"], spec.options["lock-ttl-ms"]) for spec in races} == {
+        (1, 77)
+    }
+    single_keys = [scope.configuration(choice) for choice in choices if choice.workloads]
+    assert [spec.vocabulary for spec in single_keys] == ["kv"] * 6
 
 
 def test_settings_for_random_faults_turn_the_sequences_off():

@@ -18,7 +18,7 @@ from splitbrain.nemesis.sequences.definition import FaultSequence
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.workloads.keys import KeyCount
 
-_SINGLE_KEYS = ("kv", "register", "cas-register", "set")
+SINGLE_KEYS = ("kv", "register", "cas-register", "set")
 _TRANSACTIONS = ("append", "bank", "mini", "txn-set")
 _CLIENTS_PER_NODE = 4
 _RATE_HZ = 50.0
@@ -36,9 +36,9 @@ def preferred_workloads(sequence: FaultSequence, workloads: Sequence[str]) -> li
 
     Single keys are cheaper, but only transactions depend on shards and on clocks.
     """
-    preferred = (*_SINGLE_KEYS, *_TRANSACTIONS)
+    preferred = (*SINGLE_KEYS, *_TRANSACTIONS)
     if "shards" in sequence.presets or "clock-jump" in sequence.needs:
-        preferred = (*_TRANSACTIONS, *_SINGLE_KEYS)
+        preferred = (*_TRANSACTIONS, *SINGLE_KEYS)
     return [name for name in preferred if name in workloads] or list(workloads)
 
 
@@ -70,7 +70,7 @@ def composed_run(
     choices: SettingChoices,
 ) -> TestSpec:
     """Draw a cluster for composed faults. It uses single keys if it can, which are much cheaper."""
-    candidates = [name for name in _SINGLE_KEYS if name in workloads] or [goal.workload]
+    candidates = [name for name in SINGLE_KEYS if name in workloads] or [goal.workload]
     spec = with_cluster(
         bare,
         catalog,

@@ -11,6 +11,7 @@ import msgspec
 
 from splitbrain.campaigns.hunt.drawing.draws import Hints
 from splitbrain.campaigns.hunt.drawing.goals import Goal
+from splitbrain.campaigns.hunt.drawing.simulated_races import Race
 from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
@@ -40,6 +41,8 @@ class ConfigurationChoice(msgspec.Struct, frozen=True):
         goal: what the plan requires of the run, or None for a random run.
         step: the step of the hunt's plan, for the progress line.
         later: further runs, which use the cluster of this one if they can.
+        race: in a simulation of minitikv, the race that takes the place of a random run.
+        workloads: in such a simulation, the only workloads from which a random run may choose.
     """
 
     seed: int
@@ -47,6 +50,8 @@ class ConfigurationChoice(msgspec.Struct, frozen=True):
     goal: Goal | None = None
     step: str = ""
     later: tuple[ConfigurationChoice, ...] = ()
+    race: Race | None = None
+    workloads: tuple[str, ...] = ()
 
 
 class Chooser(Protocol):

@@ -1,13 +1,15 @@
 """The order of the runs in a hunt of a system that is written for the simulator.
 
-Three *tracks* share the CPU time from the start, so that even a short hunt reaches all of them:
+Several *tracks* share the CPU time from the start, so that even a short hunt reaches all of them:
 
 - a short run of each workload, two clients at full speed, and then random runs
-- composed faults
-- each other fault sequence, once
+- composed faults, for a third of the time
+- each other fault sequence, once, for an eighth
+- races of transactions, for an eighth, or a quarter from outside
+- from outside, random runs on single keys, for an eighth
 
-Composed faults get a third of the time, the other sequences an eighth until all have been played,
-and the first track the rest.
+The first track gets the rest. An invariant detects a bad state at once, but from outside, many
+operations must follow it. Such a hunt therefore gives more time to the runs with cheap operations.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.drawing.goals import FullLoad, Goal, Sequences, Smoke
 from splitbrain.campaigns.hunt.drawing.probing import COMPOSED, COMPOSED_SHARE, PLAYS_PER_RUN
+from splitbrain.campaigns.hunt.drawing.simulated_races import Race, race_workloads
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.planning.chooser import SEEDS, ConfigurationChoice
@@ -32,6 +35,8 @@ from splitbrain.runner.run import BrokenRun
 
 _SEQUENCES_SHARE = 1 / 8
 """Until each sequence has been played, they take this share from the random runs."""
+_RACES_SHARE, _OUTSIDE_RACES_SHARE = 1 / 8, 1 / 4
+_SINGLE_KEYS_SHARE = 1 / 8
 _SEQUENCES_PER_RUN = 3
 _RUN_CPU_S = 0.5
 """The CPU time that an unfinished run is assumed to take."""
@@ -57,17 +62,25 @@ class SimulatedPlan:
     """Implements ``Chooser``. The random runs get the CPU time that the other tracks leave."""
 
     def __init__(self, seed: int, scope: SimulatedScope) -> None:
+        self._seed = seed
         self._random = Random(seed).child("hunt")
         self._system = scope.configuration(ConfigurationChoice(0)).system
         self._random_runs = _Track("random runs", _workload_goals(scope))
         self._sequences = _Track("fault sequences", _sequence_goals(scope))
         self._composed = _Track("composed faults")
+        self._races = _Track("transaction races")
+        self._single_keys = _Track("single keys")
+        self._single_key_workloads = scope.single_key_workloads
+        self._shares: dict[_Track, TimeShare] = {}
         if cluster := scope.sequences.get(COMPOSED):
             self._composed.later = Sequences(cluster.workload, (COMPOSED,), PLAYS_PER_RUN)
-        self._shares = {
-            self._composed: TimeShare(COMPOSED_SHARE),
-            self._sequences: TimeShare(_SEQUENCES_SHARE),
-        }
+            self._shares[self._composed] = TimeShare(COMPOSED_SHARE)
+        self._shares[self._sequences] = TimeShare(_SEQUENCES_SHARE)
+        if race_workloads(self._system, scope.workloads):
+            share = _OUTSIDE_RACES_SHARE if scope.outside else _RACES_SHARE
+            self._shares[self._races] = TimeShare(share)
+        if scope.outside and scope.single_key_workloads:
+            self._shares[self._single_keys] = TimeShare(_SINGLE_KEYS_SHARE)
         self._unfinished: dict[int, _Track] = {}
         """The track of each unfinished run, by seed."""
         self.skipped: Mapping[str, str] = {}
@@ -82,6 +95,12 @@ class SimulatedPlan:
         self._charge(track, _RUN_CPU_S)
         seed = self._random.stream(track.name, track.runs).randrange(SEEDS)
         self._unfinished[seed] = track
+        if track is self._races:
+            race = Race(self._seed, track.runs - 1)
+            return ConfigurationChoice(seed, race=race, step=track.name)
+        if track is self._single_keys:
+            workloads = self._single_key_workloads
+            return ConfigurationChoice(seed, workloads=workloads, step=track.name)
         goal = track.first_pass.popleft() if track.first_pass else track.later
         if isinstance(goal, Sequences):  # continue with the variants that no hunt has played
             tallies = knowledge.sequences.get(self._system, {})
@@ -94,7 +113,7 @@ class SimulatedPlan:
 
     def _due_track(self) -> _Track:
         for track, share in self._shares.items():
-            has_goals = bool(track.first_pass) or track.later is not None
+            has_goals = bool(track.first_pass) or track is not self._sequences
             if has_goals and share.deficit_s > 0:
                 return track
         return self._random_runs

@@ -19,7 +19,9 @@ from splitbrain.campaigns.hunt.drawing.simulated import (
     suitable_workloads,
     with_cluster,
 )
+from splitbrain.campaigns.hunt.drawing.simulated_races import Race, race_run
 from splitbrain.campaigns.hunt.drawing.simulated_sequences import (
+    SINGLE_KEYS,
     composed_run,
     preferred_workloads,
     sequence_run,
@@ -60,6 +62,8 @@ class SimulatedScope:
 
     Attributes:
         workloads: the workloads of the hunt, the most frequent first.
+        single_key_workloads: those that use single keys, each repeated according to its weight.
+        outside: the value of the option ``outside``.
 
     Raises:
         RequestError, Unsupported: a named workload cannot run, or no configuration can.
@@ -73,12 +77,13 @@ class SimulatedScope:
         self._given = options_of(settings.get("options", {}))
         self._system: str = settings.get("system", DEFAULTS["system"])
         is_shadowed = not catalog.overridden_options.isdisjoint(OutsideOptions.declarations())
-        self._outside = not is_shadowed and OutsideOptions.of(self._given).outside
+        self.outside = not is_shadowed and OutsideOptions.of(self._given).outside
         self._named = tuple(workloads)
-        weighted = self._named or self._default_workloads(outside=self._outside)
+        weighted = self._named or self._default_workloads(outside=self.outside)
         self.workloads = tuple(
             sorted(dict.fromkeys(weighted), key=weighted.count, reverse=True)
         )
+        self.single_key_workloads = tuple(name for name in weighted if name in SINGLE_KEYS)
         for workload in self._named:
             self._require(workload)
         resolve(self.configuration(ConfigurationChoice(0)), catalog)
@@ -102,7 +107,7 @@ class SimulatedScope:
             "it needs transaction timestamps, which the option outside hides",
         )
         reasons |= dict.fromkeys(
-            self._default_workloads(outside=self._outside), UNNAMED_WORKLOAD
+            self._default_workloads(outside=self.outside), UNNAMED_WORKLOAD
         )
         return {name: text for name, text in reasons.items() if name not in self.workloads}
 
@@ -157,18 +162,23 @@ class SimulatedScope:
         """Return a configuration that meets the choice's goal, or a random one if there is none."""
         stream = Random(choice.seed).stream("redraw")
         seeds = (choice.seed, *(stream.randrange(SEEDS) for _ in range(_REDRAWS)))
-        for goal in (choice.goal, None):
+        workloads = choice.workloads or self._named
+        for goal in (choice.race or choice.goal, None):
             for seed in seeds:
                 with contextlib.suppress(RequestError, Unsupported):
-                    spec = replace(self._draw(goal, seed), seed=choice.seed)
+                    spec = self._draw(goal, seed) if goal else self._random_run(seed, workloads)
+                    spec = replace(spec, seed=choice.seed)
                     if self._given or goal is not None:
                         resolve(spec, self.catalog)
                     return spec
-        return self._draw(None, choice.seed)  # its run reports the error
+        if choice.workloads:  # the user's options rule these out
+            return self.configuration(ConfigurationChoice(choice.seed))
+        return self._random_run(choice.seed, workloads)  # its run reports the error
 
-    def _draw(self, goal: Goal | None, seed: int) -> TestSpec:
-        if goal is None:
-            return self._random_run(seed, self._named)
+    def _draw(self, goal: Goal | Race, seed: int) -> TestSpec:
+        if isinstance(goal, Race):
+            spec = race_run(self._bare(seed), goal, self.workloads, self.catalog)
+            return self._with_settings(spec)
         if isinstance(goal, FullLoad):
             spec = self._plain(seed, SequenceCluster(goal.workload, _SEQUENCE_NODES[0]))
             spec = replace(spec, concurrency=2, rate_hz=0.0, time_limit_s=_FULL_LOAD_S)
@@ -191,7 +201,7 @@ class SimulatedScope:
         return with_probes(spec, make_system(spec, self.catalog), choices, fixed)
 
     def _bare(self, seed: int) -> TestSpec:
-        return bare_spec(seed, self._system, outside=self._outside)
+        return bare_spec(seed, self._system, outside=self.outside)
 
     def _plain(self, seed: int, cluster: SequenceCluster) -> TestSpec:
         """Return a run without faults, in which the system has its default settings."""
@@ -208,7 +218,7 @@ class SimulatedScope:
             self.catalog,
             workloads=workloads,
             system=self._system,
-            outside=self._outside,
+            outside=self.outside,
             is_short=is_short,
         )
         return self._with_settings(spec)

@@ -27,7 +27,8 @@ class PythonOptions(StallOptions, owner="sim"):
         "system that reports no leader, and confines random faults to a minority more strictly. "
         "Version 5 sends more kinds of requests to object stores, and checks failovers. A "
         "stored run or a script of operations without this option uses version 1, so that it "
-        "repeats exactly, and so does minitikv. Every other run records the latest version.",
+        "repeats exactly, and so does minitikv, except in a hunt. Every other run records the "
+        "latest version.",
         between=(1, LATEST_VERSION),
     )
     sim_hash_seed: int = option(
