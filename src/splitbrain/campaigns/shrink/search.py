@@ -260,7 +260,10 @@ class Search:
                 self.try_spec(shorter)
             return True
 
-        if PythonOptions.of(self.spec).sim_version == 1 or keeps(()):
+        has_stalls = (
+            self.spec.system != "minitikv" and PythonOptions.of(self.spec).sim_version > 1
+        )
+        if not has_stalls or keeps(()):
             return
         stalls = stalls_before(self.run.events, self.anomaly_end_ns())
         sites = tuple(dict.fromkeys(stall["site"] for stall in stalls))

@@ -32,6 +32,8 @@ _OPTIONS: Mapping[str, tuple[Scalar, ...]] = {
     "sim-fsync-ms": (0.5, 0.5, 20.0),
     "sim-client-loss": (0.0, 0.0, 0.05),
     "op-timeout": (0.6, 1.0),
+    # With so many timeouts, a healthy cluster may take long to serve every client.
+    "recovery-seconds": (180,),
     # Transactions meet on a few keys, which belong to different regions.
     "burst-size": (1, 5),
     "keys": (3, 6),
