@@ -555,7 +555,7 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
             "smaller value.",
         ),
         "revoked-key": _Entry(
-            "key of a revoked lease",
+            "incomplete revocation",
             "A read returned a key that is attached to a lease, although the lease had been "
             "revoked before the read began.",
         ),
