@@ -7,13 +7,14 @@ faults that struck the leader between the last correct result and the wrong one.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from math import comb
 from typing import Any, Final, NamedTuple
 
 from splitbrain.checkers.bands import value_of
-from splitbrain.checkers.first_write import is_write
+from splitbrain.checkers.first_write import is_known_write, is_write
 from splitbrain.checkers.kinds import LOST_WRITE, NODE_CRASH, kind_id
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.checkers.watch.feed import WATCH_FUNCTIONS
@@ -138,14 +139,22 @@ class Suspects:
             of_key = (
                 op for op in self._successes if op.key is not None and op.key == anomaly.key
             )
-            written_ns = max((op.time_ns for op in of_key if is_write(op)), default=-1)
+            written_ns = max((op.time_ns for op in of_key if is_known_write(op)), default=-1)
             return _Symptom(None, (), written_ns, last.time_ns)
         if last.process == NEMESIS:
             return _Symptom(None, (), first.time_ns, last.time_ns)
+        writes = [op for op in evidence.values() if op.type != "ok" and is_known_write(op)]
+        if kind_id(anomaly.kind) == "failed-write-visible" and writes:
+            # The rejection was wrong, not the read. The evidence may only have its invocation.
+            wrong = next((op for op in writes if op.type == "fail"), writes[0])
+            return _Symptom(wrong, (wrong,), wrong.time_ns, wrong.time_ns, wrong.time_ns)
         is_only_operation = evidence.keys() <= {first.index, last.index}
         if kind_id(anomaly.kind) == LOST_WRITE and is_only_operation and is_write(first):
             return _Symptom(None, (last,), first.time_ns, self._history[-1].time_ns)
         earlier = [op for op in evidence.values() if op.type == "ok" and op.index < first.index]
+        if anomaly.kind == "stale-read" and anomaly.write_outcome == "acknowledged":
+            # A correct read may have come from another replica.
+            earlier = list(filter(is_known_write, earlier)) or earlier
         begin = earlier[-1] if earlier else first
         return _Symptom(last, earlier, begin.time_ns, last.time_ns, first.time_ns)
 
@@ -181,7 +190,8 @@ class Suspects:
 
     def _outdated_leader(self, symptom: _Symptom) -> str | None:
         """Return the leader that took over before a wrong result, if its own state was behind."""
-        if symptom.wrong is None or symptom.wrong.f in WATCH_FUNCTIONS:
+        wrong = symptom.wrong
+        if wrong is None or wrong in symptom.earlier or wrong.f in WATCH_FUNCTIONS:
             return None
         leads = [lead for lead in self._leads if lead[0] <= symptom.end_ns + _NEARBY_NS]
         if not leads:
@@ -311,7 +321,8 @@ class Suspects:
             if band.until_ns(end_ns) >= since_ns
             and (not _victims(band) or self._has_promoted(band, node))
         ]
-        is_recent = own and own[0].until_ns(end_ns) >= begin_ns - AFTERMATH_NS
+        recent_ns = begin_ns if sign == "new-leader" else begin_ns - AFTERMATH_NS
+        is_recent = own and own[0].until_ns(end_ns) >= recent_ns
         chosen = [*own, *indirect] if is_recent else [*indirect[:1], *own]
         return Suspect(node=node, sign=sign, time_ns=end_ns, faults=_listed(chosen))
 
@@ -331,7 +342,7 @@ class Suspects:
         earlier, begin_ns, end_ns = symptom.earlier, symptom.begin_ns, symptom.end_ns
         if not earlier:
             return None
-        writers = [op.node for op in earlier if is_write(op)][-1:]
+        writers = [op.node for op in earlier if is_known_write(op)][-1:]
         chosen = [
             band
             for band in self._bands
@@ -377,6 +388,8 @@ def _wrong_results(symptoms: Iterable[_Symptom]) -> list[Op]:
 
 
 def _shows(op: Op, value: Any) -> bool:
+    if isinstance(op.value, str) and isinstance(value, str):  # it may have been appended
+        return re.search(rf"{re.escape(value)}\b", op.value) is not None
     return op.value == value or (isinstance(op.value, list | tuple) and value in op.value)
 
 

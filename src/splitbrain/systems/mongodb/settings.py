@@ -265,7 +265,9 @@ def explanation_of(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
             causes.append(
                 "a mongos can choose a snapshot that precedes commits through another"
             )
-        elif re.fullmatch(r"4\.2\.[0-7]", version := server.get("version", "")):
+        elif (has_faults or spec.sequences) and re.fullmatch(
+            r"4\.2\.[0-7]", version := server.get("version", "")
+        ):
             causes.append(
                 f"MongoDB {version} can report a committed transaction as aborted when its "
                 "commit is retried (SERVER-48307); this is fixed in 4.2.8"
