@@ -72,7 +72,9 @@ def test_zero_time_limit_skips_the_search_but_keeps_the_verdict(
     options = {**SPEC.options, "trigger-seconds": 0}
     finished = run(replace(SPEC, options=options), tmp_path)
     assert finished.verdict == "invalid"
-    assert re.search(r"\n  fault    delay\n  fault    n\d was partitioned from", str(finished))
+    assert re.search(
+        r"\n  fault    n\d was partitioned from.*\n  fault    delay", str(finished)
+    )
 
 
 def test_signal_cancels_the_search_but_the_run_is_still_reported(

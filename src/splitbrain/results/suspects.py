@@ -143,7 +143,8 @@ class Suspects:
             return _Symptom(None, (), written_ns, last.time_ns)
         if last.process == NEMESIS:
             return _Symptom(None, (), first.time_ns, last.time_ns)
-        writes = [op for op in evidence.values() if op.type != "ok" and is_known_write(op)]
+        steps = pick(self._history, (step.op for step in anomaly.steps if step.op >= 0))
+        writes = [op for op in steps.values() if op.type != "ok" and is_known_write(op)]
         if kind_id(anomaly.kind) == "failed-write-visible" and writes:
             # The rejection was wrong, not the read. The evidence may only have its invocation.
             wrong = next((op for op in writes if op.type == "fail"), writes[0])
@@ -152,6 +153,7 @@ class Suspects:
         if kind_id(anomaly.kind) == LOST_WRITE and is_only_operation and is_write(first):
             return _Symptom(None, (last,), first.time_ns, self._history[-1].time_ns)
         earlier = [op for op in evidence.values() if op.type == "ok" and op.index < first.index]
+        earlier = [op for op in earlier if op.index in steps] or earlier
         if anomaly.kind == "stale-read" and anomaly.write_outcome == "acknowledged":
             # A correct read may have come from another replica.
             earlier = list(filter(is_known_write, earlier)) or earlier
@@ -246,6 +248,8 @@ class Suspects:
         if wrong is None or wrong.f != "read" or not symptom.earlier:
             return False
         missed = symptom.earlier[-1].value
+        if symptom.earlier[-1].f == "cas" and isinstance(missed, list | tuple) and missed:
+            missed = missed[-1]
         if missed is None or _shows(wrong, missed):
             return False
         readers = set()
