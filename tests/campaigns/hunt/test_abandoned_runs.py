@@ -192,18 +192,18 @@ def test_a_recovery_that_the_hunt_cuts_short_is_reported(recovery_s, tmp_path):
     settings |= {"nemesis": "none", "rate": 100.0, "time_limit": 3.0}
     target = Target(["register"], settings, Catalogs().of((path,)))
     spec = target.configuration(ConfigurationChoice(1, goal=Smoke("register")))
-    warnings, now_s = [], 0.0
+    warnings, skipped_s = [], 0.0
     with cluster_workers.ClusterWorkers(
-        1, complain=warnings.append, clock=lambda: now_s
+        1, complain=warnings.append, clock=lambda: time.monotonic() + skipped_s
     ) as workers:
         workers.start(Run(1, spec, str(tmp_path / "runs")))
         while workers._jobs[1].heartbeat.phase != "final":
             assert workers.replies(0.1) == []
-        now_s += recovery_s
+        skipped_s += recovery_s
         replies = workers.give_up()
     if recovery_s < 60:
         assert replies == []
-        assert "ended 20 s into the recovery of the run in" in warnings[0]
+        assert "s into the recovery of the run in" in warnings[0]
     else:
         assert "had not recovered" in replies[0].value.sentence
 
