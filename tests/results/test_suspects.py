@@ -115,7 +115,7 @@ def test_a_node_that_missed_a_write_is_named_unless_its_clients_use_other_nodes(
 
 @pytest.mark.parametrize(
     ("kind", "picture"),
-    [("node-crash", {"node": "n2"}), ("replica-divergence", {"dissenting_nodes": ["n2"]})],
+    [("node-crash", {"node": "n2"}), ("replica-divergence", {"node": "n2"})],
 )
 def test_a_checker_can_name_the_node(kind, picture):
     run = after_three_faults()

@@ -376,7 +376,7 @@ def suspect_bands(
 def _declared_node(anomaly: Anomaly) -> str:
     """Return the only node that the checker blames, or ""."""
     match anomaly.picture:
-        case {"node": str(node)} | {"dissenting_nodes": [str(node)]}:
+        case {"node": str(node)}:
             return node
     return ""
 
