@@ -312,8 +312,11 @@ class _Driver:
         for observer in self._observers:
             observer.after_heal()
         await self._final(remaining)
-        self._recovery.begin()
         for observer in self._observers:
+            if observer.awaits_recovery:
+                self._recovery.begin()
+            else:
+                self._recovery.end()
             await observer.after_final()
 
     async def await_cluster(self) -> bool:

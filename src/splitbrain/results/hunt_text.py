@@ -108,6 +108,8 @@ def unreached_lines(hunt: HuntOutput) -> Iterator[str]:
     for kind, reasons in hunt.left_out.items():
         if names := [name for name, reason in reasons.items() if reason == NOT_REACHED]:
             noun = kind if len(names) > 1 else kind.removesuffix("s")
+            if kind not in ("workloads", "faults", "sequences"):
+                noun = f"{kind}:"
             unreached.append(f"{noun} {', '.join(names)}")
     if unreached:
         yield from _rows("untried", unreached)

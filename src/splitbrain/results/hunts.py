@@ -293,6 +293,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             `substrates`. Runs without faults are counted under the fault `none`.
         sequences: the plays and the crash points of each fault sequence that was played.
         left_out: for `workloads`, `faults` and `sequences`, the reason why each was not tried.
+            `faults with VOCABULARY` has the faults that struck only under other vocabularies.
         recorded_by: the version of splitbrain that ran the hunt; null or absent before 0.2.0.
         client_crashes: the number of runs in which a native library in a client crashed, by the
             description of the crash.

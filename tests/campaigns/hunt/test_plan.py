@@ -159,7 +159,7 @@ def test_untried_lists_the_faults_that_a_vocabulary_never_met():
     target = Target(["kv", "append"], {"on": "local"}, builtin())
     both = {"kill": 1, "delay": 1}
     tried = {"faults": both, "faults with kv": both, "faults with txn": {"kill": 1}}
-    left_out = untried(target, HuntTotals(tried=tried), {}, builtin())
+    left_out = untried(target, HuntTotals(tried=tried), {})
     assert list(left_out["faults with txn"]) == ["network", "one-way-delay"]
     assert "faults with kv" not in left_out
     assert "pause" in left_out["faults"]

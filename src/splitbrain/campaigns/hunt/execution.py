@@ -124,7 +124,7 @@ def run_hunt(
         result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
     records, catalog = Records(request.directory), catalogs.of(target.load)
     try:
-        left_out = untried(target, result.own, chooser.skipped, catalog)
+        left_out = untried(target, result.own, chooser.skipped)
         result = msgspec.structs.replace(result, left_out=left_out)
     except SplitbrainError as error:  # for example, from a plugin's workload that was not used
         reporter.complain(f"cannot list what the hunt left out: {error}")

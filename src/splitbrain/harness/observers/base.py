@@ -34,6 +34,9 @@ class ObservedRun(Protocol):
 class RunObserver:
     """Follows one run. The methods do nothing by default, and an exception aborts the test."""
 
+    awaits_recovery = True
+    """Whether a long ``after_final`` means that the cluster is slow to recover."""
+
     def __init__(self, run: ObservedRun) -> None:
         self._run = run
 

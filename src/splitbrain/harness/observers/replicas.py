@@ -29,6 +29,8 @@ _TEXT_MAX: Final = 90
 
 
 class ReplicaComparison(RunObserver):
+    awaits_recovery = False
+
     def __init__(self, run: ObservedRun, plan: ComparisonPlan) -> None:
         super().__init__(run)
         self._testbed = run.setup.testbed

@@ -26,11 +26,12 @@ _LENGTH_S: Final = 10.0
 _STARTUPS_MIN: Final = 3
 """A run lasts at least this many times as long as its startup."""
 _RATES_HZ: Final = (100.0, 100.0, 200.0)
-_ROTATIONS: Final = ("turns", "turns", "storm")
-_INTERVALS_T: Final = (1.0, 2.0)
-_FAILOVER_INTERVALS_T: Final = (2.0, 3.0, 4.0)
-_QUIET_T: Final = (0.5, 1.0, 2.0)
+_ROTATIONS: Final = ("turns", "storm")
+_INTERVALS_T: Final = (0.5, 1.0, 2.0)
+_FAILOVER_INTERVALS_T: Final = (1.0, 2.0, 2.0, 3.0)
+_QUIET_T: Final = (0.5, 0.5, 1.0, 2.0)
 _LEADER_INTERVAL_T, _LEADER_QUIET_T = 4.0, 1.0
+_STORM_INTERVALS: Final = 4
 _RESTART_SHARE: Final = 0.4
 """After a crash, the next fault waits for at least this fraction of the cluster's startup time."""
 
@@ -79,7 +80,10 @@ def draw_timing(
     if not RESTARTING.isdisjoint(spec.nemesis):
         quiet_s = max(quiet_s, _RESTART_SHARE * startup_s)
     kinds = len(spec.nemesis)
-    round_s = interval_s + kinds * (interval_s + quiet_s)
+    round_s = kinds * (interval_s + quiet_s)
+    if RotationOptions.of(spec).rotation == "storm":  # its quiet periods depend on the interval
+        interval_s = max(interval_s, 2 * quiet_s)
+        round_s = _STORM_INTERVALS * interval_s
     # A short hunt of a slow system must also reach every kind.
     speedup = max(1.0, round_s / max(_LENGTH_S, goal.limit_s))
     restarts_s = kinds * spec.traits.delays.restart_s

@@ -16,7 +16,7 @@ from splitbrain.env.random import Stream
 
 _LEADER_FAULTS = ("kill", "pause", "partition")
 _KINDS, _MAIN_KINDS, _NEW_KINDS = 3, 2, 3
-_KEYS = (1, 50, None)
+_KEYS = (1, 50, None, 50)
 """One key has the most races. Among many, the damage to one is not soon overwritten."""
 
 
@@ -43,7 +43,9 @@ class DenseGoals:
             if (usable := [name for name in workloads if name not in skipped])
         } or inventory.workload_groups
         group = min(groups, key=lambda name: self._runs[name])
-        workload = stream.choice(groups[group]) if self._runs[group] else groups[group][0]
+        workload = groups[group][0]
+        if self._runs[group] % 3 == 2:  # otherwise the strongest
+            workload = stream.choice(groups[group])
         leader_faults = tuple(name for name in _LEADER_FAULTS if name in inventory.main_faults)
         if inventory.has_leader and leader_faults and not self._runs:
             goal = DenseFaults(workload, leader_faults, strikes_leader=True)

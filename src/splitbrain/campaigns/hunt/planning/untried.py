@@ -8,7 +8,6 @@ from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
 from splitbrain.campaigns.hunt.planning.configurations import Target
 from splitbrain.results.hunts import NOT_REACHED
-from splitbrain.runner.catalog import Catalog
 
 
 def faults_with(vocabulary: str) -> str:
@@ -17,7 +16,7 @@ def faults_with(vocabulary: str) -> str:
 
 
 def untried(
-    target: Target, totals: HuntTotals, skipped: Mapping[str, str], catalog: Catalog
+    target: Target, totals: HuntTotals, skipped: Mapping[str, str]
 ) -> dict[str, dict[str, str]]:
     """Return the reason for each workload, fault and sequence that a hunt did not try.
 
