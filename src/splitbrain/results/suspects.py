@@ -16,6 +16,7 @@ from typing import Any, Final, NamedTuple
 from splitbrain.checkers.bands import value_of
 from splitbrain.checkers.first_write import is_known_write, is_write
 from splitbrain.checkers.kinds import LOST_WRITE, NODE_CRASH, kind_id
+from splitbrain.checkers.runs.replica_comparison import key_entry
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.checkers.watch.feed import WATCH_FUNCTIONS
 from splitbrain.contracts.endpoint_hosts import shares_endpoints
@@ -135,12 +136,8 @@ class Suspects:
         if operation is None:
             return None
         first, last = operation
-        if _is_divergence(anomaly):  # it can date from any time since the key's last write
-            of_key = (
-                op for op in self._successes if op.key is not None and op.key == anomaly.key
-            )
-            written_ns = max((op.time_ns for op in of_key if is_known_write(op)), default=-1)
-            return _Symptom(None, (), written_ns, last.time_ns)
+        if _is_divergence(anomaly):
+            return _Symptom(None, (), self._unrepaired_since_ns(anomaly), last.time_ns)
         if last.process == NEMESIS:
             return _Symptom(None, (), first.time_ns, last.time_ns)
         steps = pick(self._history, (step.op for step in anomaly.steps if step.op >= 0))
@@ -159,6 +156,16 @@ class Suspects:
             earlier = list(filter(is_known_write, earlier)) or earlier
         begin = earlier[-1] if earlier else first
         return _Symptom(last, earlier, begin.time_ns, last.time_ns, first.time_ns)
+
+    def _unrepaired_since_ns(self, divergence: Anomaly) -> int:
+        """Return when the first of the differing keys had its last write, or -1."""
+        entries = (divergence.picture or {}).get("entries") or [key_entry(divergence.key)]
+        written_ns = {
+            key_entry(op.key): op.time_ns
+            for op in self._successes
+            if op.key is not None and is_known_write(op)
+        }
+        return min((written_ns[name] for name in entries if name in written_ns), default=-1)
 
     @cached_property
     def _symptoms(self) -> list[tuple[Anomaly, _Symptom]]:

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from splitbrain.checkers.runs.replica_comparison import key_entry
 from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.replicas import ReplicaReader
 from splitbrain.contracts.shared_options import ConsistencyOptions
@@ -70,7 +71,7 @@ class LocalReads(ReplicaReader):
         async with await self._open(node) as session:
             if self._barrier:
                 await self._await_barrier(session)
-            values = {f"key {key}": await _get(session, key) for key in keys}
+            values = {key_entry(key): await _get(session, key) for key in keys}
         return {name: value for name, value in values.items() if value is not None}
 
     async def _await_barrier(self, session: Any) -> None:

@@ -10,6 +10,7 @@ The history's end marker contains the rounds, in a ``ComparisonRecord``.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Mapping
 from typing import Any, Final
 
@@ -75,6 +76,11 @@ class ComparisonRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
         return []
 
 
+def key_entry(key: object) -> str:
+    """Return the name of the entry that has the value of a workload's key."""
+    return f"key {key}"
+
+
 def has_comparison(history: History) -> bool:
     last = history[-1] if len(history) else None
     return last is not None and last.f == "phase" and REPLICA_COMPARISON in value_of(last)
@@ -123,14 +129,19 @@ def _anomaly(record: ComparisonRecord, names: list[str], end: Op) -> Anomaly:
     reason = f"these nodes had caught up, and the difference did not change for {record.stable_s:g} s"
     if last.differing > len(steps):
         reason += f"; {last.differing:,} of {last.entries:,} entries differ"
-    dissenters = {node for name in names for node in _dissenters(last.differences[name])}
-    picture: dict[str, Any] = {"node": dissenters.pop()} if len(dissenters) == 1 else {}
+    dissent = [(node, name) for name in names for node in _dissenters(last.differences[name])]
+    picture: dict[str, Any] = {}
+    if dissent:
+        ((node, _),) = Counter(node for node, _ in dissent).most_common(1)
+        picture = {"node": node, "entries": [name for each, name in dissent if each == node]}
     return anomaly_from_steps(DIVERGENCE, [*steps, because(reason)], end, **picture)
 
 
 def _dissenters(values: Mapping[str, Any]) -> list[str]:
-    """Return the nodes whose value is not that of a majority."""
+    """Return the nodes that differ from the majority, or none if there is no majority."""
     held = list(values.values())
+    if 2 * max(map(held.count, held)) <= len(held):
+        return []
     return [node for node, value in values.items() if 2 * held.count(value) <= len(held)]
 
 

@@ -35,12 +35,15 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
         text = run.text_of(kind)
         # The run's own verdict already describes the first kind.
         verdict = run if position == 0 else text
+        details = verdict.details
+        if position == 0 and run.cause:
+            details = (*details, f"cause   {run.cause} (likely, but not certain)")
         repeats = (
             ()
             if run.spec.is_simulated
             else repeats_of(run, kind.example, catalog, text.suspect)
         )
         evidence[kind.id] = AnomalyEvidence(
-            verdict.sentence, verdict.details, repeats, text.suspect, text.sequence
+            verdict.sentence, details, repeats, text.suspect, text.sequence
         )
     return evidence
