@@ -18,9 +18,9 @@ from splitbrain.checkers.runs.plays import SEQUENCE_STEP, PlayRecord, PlayStep, 
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import Op
+from splitbrain.results import stored_result
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.bands import Application
-from splitbrain.results.stored_result import Suspect
 from splitbrain.results.suspects import suspect_bands
 
 _LOSSES: Final = frozenset({"lost", "lost-write", "lost-element", "lost-event"})
@@ -65,7 +65,7 @@ def suspect_of(
     history: Sequence[Op],
     plays: Sequence[PlayRecord],
     bands: Sequence[Application],
-    culprit: Suspect | None = None,
+    culprit: stored_result.Suspect | None = None,
 ) -> SuspectPlay | None:
     """Return the last play that injected a fault before an anomaly, or None if none did.
 

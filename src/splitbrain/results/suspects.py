@@ -293,7 +293,7 @@ class Suspects:
             any(op.node != node and covers(band, op.time_ns) for op in symptom.earlier[-1:])
             or (node in band.leaders and covers(band, symptom.invoked_ns, _REJOIN_NS))
             for band in self._bands
-            if band.is_crash or band.fault in ("pause", "partition")
+            if _is_outage(band)
             if list(affected_nodes(band)) == [node]
         )
 
@@ -324,7 +324,8 @@ class Suspects:
         bands = [band for band in reversed(self._bands) if band.start_ns <= end_ns]
         own = [band for band in bands if node in _victims(band)]
         own = [band for band in own if band.until_ns(end_ns) >= begin_ns] or own[:1]
-        own.sort(key=lambda band: band.start_ns > begin_ns)  # first, those that hid the write
+        # Outages come first, and among them, those that hid the write.
+        own.sort(key=lambda band: (not _is_outage(band), band.start_ns > begin_ns))
         since_ns = max([begin_ns - AFTERMATH_NS, *(band.start_ns for band in own[:1])])
         indirect = [
             band
@@ -362,7 +363,7 @@ class Suspects:
             or not _victims(band)
             or not set(writers).isdisjoint(_victims(band))
         ]
-        chosen.sort(key=lambda band: not _struck_leader(band))
+        chosen.sort(key=lambda band: (not _struck_leader(band), not _is_outage(band)))
         if symptom.wrong and symptom.wrong.f in WATCH_FUNCTIONS:  # it needs no leader
             chosen.sort(key=lambda band: bool(_victims(band)))
         return Suspect(time_ns=end_ns, faults=_listed(chosen)) if chosen else None
@@ -407,6 +408,10 @@ def _shows(op: Op, value: Any) -> bool:
 def _victims(band: Application) -> Sequence[str]:
     """Return no node for a fault of the whole cluster. A compaction's target only requests it."""
     return () if band.fault == "compact" else affected_nodes(band)
+
+
+def _is_outage(band: Application) -> bool:
+    return band.is_crash or band.fault in ("pause", "partition")
 
 
 def _struck_leader(band: Application) -> bool:
