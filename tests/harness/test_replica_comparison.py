@@ -63,13 +63,22 @@ def run(tmp_path, view_of_n2, *, has_leader=True, sharded=False):
     return run_stored(spec, replace(builtin(), systems={"store": Store}), tmp_path)
 
 
+def without_early_writes(log):
+    """The node has missed key 0, but receives all writes once the comparison has begun."""
+    barriers = [
+        position for position, (key, value) in enumerate(log) if value == 1 and key != "0"
+    ]
+    start = barriers[-1] if barriers else len(log)
+    return without_key(log[:start]) + log[start:]
+
+
 def without_key(log):
     return [entry for entry in log if entry[0] != "0"]
 
 
 @pytest.mark.processes
 def test_damage_that_no_client_read_is_found(tmp_path):
-    (anomaly,) = run(tmp_path, without_key).result.evidence
+    (anomaly,) = run(tmp_path, without_early_writes).result.evidence
     assert (anomaly.kind, anomaly.picture["node"]) == ("replica-divergence", "n2")
 
 
@@ -78,6 +87,7 @@ def test_damage_that_no_client_read_is_found(tmp_path):
     ("view", "system", "note"),
     [
         (lambda log: log[:-1], {}, "n2: Definite: lagging"),
+        (without_key, {}, "may cache or shard"),
         (without_key, {"has_leader": False}, "without a leader"),
         (without_key, {"sharded": True}, "sharded"),
     ],

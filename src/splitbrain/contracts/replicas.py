@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -30,6 +30,10 @@ class ReplicaReader:
 
     async def write_barrier(self, node: str) -> None:
         """Make later reads fail on any node that is missing a write that is committed by now."""
+
+    async def is_replicated(self, entry: str, nodes: Sequence[str]) -> bool:
+        """Whether these nodes are meant to agree on an entry. This may change its value."""
+        return True
 
     async def read(self, node: str) -> Mapping[str, object]:
         """Return the node's data, in the form of ``ReplicaContents.replica_contents``."""

@@ -22,6 +22,7 @@ _CRASH_POINTS_MAX = 12
 OVERLOADED = "failed on an overloaded machine"
 PREFIXED = "failed on a shared cluster, and was repeated on a new one"
 BROKE_ONCE = "an error that did not recur"
+UNRECOVERED = "the cluster had not recovered when the hunt ended"
 TOO_SLOW = "the program used too much CPU time"
 WORKER_LOST = "its worker was lost"
 CLIENT_CRASHED = "a native library in the client crashed"
@@ -48,6 +49,7 @@ _REASONS = {
         "it becomes a finding only if the run is repeated alone and fails again",
         "if this is frequent, lower `--jobs`, and check the machine's free memory and disk space",
     ),
+    UNRECOVERED: UnknownReason("it may be stuck", "repeat the run, or raise `--minutes`"),
     CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),
     MISPLACED_DATA: UnknownReason("", outside_files.ADVICE),
     BYPASSED: UnknownReason("", "make the nodes use their addresses in `links`"),

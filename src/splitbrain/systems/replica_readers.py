@@ -7,7 +7,7 @@ import contextlib
 import copy
 import itertools
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -48,6 +48,7 @@ class LocalReads(ReplicaReader):
         self._deployment = deployment
         self._keys = keys
         self._barrier = 0
+        self._writer = ""
 
     async def _open(self, node: str) -> contextlib.AbstractAsyncContextManager[Any]:
         session = await DeploymentCalls(self._deployment()).session("kv", node)
@@ -58,9 +59,24 @@ class LocalReads(ReplicaReader):
         return next(key for key in map(str, itertools.count()) if key not in self._keys)
 
     async def write_barrier(self, node: str) -> None:
+        await self._write_counter(node, self._barrier_key())
+        self._writer = node
+
+    async def _write_counter(self, node: str, key: str) -> None:
         self._barrier += 1
         async with await self._open(node) as session:
-            await session.put(self._barrier_key(), self._barrier)
+            await session.put(key, self._barrier)
+
+    async def is_replicated(self, entry: str, nodes: Sequence[str]) -> bool:
+        """Whether all nodes return new writes of the key, which rules out caches and shards."""
+        key = next(key for key in self._keys if key_entry(key) == entry)
+        for _ in range(2):  # a cached value may happen to expire once
+            await self._write_counter(self._writer, key)
+            for node in nodes:
+                async with await self._open(node) as session:
+                    if not await self._sees_counter(session, key):
+                        return False
+        return True
 
     async def read(self, node: str) -> Mapping[str, object]:
         if not self._keys:
@@ -69,18 +85,17 @@ class LocalReads(ReplicaReader):
         keys = sorted(self._keys)[::stride]
         self.skipped_keys = len(self._keys) - len(keys)
         async with await self._open(node) as session:
-            if self._barrier:
-                await self._await_barrier(session)
+            if self._barrier and not await self._sees_counter(session, self._barrier_key()):
+                raise Definite("lagging", "the node has not applied the latest write")
             values = {key_entry(key): await _get(session, key) for key in keys}
         return {name: value for name, value in values.items() if value is not None}
 
-    async def _await_barrier(self, session: Any) -> None:
-        key = self._barrier_key()
+    async def _sees_counter(self, session: Any, key: str) -> bool:
         for _ in range(_BARRIER_POLLS):
             if await _get(session, key) == self._barrier:
-                return
+                return True
             await asyncio.sleep(_POLL_S)
-        raise Definite("lagging", "the node has not applied the latest write")
+        return False
 
 
 async def _get(session: Any, key: str) -> object:

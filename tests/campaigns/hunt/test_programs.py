@@ -61,7 +61,7 @@ def test_some_runs_crash_several_nodes_at_a_disk_call_of_their_recovery():
 
     target = Target(["register"], settings | {"rate": 5, "time_limit": 5}, catalog)
     chooser = target.chooser(1)
-    choices = {(it := chooser.choose(n, known)).hints.trigger: it for n in range(60)}
+    choices = {(it := chooser.choose(n, known)).hints.trigger: it for n in range(200)}
     assert choices.keys() == {"", "after-create#1", "after-rename#1"}
 
     result = run(target.configuration(choices["after-rename#1"]), catalog, store=None)

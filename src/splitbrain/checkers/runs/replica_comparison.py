@@ -55,7 +55,7 @@ class Round(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ComparisonRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
-    """The rounds of a comparison, or the reason why there are none."""
+    """The rounds of a comparison, and any reason why there are none or they prove nothing."""
 
     nodes: int
     stable_s: float = 0.0
@@ -93,9 +93,10 @@ class ComparisonChecker:
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
         end = history[-1]
         record = msgspec.convert(value_of(end)[REPLICA_COMPARISON], ComparisonRecord)
-        if not record.rounds:
+        if record.why_not:
             skipped = _shortfall(f"the replicas were not compared, because {record.why_not}")
-            return result(REPLICA_COMPARISON, [], {}, "", observations=[skipped])
+            stats = {"inconclusive": bool(record.rounds)}
+            return result(REPLICA_COMPARISON, [], stats, "", observations=[skipped])
         last, diverged = record.rounds[-1], record.diverged()
         example = next((f"{node}: {error}" for node, error in last.errors.items()), "")
         problem = f"could not be compared ({example})"
@@ -108,7 +109,11 @@ class ComparisonChecker:
         return result(
             REPLICA_COMPARISON,
             [_anomaly(record, diverged, end)] if diverged else [],
-            {"compared": record.nodes - len(last.errors), "entries": last.entries},
+            {
+                "compared": record.nodes - len(last.errors),
+                "entries": last.entries,
+                "inconclusive": bool(last.errors or last.differences) and not diverged,
+            },
             "",
             observations=observations,
         )

@@ -63,20 +63,39 @@ class ReplicaComparison(RunObserver):
     async def _compare(self, reader: ReplicaReader) -> None:
         record, begin_ns = self._record, self._testbed.time_ns()
         latest = await self._read_all(reader)
-        if not latest.differences and self._is_complete(latest, begin_ns):
+        if self._all_agree(latest):
             record.rounds.append(latest)  # nodes that agree need no barrier
             return
         while not self._run.is_stopped:
             latest = await self._read_after_barrier(reader)
             record.rounds.append(latest)
-            if record.diverged() or self._is_complete(latest, begin_ns):
+            if diverged := record.diverged():
+                record.why_not = await self._why_incomparable(reader, diverged[0])
+                return
+            if self._is_complete(latest, begin_ns):
                 return
             await asyncio.sleep(_PAUSE_STEP_S * len(record.rounds))
+
+    async def _why_incomparable(self, reader: ReplicaReader, entry: str) -> str:
+        nodes = list(self._record.rounds[-1].differences[entry])
+        try:
+            async with asyncio.timeout(len(nodes) * _CALL_TIMEOUT_S):
+                if await reader.is_replicated(entry, nodes):
+                    return ""
+        except Exception as error:  # noqa: BLE001  # the verdict states it
+            return f"{entry} differs, but confirming that failed with {one_line(error)}"
+        return (
+            f"{entry} differs, but not all nodes return its new values, so they may cache or "
+            "shard their keys"
+        )
+
+    def _all_agree(self, latest: Round) -> bool:
+        return not latest.differences and not any(map(self._is_running, latest.errors))
 
     def _is_complete(self, latest: Round, begin_ns: int) -> bool:
         """Whether all running nodes agree, or the time to wait for that is over."""
         record, waited_s = self._record, (latest.time_ns - begin_ns) / 1e9
-        if not latest.differences and not any(map(self._is_running, latest.errors)):
+        if self._all_agree(latest):
             return True
         if any(each.differences for each in record.rounds[-ROUNDS_MIN:]):
             limit_s = _UNREADABLE_WAIT_S + 2 * record.stable_s
@@ -137,6 +156,8 @@ def _text(value: object) -> str | None:
     """Return a short text that identifies a value."""
     if value is None:
         return None
+    if isinstance(value, bytes):
+        value = repr(value)
     encoded = msgspec.json.encode(value, order="deterministic")
     text = value if isinstance(value, str) else encoded.decode()
     if len(text) <= _TEXT_MAX:

@@ -14,6 +14,7 @@ from splitbrain.campaigns.hunt.drawing.probing import COMPOSED
 from splitbrain.campaigns.hunt.drawing.scope import HuntScope
 from splitbrain.contracts.capabilities import SelfManaged, capabilities_of
 from splitbrain.contracts.services import services_of
+from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.nemesis.triggers.points import TriggerOptions
 from splitbrain.runner.catalog import make_system
 
@@ -45,7 +46,7 @@ class Inventory(msgspec.Struct, frozen=True, kw_only=True):
         main_faults: the weights of the faults that cause failovers.
         other_faults: the weights of the remaining faults that the hunt draws.
         fault_members: see ``Target.fault_members``.
-        has_leader: whether the system's usual cluster has several nodes, and reports a leader.
+        has_leader: whether the usual cluster reports a leader, and the hunt may target it.
         is_stack: whether the system has services, which only random faults reach in turn.
         varies_clients: whether the user has left the number of clients to the hunt.
         can_share: whether several runs can use a cluster that the first of them starts.
@@ -130,6 +131,7 @@ class Survey:
         starts_clusters = not scope.is_simulated and not scope.has_running_servers
         if scope.named_sequences:
             faults = ()
+        has_leader = len(lead.nodes) > 1 and capabilities_of(system).has_leaders
         main = main_weights(lead)
         own = fault_groups(lead, system, scope.catalog)["own"]
         return Inventory(
@@ -150,7 +152,7 @@ class Survey:
                 name: _OWN_WEIGHT if name in own else 1 for name in faults if name not in main
             },
             fault_members=fault_members,
-            has_leader=len(lead.nodes) > 1 and capabilities_of(system).has_leaders,
+            has_leader=has_leader and not RotationOptions.of(lead).targets,
             is_simulated=scope.is_simulated,
             is_stack=bool(services_of(system, lead)),
             varies_clients="concurrency" not in scope.settings,

@@ -20,6 +20,7 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs import outside_files
 from splitbrain.checkers.runs.earned import UNIX_LINKS
 from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
+from splitbrain.checkers.runs.replica_comparison import REPLICA_COMPARISON
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, WORKER_LOST
 from splitbrain.runner.result import RunResult
@@ -37,11 +38,12 @@ def totals_of(
     run_tally = Tally(runs=1, configurations=(spec,))
     tried = tried_in(spec, None if observation is None else observation.faults)
     counted = HuntTotals(runs=1, processor_s=reply.processor_s, tried=tried)
+    if observation is not None or not spec.is_simulated:
+        counted += HuntTotals(tried={faults_with(spec.vocabulary): tried["faults"]})
     if observation is not None:
         counted += HuntTotals(
             faults=len(observation.faults),
             failovers=observation.failovers,
-            tried={faults_with(spec.vocabulary): tried["faults"]},
             sequences=played_in(spec, observation.plays),
         )
     if doubt:
@@ -75,6 +77,9 @@ def warnings_of(reply: Reply) -> Iterator[str]:
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
         yield from _substrate_warnings(run)
+        comparison = run.result.checkers.get(REPLICA_COMPARISON)
+        if run.valid and comparison and comparison.stats.get("inconclusive"):
+            yield from (f"skipped: {text}" for text in unchecked(comparison))
     if observation and observation.obstacle and not observation.unimplemented:
         yield f"no operation succeeded in a run: {observation.obstacle}"
     elif isinstance(run, RunResult) and run.unknown:

@@ -42,6 +42,7 @@ from splitbrain.results.hunt_text import (
     OVERLOADED,
     PREFIXED,
     TOO_SLOW,
+    UNRECOVERED,
 )
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.result import RunResult
@@ -380,6 +381,8 @@ class RealPolicy(HuntPolicy):
         return doubt
 
     def _doubt(self, task: Run, reply: Reply, failure: Finding) -> str:
+        if reply.is_unrecovered:
+            return UNRECOVERED
         if reply.observation is not None and reply.observation.overloaded:
             return OVERLOADED
         is_new = failure.key not in self._state.total.findings

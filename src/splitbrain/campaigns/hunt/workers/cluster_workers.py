@@ -309,7 +309,7 @@ class ClusterWorkers:
                 self._complain(f"the cluster of {_name_of(job)} was slow, but has recovered")
             return reply
         hung = BrokenRun.of(HangingRun(), text, job.heartbeat.directory)
-        return Reply(reply.number, hung, reply.processor_s)
+        return Reply(reply.number, hung, reply.processor_s, is_unrecovered=not job.is_hung)
 
     def _checked_reply(self, job: _Job, broken: Reply, checked: Reply) -> Reply:
         """Choose between a run's error and the check of its history. A finding takes priority."""

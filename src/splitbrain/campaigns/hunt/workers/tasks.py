@@ -146,6 +146,7 @@ class Reply(msgspec.Struct, frozen=True):
         evidence: the evidence for each kind of anomaly in the run.
         client_crash: a description of the crash of a client that ended the run, or "".
         later: the replies for those of ``Run.later`` that ran. Each value is a ``RunResult``.
+        is_unrecovered: whether the hunt ended while the run was waiting for its cluster.
         has_prefixed_keys: whether only a prefix kept the run's keys apart from those of other runs.
     """
 
@@ -157,6 +158,7 @@ class Reply(msgspec.Struct, frozen=True):
     client_crash: str = ""
     later: tuple[Reply, ...] = ()
     has_prefixed_keys: bool = False
+    is_unrecovered: bool = False
 
 
 class HangingRun(BaseException):
