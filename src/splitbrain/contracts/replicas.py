@@ -13,10 +13,12 @@ class ComparisonPlan(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         why_not: if set, the reason why the replicas cannot be compared.
         stable_s: how long a difference must stay the same to count as a divergence.
+        is_requested: whether the user has thereby stated that all nodes return the same data.
     """
 
     why_not: str = ""
     stable_s: float = 0.0
+    is_requested: bool = False
 
 
 class ReplicaReader:

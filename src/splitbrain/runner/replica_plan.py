@@ -57,4 +57,4 @@ def comparison_plan(
             return ComparisonPlan(why_not="those of a system without a leader may differ")
         if not durability.check_durability:
             return ComparisonPlan(why_not="the option check-durability is false")
-    return ComparisonPlan(stable_s=durability.catch_up_seconds)
+    return ComparisonPlan(stable_s=durability.catch_up_seconds, is_requested=bool(is_requested))

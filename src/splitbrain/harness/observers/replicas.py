@@ -33,6 +33,7 @@ class ReplicaComparison(RunObserver):
 
     def __init__(self, run: ObservedRun, plan: ComparisonPlan) -> None:
         super().__init__(run)
+        self._is_requested = plan.is_requested
         self._testbed = run.setup.testbed
         self._nodes = run.setup.test.client_nodes
         self._reader = None if plan.why_not else run.setup.running.replica_reader()
@@ -70,7 +71,8 @@ class ReplicaComparison(RunObserver):
             latest = await self._read_after_barrier(reader)
             record.rounds.append(latest)
             if diverged := record.diverged():
-                record.why_not = await self._why_incomparable(reader, diverged[0])
+                if not self._is_requested:
+                    record.why_not = await self._why_incomparable(reader, diverged[0])
                 return
             if self._is_complete(latest, begin_ns):
                 return
@@ -86,7 +88,7 @@ class ReplicaComparison(RunObserver):
             return f"{entry} differs, but confirming that failed with {one_line(error)}"
         return (
             f"{entry} differs, but not all nodes return its new values, so they may cache or "
-            "shard their keys"
+            "shard their keys; if they do not, pass --option compare-replicas=true"
         )
 
     def _all_agree(self, latest: Round) -> bool:
