@@ -87,7 +87,7 @@ class Suspects:
         if node in self._nodes and anomaly.kind == NODE_CRASH:
             return self._node_suspect(node, "crash", symptom)
         if node in self._nodes and _is_divergence(anomaly):
-            if self._has_verified_keys(node, symptom):  # so the majority is wrong
+            if self._has_verified_keys(node, anomaly):  # so the majority is wrong
                 return None
             return self._node_suspect(node, "replica", self._first_on(node, symptom))
         node = symptom.wrong.node or "" if symptom.wrong else ""
@@ -227,12 +227,13 @@ class Suspects:
             return []
         return sorted((event["time_ns"], event["node"]) for event in events)
 
-    def _has_verified_keys(self, node: str, divergence: _Symptom) -> bool:
+    def _has_verified_keys(self, node: str, divergence: Anomaly) -> bool:
         """Whether a node is the last leader, and no client got a wrong value of its keys."""
         is_leader = bool(self._leads) and self._leads[-1][1] == node
-        has_written_keys = divergence.begin_ns >= 0
+        entries = (divergence.picture or {}).get("entries", ())
+        has_keys = any(name.startswith(key_entry("")) for name in entries)
         is_unnoticed = all(_is_divergence(anomaly) for anomaly, _ in self._symptoms)
-        return is_leader and has_written_keys and is_unnoticed
+        return is_leader and has_keys and is_unnoticed
 
     def _differs(self, node: str) -> bool:
         return any(_is_divergence(a) and _declared_node(a) == node for a, _ in self._symptoms)
