@@ -30,6 +30,7 @@ from splitbrain.results.stored_result import SHARD_FIELD, Sign, Suspect, Suspect
 AFTERMATH_NS: Final = 5_000_000_000
 """A fault counts as recent for this long after its end."""
 _FAULTS_MAX: Final = 2
+_MISSED_WRITES: Final = frozenset({LOST_WRITE, "stale-read", "not-linearizable"})
 _RESULTS_MAX: Final = 12
 """Only the first wrong results count, because damage can spread to other nodes."""
 _MOST: Final = 0.75
@@ -93,7 +94,9 @@ class Suspects:
         node = symptom.wrong.node or "" if symptom.wrong else ""
         sign = self._sign(node, anomaly, symptom) if node in self._nodes else None
         # The node of a single wrong result may only have forwarded it.
-        if sign in (None, "disagreement") and (leader := self._outdated_leader(symptom)):
+        if sign in (None, "disagreement") and (
+            leader := self._outdated_leader(anomaly, symptom)
+        ):
             return self._node_suspect(leader, "new-leader", symptom)
         if sign:
             return self._node_suspect(node, sign, self._first_on(node, symptom))
@@ -199,7 +202,7 @@ class Suspects:
             return "disagreement"
         return None
 
-    def _outdated_leader(self, symptom: _Symptom) -> str | None:
+    def _outdated_leader(self, anomaly: Anomaly, symptom: _Symptom) -> str | None:
         """Return the leader that took over before a wrong result, if its own state was behind."""
         wrong = symptom.wrong
         if wrong is None or wrong in symptom.earlier or wrong.f in WATCH_FUNCTIONS:
@@ -211,8 +214,14 @@ class Suspects:
         if elected_ns <= symptom.begin_ns:
             return None
         is_fresh = elected_ns >= symptom.invoked_ns - _NEARBY_NS
-        is_behind = self._differs(node) or self._was_absent(node, symptom)
-        return node if is_behind or (is_fresh and self._is_contradicted(symptom)) else None
+        if self._differs(node) or self._was_absent(node, symptom):
+            return node
+        if self._is_contradicted(symptom):
+            return node if is_fresh else None
+        # A node that a fault had just cut off may have answered by itself.
+        is_connected = wrong.node == node or not self._was_absent(wrong.node or "", symptom)
+        misses_write = kind_id(anomaly.kind) in _MISSED_WRITES
+        return node if is_connected and misses_write and symptom.earlier else None
 
     @cached_property
     def _leads(self) -> list[tuple[int, str]]:
