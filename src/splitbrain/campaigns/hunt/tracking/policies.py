@@ -57,7 +57,7 @@ _UNSHARED_FACTOR = 6
 """A shared run is repeated this much longer, in case its failure needs the cluster's whole uptime."""
 _CONFIRMATIONS_MAX = 3
 """How many doubtful failures with one cause are rerun."""
-_WATCHED_MIN_S = 15.0
+_WATCHED_MIN_S, _WATCHED_CALM_MIN_S = 15.0, 10.0
 """A shorter run is not worth the process that looks for its first violation."""
 _BROKEN_RUNS_MAX = 4
 """A hunt of a program ends if this many runs end with errors before any has a verdict."""
@@ -298,7 +298,7 @@ class RealPolicy(HuntPolicy):
         return True
 
     def ends_early(self, spec: TestSpec) -> bool:
-        is_long = spec.time_limit_s >= _WATCHED_MIN_S
+        is_long = spec.time_limit_s >= (_WATCHED_MIN_S if spec.nemesis else _WATCHED_CALM_MIN_S)
         return is_long and spec.workload not in self._unwatched_workloads
 
     def note_failures(self, spec: TestSpec, failures: Sequence[Failure]) -> None:
