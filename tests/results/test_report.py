@@ -114,7 +114,7 @@ def test_banner_has_the_whole_verdict_and_one_count_of_operations(
     html = build_report(data)
     start = html.index('<section class="banner"')
     banner = Outline(html[start : html.index("<nav", start)]).text
-    verdict = verdict_text(data.result, data.history, data.spec, data.faults)
+    verdict = verdict_text(data.result, data.history, data.spec, data.faults, data.events)
     expected = str(verdict).replace(": ", " ", 1)
     assert " ".join(banner.split()).startswith(" ".join(expected.split()))
     counts = re.findall(r"([\d,]+) operations\b", banner)
