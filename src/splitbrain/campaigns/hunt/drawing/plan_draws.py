@@ -209,7 +209,8 @@ class PlanDraws(Draws):
             for preset in presets:
                 options = self._own(spec, system.variations.presets.get(preset, {}))
                 if preset == _ALWAYS:  # it replaces only defaults, so that draws can vary them
-                    options = {name: spec.options.get(name, options[name]) for name in options}
+                    drawn = spec.options.items()
+                    options |= {name: value for name, value in drawn if name in options}
                 wanted |= options
         for name, value in wanted.items():
             is_ruled_out = name in tables and not values_for(spec, name, tables[name])
