@@ -6,6 +6,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
+from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
+
 Outcome = Literal["", "data", "empty", "error"]
 Side = Literal["request", "reply"]
 
@@ -47,6 +49,7 @@ class ParsedCall:
     request_digests: tuple[str, ...] = field(default=(), repr=False)
     accepts_error: bool = field(default=False, repr=False)
     stream_id: int = field(default=0, repr=False)
+    details: CallDetails = field(default=NO_DETAILS, repr=False)
 
 
 @dataclass(frozen=True, slots=True)

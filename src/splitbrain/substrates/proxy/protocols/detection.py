@@ -28,6 +28,8 @@ from splitbrain.substrates.proxy.protocols.stream import (
 )
 
 _WORD = re.compile(rb"[A-Za-z-]{0,24}")
+_STARTS_TLS: dict[type, str] = {postgres.Postgres: "postgres", mysql.MySQL: "mysql"}
+"""The protocols that begin in plain text, and then switch to TLS."""
 
 
 class ConnectionParser:
@@ -84,7 +86,8 @@ class ConnectionParser:
             protocol = error.protocol if isinstance(error, Unreadable) else "bytes"
             stream.finish_waits()
             unanswered = self._conversation.unanswered() if self._conversation else ()
-            self._exchanges = Exchanges(protocol, unanswered, self._clock)
+            inner_protocol = _STARTS_TLS.get(type(self._conversation), "")
+            self._exchanges = Exchanges(protocol, unanswered, self._clock, inner_protocol)
             return stream.abandon()
         return stream.drain(), b""
 

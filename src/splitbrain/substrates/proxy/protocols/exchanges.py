@@ -6,6 +6,7 @@ import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
+from splitbrain.substrates.proxy.details import CallDetails
 from splitbrain.substrates.proxy.protocols.base import Cancellation, ParsedCall, Part, Timeout
 from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
 
@@ -24,6 +25,13 @@ _TICKETS_S = 0.1
 """How long the first request waits after a TLS 1.3 handshake. The server's session tickets would
 otherwise be taken for its reply, or would divide it, depending on when they arrive."""
 _EARLY_BYTES_MAX = 1 << 20
+_OFFERS = {
+    b"\x08http/1.1": "http",
+    b"\x08grpc-exp": "http",
+    b"\0\x05\0\x03\x02h2": "http",
+    b"\x0apostgresql": "postgres",
+}
+"""How a ClientHello offers a protocol with ALPN."""
 
 
 @dataclass(slots=True)
@@ -48,12 +56,18 @@ class Exchanges:
         protocol: ``tls`` or ``bytes``.
         unanswered: earlier calls, which the server's next bytes are assumed to answer.
         clock: returns the time in seconds.
+        inner_protocol: the protocol in which the connection began, if any.
     """
 
     def __init__(
-        self, protocol: str, unanswered: Iterable[ParsedCall], clock: Callable[[], float]
+        self,
+        protocol: str,
+        unanswered: Iterable[ParsedCall],
+        clock: Callable[[], float],
+        inner_protocol: str = "",
     ) -> None:
         self._protocol = protocol
+        self._inner_protocol = inner_protocol
         self._clock = clock
         self._signature = "TLS" if protocol == "tls" else "bytes"
         self._earlier = list(unanswered)
@@ -107,7 +121,11 @@ class Exchanges:
         if not self._request.includes(now):
             if self._exchange:
                 marks.append(Cancellation(self._exchange))
-            self._exchange = ParsedCall(self._protocol, self._signature)
+            if not self._flights and not self._inner_protocol:
+                offered = (name for offer, name in _OFFERS.items() if offer in data)
+                self._inner_protocol = next(offered, "")
+            details = CallDetails(inner_protocol=self._inner_protocol)
+            self._exchange = ParsedCall(self._protocol, self._signature, details=details)
             self._flights += 1
             marks.append(self._exchange)
             self._sent = ByteExcerpt()

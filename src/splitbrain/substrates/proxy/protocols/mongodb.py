@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import itertools
 from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
 from splitbrain.substrates.proxy.protocols import bson
 from splitbrain.substrates.proxy.protocols import mongodb_commands as commands
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
@@ -18,6 +20,7 @@ from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading
 _COMMIT = "commitTransaction"
 _WRITES_MAX = 100
 _SESSIONS_MAX = 2000
+_IDENTIFIERS = itertools.count(1)
 
 
 @dataclass(slots=True)
@@ -33,18 +36,25 @@ class _Transaction:
     writes: dict[str, None] = field(default_factory=dict)
     changes: int = 0
     values: ByteExcerpt = field(default_factory=ByteExcerpt)
+    identifier: int = field(default_factory=lambda: next(_IDENTIFIERS))
 
     def add(self, call: ParsedCall) -> None:
         if len(self.writes) < _WRITES_MAX:
             self.writes[call.signature] = None
         self.changes += 1
+        call.details = CallDetails(transaction=self.identifier, role="change")
         self.values.add(call.content or b"")
 
     def commit(self) -> ParsedCall:
         signature = group(_COMMIT, self.writes)
         writes = self.changes > 0
         return ParsedCall(
-            "mongodb", signature, writes, may_write=writes, content=self.values.value()
+            "mongodb",
+            signature,
+            writes,
+            may_write=writes,
+            content=self.values.value(),
+            details=CallDetails(transaction=self.identifier, role="possible commit"),
         )
 
 
@@ -96,6 +106,9 @@ class _Request:
             call.outcome = "empty"
         if self.writes_in and self.name in commands.WRITES and call.outcome == "empty":
             self.writes_in.changes -= 1
+            call.details = NO_DETAILS
+        if self.name == _COMMIT and call.outcome == "data":
+            call.details = CallDetails(transaction=call.details.transaction, role="commit")
 
 
 class MongoDB:

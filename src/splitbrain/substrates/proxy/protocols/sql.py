@@ -82,6 +82,8 @@ class SqlStatement:
         counts_changes: whether a row count of zero proves that nothing was written.
         content: the text and the bound parameters, or None if they do not determine the values.
         placeholders: the number of question marks, which are the parameters in MySQL.
+        whole_text: the signature before it was abbreviated, or "" if it must not be stored.
+        is_partial_rollback: whether it returns to a savepoint.
     """
 
     kind: Kind
@@ -94,6 +96,8 @@ class SqlStatement:
     counts_changes: bool = False
     content: bytes | None = None
     placeholders: int = 0
+    whole_text: str = ""
+    is_partial_rollback: bool = False
 
 
 UNKNOWN = (SqlStatement("call", "EXECUTE ?", ("EXECUTE",), may_commit=True),)
@@ -120,8 +124,12 @@ def analyze(
         tokens = parsed[-1].tokens
         del tokens[tokens.index("?") + 1 :]
     result = [_statement(statement, dialect) for statement in parsed]
+    if any(UNREADABLE in statement.words for statement in parsed):  # masking may have failed
+        result = [replace(statement, whole_text="") for statement in result]
     if _ENABLES_AUTOCOMMIT.fullmatch(text):
         return (replace(result[0], kind="autocommit"),)
+    if (is_cut or is_long) and result and result[-1].whole_text:
+        result[-1] = replace(result[-1], whole_text=f"{result[-1].whole_text} ...")
     return (*result, _UNEXAMINED) if is_cut or is_long else tuple(result)
 
 
@@ -136,8 +144,10 @@ def bind(prepared: Sequence[SqlStatement], parameters: bytes | None) -> Sequence
 
 
 def _statement(parsed: Parsed, dialect: LexicalRules) -> SqlStatement:
+    guess = _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect)
     return replace(
-        _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect),
+        guess,
+        is_partial_rollback=parsed.words[0] == "ROLLBACK" and "TO" in parsed.words,
         effect=sql_effects.effect(parsed.words, dialect.protocol),
         may_commit=sql_effects.may_commit(parsed.words, dialect.protocol),
         counts_changes=sql_effects.counts_changes(parsed.words),
@@ -156,13 +166,12 @@ def _guess(tokens: list[str]) -> SqlStatement:
         return SqlStatement(control, signature, chains="CHAIN" in words and "NO" not in words)
     second = words[1] if len(words) > 1 else ""
     if verb in _HOUSEKEEPING and second not in ("TRANSACTION", "STATEMENT"):
-        return SqlStatement("housekeeping", signature)
+        return SqlStatement("housekeeping", signature, whole_text=text)
     if words[:2] == ["SET", "TRANSACTION"] or (verb in _QUERIES and _is_introspection(tokens)):
-        return SqlStatement("housekeeping", signature)
+        return SqlStatement("housekeeping", signature, whole_text=text)
     writes = tuple(dict.fromkeys(_writes(named)))
-    return SqlStatement(
-        "call", signature, writes, counts_rows=verb in ROW_WRITES and len(writes) == 1
-    )
+    counts_rows = verb in ROW_WRITES and len(writes) == 1
+    return SqlStatement("call", signature, writes, counts_rows=counts_rows, whole_text=text)
 
 
 def _name_comment(comment: str, dialect: LexicalRules) -> SqlStatement:

@@ -8,10 +8,14 @@ only with proof, because a sweep may skip a call that cannot write.
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
+from msgspec.structs import replace
+
+from splitbrain.substrates.proxy.details import STATEMENT_LENGTH_MAX, CallDetails
 from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.signatures import group, shorten
@@ -20,6 +24,7 @@ from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
 
 _WRITES_MAX = 100
 _PREPARED_MAX = 20_000
+_NUMBERS = itertools.count(1)
 Value = TypeVar("Value")
 
 
@@ -63,8 +68,12 @@ class TransactionEffects:
     has_end: bool = False
     possible_writes: int = 0
     content: bytes | None = b""
+    has_partial_rollback: bool = False
+    number: int = field(default_factory=lambda: next(_NUMBERS))
 
     def add(self, statement: SqlStatement) -> None:
+        if statement.is_partial_rollback:
+            self.has_partial_rollback = True
         if len(self.writes) < _WRITES_MAX:
             self.writes.update(dict.fromkeys(statement.writes))
         if statement.effect >= SqlEffect.TRANSACTIONAL:
@@ -167,7 +176,20 @@ class Execution:
         if not call.may_write:
             call.writes = False
         call.result = values.join([call.status.encode(), self.first_row or b""])
+        call.details = self._final_details()
         return call
+
+    def _final_details(self) -> CallDetails:
+        """Return the call's details, with the role that its reply has shown."""
+        details, exposure = self.call.details, self.exposure
+        if not self.call.may_write:
+            if exposure.changes and not self.error:
+                return replace(details, transaction=exposure.changes[-1].number, role="change")
+            return replace(details, role="")
+        is_whole = self.only_commits and not self.transaction.has_partial_rollback
+        if is_whole and not self.error and details.transaction == self.transaction.number:
+            return replace(details, role="commit")
+        return details
 
 
 class TransactionTracker:
@@ -195,8 +217,8 @@ class TransactionTracker:
 
     def execute(self, statements: Sequence[SqlStatement]) -> Execution | None:
         """Apply the statements of one request. Return None if they certainly have no effect."""
-        signatures: dict[str, None] = {}
-        housekeeping: dict[str, None] = {}
+        signatures: dict[str, str] = {}  # each with its whole text
+        housekeeping: dict[str, str] = {}
         committed: TransactionEffects | None = None
         exposure = Exposure(
             is_atomic=not any(statement.may_commit for statement in statements[:-1])
@@ -207,11 +229,12 @@ class TransactionTracker:
                     self.is_open = True
                 self.transaction.is_explicit = self.is_open
             if self._expose(statement, exposure):
-                housekeeping[statement.signature] = None
+                housekeeping[statement.signature] = statement.whole_text or statement.signature
             if statement.kind == "call":
-                signatures[statement.signature] = None
+                signatures[statement.signature] = statement.whole_text or statement.signature
             elif statement.kind == "commit" or self._commits_implicitly(statement):
-                signatures[group("COMMIT", self.transaction.writes)] = None
+                members = self.transaction.writes
+                signatures[group("COMMIT", members)] = f"COMMIT[{', '.join(members)}]"
                 committed = self.transaction
                 self.transaction.has_end = True
                 self.end_transaction()
@@ -232,6 +255,9 @@ class TransactionTracker:
             writes=is_lasting and may_write,
             may_write=may_write,
             content=values.join(exposure.contents),
+        )
+        call.details = _details(
+            call, "; ".join((signatures or housekeeping).values()), exposure
         )
         are_writes_counted = all(
             statement.counts_rows for statement in calls if statement.writes
@@ -278,3 +304,12 @@ class TransactionTracker:
             statement.kind == "autocommit" and not self.autocommit
         )
         return self._protocol == "mysql" and is_boundary and bool(self.transaction.writes)
+
+
+def _details(call: ParsedCall, text: str, exposure: Exposure) -> CallDetails:
+    if len(text) > STATEMENT_LENGTH_MAX:
+        text = f"{text[:STATEMENT_LENGTH_MAX]} ..."
+    details = CallDetails(statement="" if text == call.signature else text)
+    if exposure.commits:
+        return replace(details, transaction=exposure.commits[0].number, role="possible commit")
+    return details
