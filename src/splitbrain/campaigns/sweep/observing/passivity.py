@@ -55,7 +55,7 @@ def violation_gap(names: Collection[Name]) -> tuple[str, str]:
     name = min(names)
     return "unchecked", (
         f"{name.caller} is declared passive, but made the call {name} while it was not handling a "
-        "request; remove the declaration, or exclude the call"
+        "request; remove the declaration"
     )
 
 

@@ -9,13 +9,13 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule, FaultStep
+from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, AttemptSchedule, FaultStep
 from splitbrain.campaigns.sweep.parallel.machine import BUSY_MAX, Neighbors, automatic_jobs
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK
 from splitbrain.results.sweeps import DEPTHS
-from splitbrain.results.text import and_list, count, plural, visible
+from splitbrain.results.text import and_list, count, plural
 from splitbrain.runner.pool import cpu_usage, free_memory
 
 _STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
@@ -149,6 +149,10 @@ class Estimate:
         minutes = self._trials.settings.minutes
         if elapsed_s + time_s > 60 * minutes:
             yield "warning", f"that exceeds the limit of {duration(60 * minutes)} (minutes)"
+        # Excluding such a link is never suggested, because a write can resemble an idle call.
+        for link, idle in self._at_idle_calls(self._within(plan.depth)).items():
+            if len(idle) > _SAVING_MIN * plan.count(plan.depth):
+                yield "idle", f"{plural(len(idle), 'attempt')} at calls that seem idle ({link})"
         savings = sorted(self._savings(time_s), reverse=True)
         for position, saving in enumerate(savings):
             keeps_coverage = saving.setting.startswith("jobs")
@@ -171,9 +175,6 @@ class Estimate:
             if plan.count(depth):
                 shallow_s = self._time_s(self._within(depth))
                 yield _Saving(time_s - shallow_s, f'depth="{DEPTHS[depth]}"')
-        for link, idle in self._at_idle_calls(schedules).items():
-            rest_s = self._time_s([schedule for schedule in schedules if schedule not in idle])
-            yield _Saving(time_s - rest_s, f'exclude=["{visible(link)}"], for idle calls,')
         callers = {entry.call.name.caller for entry in plan.ledger.entries}
         active = [
             name
@@ -188,12 +189,16 @@ class Estimate:
     def _at_idle_calls(
         self, schedules: Sequence[AttemptSchedule]
     ) -> dict[str, set[AttemptSchedule]]:
-        """Return the attempts on each link that has only idle calls."""
+        """Return the attempts on each parsed link that has only idle calls."""
         ledger = self._plan.ledger
         needed = {
             (entry.call.name.caller, entry.call.name.callee)
             for entry in ledger.entries
-            if entry.treatment.gets_faults and not (entry.call.is_idle or entry.call.is_startup)
+            if entry.call.protocol in UNPARSED
+            or (
+                entry.treatment.gets_faults
+                and not (entry.call.is_idle or entry.call.is_startup)
+            )
         }
         by_link = defaultdict(set)
         for schedule in schedules:
@@ -203,7 +208,7 @@ class Estimate:
                 (step.point.name.caller, step.point.name.callee) for step in schedule.steps
             }
             for caller, callee in links - needed:
-                by_link[f"{caller}->{callee}"].add(schedule)
+                by_link[f"{caller} -> {callee}"].add(schedule)
         return by_link
 
 
