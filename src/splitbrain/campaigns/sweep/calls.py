@@ -16,9 +16,12 @@ from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy.digests import WORDS
+from splitbrain.substrates.proxy.files import FILE, SQLITE_STEP
 
 CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
+FILES: Final = "files"
+"""The callee of a program's changes to its files."""
 FAULT_SIDES: Final = {
     "lost-reply": AFTER,
     "kill": AFTER,
@@ -29,7 +32,7 @@ FAULT_SIDES: Final = {
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied.
 
-A kill can also strike before a request, if the caller sends messages that have no reply.
+A kill can strike on both sides.
 """
 PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
 UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
@@ -166,8 +169,19 @@ class Observed:
         return self.name, words
 
     @property
+    def is_file(self) -> bool:
+        return self.target == FILES
+
+    @property
+    def is_notice(self) -> bool:
+        """Whether it only stands for a file whose changes are not calls."""
+        return self.is_file and self.protocol not in (FILE, SQLITE_STEP)
+
+    @property
     def has_effect(self) -> bool:
         """A guess, which may only order the attempts."""
+        if self.protocol == SQLITE_STEP:  # the commit is the write
+            return False
         is_executed = self.outcome == "data" or self.status == "OK" or not self.has_reply
         return self.writes and is_executed and not self.is_idle
 

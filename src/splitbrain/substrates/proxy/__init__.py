@@ -4,7 +4,7 @@
 ``local`` substrate uses one process for the links between nodes. For faults between clients and
 servers, ``routes`` uses another one, and ``traps`` holds single requests and replies in it.
 A link can also recognize the calls in its connections (``protocols``), and stop at each one
-(``gates``). ``watch`` decides which of them are held.
+(``gates``). ``watch`` decides which of them are held. ``files`` adds the changes to files as calls.
 
 This module defines the protocol of the process, which uses one JSON object per line::
 
@@ -80,6 +80,7 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
     """The name and destination of a link to open, and whether it recognizes calls.
 
     With a ``redirection``, each connection keeps its original port, and ``port`` is ignored.
+    With ``files``, the link instead receives a program's changes to files, at that Unix socket.
     """
 
     name: str
@@ -87,6 +88,7 @@ class LinkSpec(msgspec.Struct, frozen=True, kw_only=True):
     host: str = "127.0.0.1"
     parses: bool = False
     redirection: Redirection | None = None
+    files: str = ""
 
 
 class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -16,7 +16,9 @@ from collections.abc import Callable
 import msgspec
 
 from splitbrain.env.real import reuse_large_blocks
-from splitbrain.substrates.proxy import Reply, Request, TrapReport
+from splitbrain.substrates.proxy import LinkState, Reply, Request, TrapReport
+from splitbrain.substrates.proxy.files.link import FileLink
+from splitbrain.substrates.proxy.files.names import FileNames
 from splitbrain.substrates.proxy.relay import Link
 from splitbrain.substrates.proxy.traps import Trap
 from splitbrain.substrates.proxy.watch import CallWatch
@@ -27,11 +29,17 @@ class _Server:
 
     def __init__(self, send: Callable[[Reply], None]) -> None:
         self._links: dict[str, Link] = {}
+        self._file_links: dict[str, FileLink] = {}
+        self._file_names = FileNames()
         self._traps: dict[int, tuple[Trap, list[Link]]] = {}
         self._watch = CallWatch(
             report=lambda call: send(Reply(id=0, call=call)),
-            set_state=lambda name, state: self._links[name].set(state),
+            set_state=self._cut,
         )
+
+    def _cut(self, name: str, state: LinkState) -> None:
+        if name not in self._file_links:  # a service can also be named "files"
+            self._links[name].set(state)
 
     async def handle(self, line: bytes) -> Reply:
         request = msgspec.json.decode(line, type=Request)
@@ -44,6 +52,12 @@ class _Server:
         if request.op == "open":
             ports = {}
             for spec in request.links:
+                if spec.files:
+                    self._file_links[spec.name] = FileLink(
+                        spec.name, self._watch, self._file_names
+                    )
+                    await self._file_links[spec.name].listen(spec.files)
+                    continue
                 link = Link(spec, request.seed, self._watch)
                 ports[spec.name] = await link.listen()
                 self._links[spec.name] = link
@@ -70,7 +84,12 @@ class _Server:
 
     def _control_calls(self, request: Request) -> None:
         if request.op == "watch":
-            self._watch.links = frozenset(self._links[name].spec.name for name in request.names)
+            for name in request.names:
+                if name in self._file_links:
+                    self._file_links[name].begin_attempt()
+                elif name not in self._links:
+                    raise KeyError(name)
+            self._watch.links = frozenset(request.names)
             self._watch.connections = request.connections
             self._watch.old_signatures = request.old_signatures
             self._watch.plumbing = 0

@@ -17,23 +17,43 @@ import socket
 import struct
 import threading
 from collections.abc import Callable, Collection, Sequence
+from typing import Protocol
 
 _MACHINES = {
     "x86_64": (0xC000003E, {
         "seccomp": 317, "connect": 42, "bind": 49, "listen": 50, "sendto": 44, "sendmsg": 46,
-        "sendmmsg": 307, "io_uring_setup": 425,
+        "sendmmsg": 307, "io_uring_setup": 425, "io_submit": 209, "write": 1, "pwrite64": 18,
+        "writev": 20, "pwritev": 296, "pwritev2": 328, "sendfile": 40, "copy_file_range": 326,
+        "splice": 275, "ftruncate": 77, "fallocate": 285, "fsync": 74, "fdatasync": 75, "mmap": 9,
+        "fcntl": 72, "openat": 257, "openat2": 437, "truncate": 76, "mkdirat": 258,
+        "unlinkat": 263, "renameat": 264, "renameat2": 316, "linkat": 265, "symlinkat": 266,
+        "open": 2, "creat": 85, "mkdir": 83, "unlink": 87, "rmdir": 84, "rename": 82, "link": 86,
+        "symlink": 88,
     }),
     "aarch64": (0xC00000B7, {
         "seccomp": 277, "connect": 203, "bind": 200, "listen": 201, "sendto": 206, "sendmsg": 211,
-        "sendmmsg": 269, "io_uring_setup": 425,
+        "sendmmsg": 269, "io_uring_setup": 425, "io_submit": 2, "write": 64, "pwrite64": 68,
+        "writev": 66, "pwritev": 70, "pwritev2": 287, "sendfile": 71, "copy_file_range": 285,
+        "splice": 76, "ftruncate": 46, "fallocate": 47, "fsync": 82, "fdatasync": 83, "mmap": 222,
+        "fcntl": 25, "openat": 56, "openat2": 437, "truncate": 45, "mkdirat": 34,
+        "unlinkat": 35, "renameat": 38, "renameat2": 276, "linkat": 37, "symlinkat": 36,
     }),
 }  # fmt: skip
 """The audit architecture and the numbers of the system calls."""
 _OLDEST_LINUX = (5, 5)
 
-_LOAD, _JUMP_IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
-_NUMBER, _ARCHITECTURE, _SENDTO_ADDRESS_LENGTH = 0, 4, 56
+_LOAD, _JUMP_IF_EQUAL, _JUMP_IF_ANY_BIT, _RETURN = 0x20, 0x15, 0x45, 0x06
+_NUMBER, _ARCHITECTURE, _ARGUMENTS = 0, 4, 16
 """Offsets in ``struct seccomp_data``."""
+_MAP_SHARED, _F_SETLK = 1, 6
+_CONDITIONS = {
+    "sendto": (5, _JUMP_IF_ANY_BIT, 0xFFFFFFFF),  # it has an address
+    "open": (1, _JUMP_IF_ANY_BIT, os.O_CREAT | os.O_TRUNC),
+    "openat": (2, _JUMP_IF_ANY_BIT, os.O_CREAT | os.O_TRUNC),
+    "mmap": (3, _JUMP_IF_ANY_BIT, _MAP_SHARED),
+    "fcntl": (1, _JUMP_IF_EQUAL, _F_SETLK),
+}
+"""The calls that are intercepted only if the argument at a position passes a test."""
 _ALLOW, _TRACE = 0x7FFF0000, 0x7FF00000
 
 _PR_SET_NO_NEW_PRIVS = 38
@@ -41,8 +61,11 @@ _SET_MODE_FILTER = 1
 _SPEC_ALLOW = 4
 
 _CONTINUE, _SEIZE, _LISTEN, _GET_SYSCALL_INFO = 7, 0x4206, 0x4208, 0x420E
-_OPTIONS = 0x8E
-"""Follow fork, vfork and clone, and report the calls that the filter selects."""
+_FINISH_CALL = 24
+_OPTIONS = 0x8F
+"""Follow fork, vfork and clone, report the calls that the filter selects, and mark their ends."""
+_END_OF_CALL = 0x85
+_POLL_S = 0.001
 _EVENT_SECCOMP, _EVENT_STOP = 7, 128
 _WAIT_ALL = 0x40000000
 _PEEK_USER, _POKE_USER = 3, 6
@@ -50,14 +73,31 @@ _RAX, _ORIGINAL_RAX = 80, 120
 """Offsets in x86-64's ``struct user``."""
 _RESTART_UNLESS_HANDLED = -514
 _SYSCALL_INFO = struct.Struct("=24x7Q")
-"""The number and the arguments in ``struct ptrace_syscall_info``."""
+"""The number and the arguments in ``struct ptrace_syscall_info``. Later, the result is first."""
+
+
+class Holder(Protocol):
+    """Holds threads before and after its calls, while the other threads keep running."""
+
+    @property
+    def calls(self) -> Collection[str]: ...
+
+    def before(self, thread: int, name: str, arguments: Sequence[int]) -> bool:
+        """Return whether the thread is held. If so, it is held again ``after`` the call."""
+
+    def after(self, thread: int, result: int) -> None: ...
+
+    def released(self, timeout_s: float) -> Collection[int]:
+        """Wait briefly for the end of a hold, and return the threads that may continue."""
+
+    def forget(self, thread: int) -> None:
+        """The thread has exited during a call."""
 
 
 class Interceptor:
     """Intercepts the calls of one child process and its descendants. See ``keeper.main``.
 
     Without root, the processes can no longer gain privileges from a set-user-ID program.
-    ``sendto`` is intercepted only if it has an address.
 
     Args:
         examine: called with the thread, name and arguments of a call, before the call executes.
@@ -72,6 +112,7 @@ class Interceptor:
         calls: Collection[str],
         examine: Callable[[int, str, Sequence[int]], None],
         on_failure: Callable[[str], None],
+        holder: Holder | None = None,
     ) -> None:
         system = os.uname()
         if system.machine not in _MACHINES or struct.calcsize("P") != 8:
@@ -79,7 +120,12 @@ class Interceptor:
         if _version(system.release) < _OLDEST_LINUX:
             raise OSError(errno.ENOSYS, "Linux is older than 5.5")
         self._architecture, self._numbers = _MACHINES[system.machine]
-        self._names = {self._numbers[name]: name for name in calls}
+        calls = {*calls, *(holder.calls if holder else ())}
+        self._names = {number: name for name, number in self._numbers.items() if name in calls}
+        self._holder = holder
+        self._held: dict[int, int] = {}
+        """The request of ptrace that resumes each held thread."""
+        self._in_call: set[int] = set()
         self._examine = examine
         self._on_failure = on_failure
         self._libc = ctypes.CDLL(None, use_errno=True)
@@ -117,24 +163,64 @@ class Interceptor:
             self._own_end.sendall(b"y")
         with contextlib.suppress(ChildProcessError):
             while True:
-                thread, status = os.waitpid(-1, _WAIT_ALL)
+                thread, status = self._next_event()
                 if os.WIFSTOPPED(status):
                     self._resume(thread, status >> 16, os.WSTOPSIG(status))
-                elif thread == child:
+                    continue
+                if self._holder and thread in self._in_call:
+                    self._in_call.remove(thread)
+                    self._held.pop(thread, None)
+                    self._holder.forget(thread)
+                if thread == child:
                     self._exits.put((thread, status))
         self._exits.put(None)
+
+    def _next_event(self) -> tuple[int, int]:
+        """Wait until a thread stops or exits. Meanwhile, resume those whose hold ends."""
+        while self._holder and self._held:
+            thread, status = os.waitpid(-1, _WAIT_ALL | os.WNOHANG)
+            for released in self._holder.released(0 if thread else _POLL_S):
+                request = self._held.pop(released)
+                if request == _CONTINUE:
+                    self._in_call.discard(released)
+                self._libc.ptrace(request, released, 0, 0)
+            if thread:
+                return thread, status
+        return os.waitpid(-1, _WAIT_ALL)
+
+    def _read_call(self, thread: int) -> Sequence[int]:
+        info = ctypes.create_string_buffer(_SYSCALL_INFO.size)
+        if self._libc.ptrace(_GET_SYSCALL_INFO, thread, len(info), ctypes.addressof(info)) > 0:
+            return _SYSCALL_INFO.unpack(info.raw)
+        return ()
+
+    def _begin_call(self, thread: int) -> None:
+        call = self._read_call(thread)
+        if not call or call[0] not in self._names:  # the program may have its own filter
+            return
+        name, arguments = self._names[call[0]], call[1:]
+        if not self._holder or name not in self._holder.calls:
+            self._examine(thread, name, arguments)
+        elif self._holder.before(thread, name, arguments):
+            self._in_call.add(thread)
+            self._held[thread] = _FINISH_CALL
+
+    def _end_call(self, thread: int) -> None:
+        if self._holder and (call := self._read_call(thread)):
+            self._holder.after(thread, ctypes.c_long(call[0]).value)
+            self._held[thread] = _CONTINUE
 
     def _resume(self, thread: int, event: int, signum: int) -> None:
         """Handle a stop. Its requests fail only if the thread has been killed meanwhile."""
         ptrace = self._libc.ptrace
         if event == _EVENT_SECCOMP:
-            info = ctypes.create_string_buffer(_SYSCALL_INFO.size)
-            if ptrace(_GET_SYSCALL_INFO, thread, len(info), ctypes.addressof(info)) > 0:
-                number, *arguments = _SYSCALL_INFO.unpack(info.raw)
-                if number in self._names:  # the program may have its own filter
-                    self._examine(thread, self._names[number], arguments)
+            self._begin_call(thread)
+        elif signum == _END_OF_CALL:
+            self._end_call(thread)
         elif not event and os.uname().machine == "x86_64":
             self._restart_connect(thread)
+        if thread in self._held:
+            return
         if event == _EVENT_STOP and signum != signal.SIGTRAP:
             ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
         else:
@@ -166,10 +252,11 @@ def _filter(architecture: int, names: dict[int, str]) -> bytes:
     program.append((_LOAD, 0, 0, _NUMBER))
     for number, name in names.items():
         action = [trace]
-        if name == "sendto":
+        if name in _CONDITIONS:
+            position, test, value = _CONDITIONS[name]
             action = [
-                (_LOAD, 0, 0, _SENDTO_ADDRESS_LENGTH),
-                (_JUMP_IF_EQUAL, 0, 1, 0),
+                (_LOAD, 0, 0, _ARGUMENTS + 8 * position),
+                (test, 1, 0, value),
                 allow,
                 trace,
             ]

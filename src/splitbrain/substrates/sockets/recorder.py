@@ -31,11 +31,12 @@ import stat
 import struct
 import sys
 import threading
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 
 if __package__:
-    from splitbrain.substrates.sockets import interception, listeners
+    from splitbrain.substrates.sockets import file_changes, interception, listeners
 else:
+    import file_changes  # type: ignore[import-not-found,no-redef]
     import interception  # type: ignore[import-not-found,no-redef]
     import listeners  # type: ignore[import-not-found,no-redef]
 
@@ -58,12 +59,22 @@ _EPOLL_CTL_ADD = 1
 Record = dict[str, "str | int"]
 
 
-def command_prefix(path: str, proxy_ports: Collection[int], *, is_server: bool) -> list[str]:
-    """Return the words that, before the command of a keeper, make it append records to a file."""
+def command_prefix(
+    path: str,
+    proxy_ports: Collection[int],
+    *,
+    is_server: bool,
+    files: Mapping[str, object] | None = None,
+) -> list[str]:
+    """Return the words that, before the command of a keeper, make it append records to a file.
+
+    With ``files``, the arguments of ``FileChanges``, it also reports the changes to files.
+    """
     role = "server" if is_server else "program"
     ports = ",".join(map(str, proxy_ports))
     directory = os.path.dirname(__file__)
-    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, directory, path, role, ports]
+    arguments = (directory, path, role, ports, json.dumps(files))
+    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, *arguments]
 
 
 class _Recorder:
@@ -83,6 +94,9 @@ class _Recorder:
     def write_off(self, reason: str) -> None:
         self.write({"kind": "off", "reason": reason})
 
+    def write_gap(self, reason: str) -> None:
+        self.write({"kind": "gap", "reason": reason})
+
     def record_sends(self) -> None:
         while True:
             for key, events in self._events.poll():
@@ -96,11 +110,11 @@ class _Recorder:
             pass  # the process was killed, or the call is about to fail
         except Exception as error:  # noqa: BLE001 - without this thread, the node would hang
             reason = getattr(error, "strerror", None) or repr(error)
-            self.write({"kind": "gap", "reason": f"a call could not be examined: {reason}"})
+            self.write_gap(f"a call could not be examined: {reason}")
 
     def _examine(self, thread: int, name: str, arguments: Sequence[int]) -> None:
         if name == "io_uring_setup":
-            self.write({"kind": "gap", "reason": "it uses io_uring"})
+            self.write_gap("it uses io_uring")
             return
         fd = arguments[0] & 0xFFFFFFFF
         link = f"/proc/{thread}/fd/{fd}"
@@ -226,7 +240,7 @@ def _reason_to_abstain(program: str) -> str:
 
 def main() -> None:
     """Run with the arguments of ``command_prefix``, followed by the command of a keeper."""
-    path, role, ports, *command = sys.argv[1:]
+    path, role, ports, files, *command = sys.argv[1:]
     _, directory, *program = command[command.index("-c") + 1 :]
     sys.path.append(directory)
     keeper = importlib.import_module("keeper")
@@ -236,8 +250,11 @@ def main() -> None:
     reason = _reason_to_abstain(program[0])
     if not reason:
         try:
+            holder = None
+            if arguments := json.loads(files):
+                holder = file_changes.FileChanges(**arguments, on_gap=recorder.write_gap)
             interceptor = interception.Interceptor(
-                _CALLS[role], recorder.record_call, recorder.write_off
+                _CALLS[role], recorder.record_call, recorder.write_off, holder
             )
         except OSError as error:
             reason = str(error.strerror)

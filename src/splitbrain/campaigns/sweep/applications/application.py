@@ -61,7 +61,7 @@ class SweptApplication(Protocol):
         programs: the nodes that run the application's own code, and start afresh in each attempt.
         protected: the services whose calls get no faults.
         passive: the services that are declared to work only while they handle a request.
-        links: the caller's node (or ``client``) and the callee's node of each link of the proxy.
+        links: the caller's node (or ``client``) and the callee's node (or ``files``) of each link.
             This and the following attributes are available after ``open``.
         setups: the services whose setup runs in each attempt.
         volatile: the servers whose data a snapshot may not hold.

@@ -122,6 +122,12 @@ class BypassFinder:
             for service, reason in self._destinations.gaps.items()
             if service in self._programs
         ]
+        with_files = {member.service for member in self._members if member.files}
+        texts += [
+            f"{service} made no unrecorded change to its files, which would get no kill ({reason})"
+            for service, reason in self._destinations.gaps.items()
+            if service in with_files
+        ]
         texts += [
             f"the direct connections to {service} were splitbrain's, not the test's"
             for service in sorted(self._excused)

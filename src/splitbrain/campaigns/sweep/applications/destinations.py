@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -31,12 +31,17 @@ _SYSTEM_SOCKETS: Final = (
 
 
 class NodePorts(NamedTuple):
-    """A node, with the ports that are reserved for it."""
+    """A node, with the ports that are reserved for it.
+
+    Attributes:
+        files: the arguments of ``FileChanges``, if its changes to files are calls.
+    """
 
     service: str
     host: ProcessHost
     ports: Collection[int]
     is_program: bool
+    files: Mapping[str, object] | None = None
 
 
 class _Record(msgspec.Struct, frozen=True):
@@ -61,7 +66,7 @@ class _Log:
         self._position = 0
         launch = member.host.launcher
         prefix = recorder.command_prefix(
-            str(self._path), proxy_ports, is_server=not member.is_program
+            str(self._path), proxy_ports, is_server=not member.is_program, files=member.files
         )
 
         async def launch_recorded(argv: Sequence[str], **options: Any) -> ProcessInstance:

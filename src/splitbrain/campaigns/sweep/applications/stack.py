@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.sweep.applications.application import Bypass, LocalProgram, are_busy
 from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.applications.destinations import NodePorts
-from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.calls import CLIENT, FILES
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
@@ -139,7 +139,7 @@ class StackApplication:
         self.proxies = testbed.net.proxies
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         links = await self._open_links(("", *server.ports))
-        self._finder = BypassFinder(self._members(), links, self.proxies.counts)
+        self._finder = BypassFinder(await self._members(), links, self.proxies.counts)
         self._running = RunningStack(
             self._stack,
             self._system,
@@ -182,13 +182,31 @@ class StackApplication:
         self._view = OutsideView(self._stack, self._system.systems, addresses)
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
 
-    def _members(self) -> list[NodePorts]:
+    async def _members(self) -> list[NodePorts]:
         members = []
         for service, names in self.services.items():
             for node in map(self._bed.node, names):
-                ports = _ports_of(node)
-                members.append(NodePorts(service, node.host, ports, service in self._commands))
+                member = NodePorts(
+                    service, node.host, _ports_of(node), service in self._commands
+                )
+                if member.is_program and service not in self.protected:
+                    member = member._replace(files=await self._open_file_link(node.name))
+                members.append(member)
         return members
+
+    async def _open_file_link(self, name: str) -> dict[str, object]:
+        """Make a program's changes to files calls. Return the arguments for its tracer."""
+        control_file = self._bed.node(name).host.paths.control_file
+        link = LinkSpec(name=f"{name}->{FILES}", port=0, files=f"{control_file}.f")
+        await self.proxies.open([link], 0)
+        self.links = {**self.links, link.name: (name, FILES)}
+        directories = (self._bed.node(program).data_dir for program in self.programs)
+        own_files = (control_file, self._bed.files.log(name))
+        return {
+            "address": link.files,
+            "roots": dict.fromkeys(map(os.path.realpath, directories), ""),
+            "ignored": list(map(os.path.realpath, own_files)),
+        }
 
     @contextlib.asynccontextmanager
     async def _time_limit(self, limit_s: float | None) -> AsyncIterator[None]:

@@ -21,6 +21,8 @@ from splitbrain.substrates.proxy import HeldCall
 
 _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
+_HEAD_START_S: Final = 0.25
+_HEAD_STARTS_MAX: Final = 8
 
 Record = Callable[[str, dict[str, Any]], None]
 """Writes a nemesis operation, given its function and its value."""
@@ -108,6 +110,8 @@ class AttemptFaults:
         self._record(f"start-{fault}", value)
         try:
             if fault == "kill":
+                if held.side == "request" and call.is_possible_write:
+                    await self._await_other_threads(call.node)
                 await self._kill(held, call.node, prove)
             elif fault == "pause":
                 await self._pause(held, call.node, prove)
@@ -118,6 +122,13 @@ class AttemptFaults:
             self._record(f"stop-{fault}", value)
             self._record(f"stop-{fault}", {**value, "proof": []})
             self.healed_s = time.monotonic()
+
+    async def _await_other_threads(self, name: str) -> None:
+        """Let a program acknowledge its work, if it does so without waiting for the held write."""
+        for _ in range(_HEAD_STARTS_MAX):
+            await asyncio.sleep(_HEAD_START_S)
+            if name == CLIENT or not await self._application.is_busy([name]):
+                return
 
     async def _kill(
         self, held: HeldCall, name: str, prove: Callable[[bool, str], None]

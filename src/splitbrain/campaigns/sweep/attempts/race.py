@@ -139,7 +139,7 @@ class Race:
         One that was waiting inside a program has then probably woken up.
         """
         candidates = [actor for actor in self._actors.values() if actor.may_have_caused(call)]
-        if call.is_idle or not candidates:
+        if call.is_idle or call.is_file or not candidates:
             return None
         current = self._current
         if current in candidates:

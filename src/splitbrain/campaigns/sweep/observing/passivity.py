@@ -41,6 +41,8 @@ class Passivity:
         """Examine a call by a program that has finished starting."""
         if call.node not in self.nodes or call.is_excluded:
             return
+        if call.is_file and not call.may_write:
+            return
         if not any(pending.target == call.node for pending in self._traffic.pending.values()):
             self.violations.add(call.name)
             self.nodes.remove(call.node)

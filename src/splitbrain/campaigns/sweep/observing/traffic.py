@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, FILES, UNPARSED, Observed
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.snapshot import SnapshotPolicy
@@ -105,7 +105,7 @@ class AttemptTraffic:
         self.habits = habits
         self._began_ns = began_ns
         self.is_learning = is_learning
-        self.service_of: Mapping[str, str] = {CLIENT: CLIENT} | {
+        self.service_of: Mapping[str, str] = {CLIENT: CLIENT, FILES: FILES} | {
             node: name for name, nodes in application.services.items() for node in nodes
         }
         self.all_calls: list[Observed] = []
@@ -140,6 +140,8 @@ class AttemptTraffic:
     def observe(self, held: HeldCall) -> tuple[Observed, list[CallPoint]]:
         """Record a side of a call. Return the call, and the points at which it is now."""
         call = self.pending.pop(held.number, None) or self._new_call(held)
+        if call.is_notice:
+            return call, []
         if self.actions:
             call.is_in_action = True
         call.follows_fault = self.has_fault
@@ -180,7 +182,7 @@ class AttemptTraffic:
     def _observe_request(self, held: HeldCall, call: Observed) -> list[CallPoint]:
         if held.signature == CONNECT:
             call.status = "connected"
-        elif call.name not in self.first_requests[call.node]:
+        elif not call.is_file and call.name not in self.first_requests[call.node]:
             self.first_requests[call.node][call.name] = held.time_ns / 1e9
             if call.protocol in _DATABASES and (call.writes or call.may_write):
                 self.migrated_s[call.node] = held.time_ns / 1e9
@@ -201,7 +203,7 @@ class AttemptTraffic:
             return []
         call.outcome = held.outcome
         call.status = held.status
-        if held.outcome != "error":
+        if held.outcome != "error" and not call.is_file:
             self.answered_s[call.node] = held.time_ns / 1e9
         call.writes = held.writes
         call.may_write = held.may_write

@@ -18,9 +18,16 @@ import msgspec
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE
+from splitbrain.substrates.proxy.files import LOG_FILE, MAPPED_FILE, OUTSIDE_FILE, SQLITE_STEP
 
 EARLY_OCCURRENCES: Final = 2
 """Later occurrences of a call count as repetitions."""
+_NOTICES: Final = {
+    LOG_FILE: Treatment.LOG,
+    OUTSIDE_FILE: Treatment.OUTSIDE_DATA,
+    MAPPED_FILE: Treatment.MAPPED,
+}
 
 
 # --- any call -----------------------------------------------------------------------------------
@@ -32,6 +39,8 @@ def out_of_scope(
     """Return why the settings or the test leave a call without faults. It precedes other rules."""
     if call.is_excluded:
         return Treatment.EXCLUDED
+    if call.is_notice:
+        return _NOTICES[call.protocol]
     if call.is_observer:
         return Treatment.OBSERVER
     if is_protected:
@@ -41,8 +50,29 @@ def out_of_scope(
     if call.is_startup and not sweeps_startup:
         return Treatment.NO_STARTUP
     if not has_applicable_fault:
-        return Treatment.NO_FAULT
+        return Treatment.UNCHANGED if leaves_files_unchanged(call) else Treatment.NO_FAULT
     return None
+
+
+def leaves_files_unchanged(call: Observed) -> bool:
+    return call.is_file and (not call.writes or call.outcome == "error")
+
+
+def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: bool) -> list[str]:
+    """Return on which sides of a call its caller is killed.
+
+    A kill before a write loses the work that is only in memory. Before a read, it is needed only
+    if the caller sends messages without a reply, after which it cannot be killed.
+    """
+    if leaves_files_unchanged(call):
+        return []
+    if call.is_file:
+        return [BEFORE] if equals_next_kill or call.protocol == SQLITE_STEP else [BEFORE, AFTER]
+    if call.is_startup:
+        return [AFTER]
+    if call.is_possible_write or (is_caller_one_way and not call.is_idle):
+        return [AFTER, BEFORE]
+    return [AFTER]
 
 
 # --- a call in a recording ----------------------------------------------------------------------
@@ -56,17 +86,23 @@ class Recurrence(msgspec.Struct, frozen=True, kw_only=True):
         is_early: whether it is within the setting ``occurrences``.
         is_last: whether it is the last of its kind in every recording.
         is_stable: whether enough recordings have it: two for the test, and all for the startup.
+        is_in_long_run: whether it is in the middle of many consecutive writes to one file.
     """
 
     is_copy: bool
     is_early: bool
     is_last: bool = False
     is_stable: bool
+    is_in_long_run: bool = False
 
 
 def in_startup(call: Observed, known: Recurrence) -> Treatment:
     if call.is_idle and (call.point.occurrence > 1 or not known.is_stable):
         return Treatment.IDLE
+    if call.protocol == SQLITE_STEP:
+        return Treatment.SQLITE_STEPS
+    if call.is_file and not known.is_early:
+        return Treatment.FILE_REPEATED
     if call.needs_fault:
         return Treatment.LOOKALIKE if known.is_copy and not known.is_early else Treatment.SWEPT
     if not known.is_early:
@@ -80,6 +116,10 @@ def in_test(call: Observed, known: Recurrence) -> Treatment:
     is_repetition = not (known.is_early or known.is_last)
     if call.is_idle:
         return _idle_in_test(call, known)
+    if call.protocol == SQLITE_STEP and (is_repetition or not known.is_stable):
+        return Treatment.SQLITE_STEPS
+    if known.is_in_long_run:
+        return Treatment.FILE_REPEATED
     if call.is_possible_write:
         return Treatment.LOOKALIKE if known.is_copy and is_repetition else Treatment.SWEPT
     if is_repetition:
@@ -111,7 +151,8 @@ def after_test(call: Observed) -> Treatment:
 def may_be_absent(call: Observed, *, is_in_all_recordings: bool) -> bool:
     """Whether a fault may miss a call of the test."""
     is_unparsed_push = call.protocol in UNPARSED and not call.before  # or a slow reply's end
-    return call.is_idle or is_unparsed_push or not is_in_all_recordings
+    is_variable = call.is_idle or is_unparsed_push or call.protocol == SQLITE_STEP
+    return is_variable or not is_in_all_recordings
 
 
 # --- a call for which the plan has no faults yet ------------------------------------------------
@@ -159,7 +200,7 @@ def unplanned(
         return known.skipped_as or Treatment.VARYING_STARTUP
     if is_other_order:
         return Treatment.SWEPT
-    if not call.needs_fault:
+    if not call.needs_fault or known.skipped_as is Treatment.FILE_REPEATED:
         return known.skipped_as or Treatment.UNSTABLE
     if is_parallel:  # load makes timers fire, and all faults at their calls would add more load
         return Treatment.PARALLEL_ONLY
@@ -168,6 +209,8 @@ def unplanned(
 
 def after_fault(call: Observed, known: Novelty) -> CallOrigin | None:
     """Return the origin of a call that follows a fault, or None if it gets no further fault."""
+    if call.protocol == SQLITE_STEP:
+        return None
     if call.is_startup and (known.has_startup_kind or call.after is None):
         return None
     if known.is_new_request:
@@ -235,6 +278,8 @@ def missed(entry: CallEntry, known: Resemblance, depth: int) -> Treatment:
 
 def _gap_at_stake(entry: CallEntry) -> Treatment | None:
     """Return the gap that a call may leave, or None if it requires no fault."""
+    if entry.call.is_file and entry.call.point.occurrence > 1:
+        return None  # buffering and the size of the data decide how many writes there are
     return entry.origin.gap if entry.call.needs_fault and not entry.call.is_idle else None
 
 

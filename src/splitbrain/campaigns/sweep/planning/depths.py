@@ -3,7 +3,7 @@
 writes   the most damaging faults at each call of the test that may write, and each order of a race
          with one preemption
 calls    every fault at every call of the test, and the other orders
-full     also second faults, and faults during the startup
+full     also second faults, and faults during the startup and within SQLite's commits
 """
 
 from __future__ import annotations
@@ -11,8 +11,9 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, FaultStep, Observed
+from splitbrain.campaigns.sweep.calls import UNPARSED, FaultStep, Observed
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
+from splitbrain.substrates.proxy.files import SQLITE_STEP
 
 WRITES, CALLS, FULL = range(3)
 """Positions in ``results.sweeps.DEPTHS``."""
@@ -30,18 +31,14 @@ def depths_of(
     Args:
         early_kills: the result of ``points_around_one_way_writes``.
     """
-    if call.is_startup:
+    if call.is_startup or call.protocol == SQLITE_STEP:
         return [FULL] * len(steps)
     shallow = []
     if call.is_possible_write:
-        damaging = [step for step in steps if _is_damaging(step)]
+        damaging = [step for step in steps if step.fault in _DAMAGING]
         shallow = damaging or list(steps[:_SUBSTITUTES])
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]
     return [WRITES if step in shallow else CALLS for step in steps]
-
-
-def _is_damaging(step: FaultStep) -> bool:
-    return step.fault in _DAMAGING and FAULT_SIDES[step.fault] == step.point.side
 
 
 def is_one_way(call: Observed) -> bool:

@@ -49,7 +49,7 @@ class FirstCalls:
         started = [
             call
             for call in self._calls
-            if call.is_startup and call.name not in self._names
+            if call.is_startup and not call.is_file and call.name not in self._names
             if not self._idle.includes(call)
         ]
         tested = [call for call in self.surplus() if not self._has_recurred(call)]
@@ -57,6 +57,8 @@ class FirstCalls:
 
     def _has_recurred(self, call: Observed) -> bool:
         """The numbers in telemetry differ in every attempt, so only its words are compared."""
+        if call.is_file:
+            return call.name in self._names
         if not call.request_digests:
             return False
         if self._idle.likeness(*call.kind) is not None:

@@ -2,7 +2,7 @@
 
 The attempts are ordered by their depth (see ``depths``), and within it as follows:
 
-1. Lose the reply to each write, and kill its caller. Preempt each race once.
+1. Lose the reply to each write, and kill its caller on both sides of it. Preempt each race once.
 2. Drop each request, and answer each write with an error.
 3. Add a further fault at the new kinds of writes that a fault causes, which are in recovery code.
 4. Delay or partition the calls that the application retries or polls with. Preempt races more often.
@@ -29,7 +29,7 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
     RaceChoice,
 )
-from splitbrain.campaigns.sweep.planning import decisions, depths
+from splitbrain.campaigns.sweep.planning import decisions, depths, file_kills
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry, CallLedger
 from splitbrain.campaigns.sweep.planning.selection import (
     Recording,
@@ -39,7 +39,7 @@ from splitbrain.campaigns.sweep.planning.selection import (
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
+from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
 from splitbrain.results.sweeps import DEPTHS, PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
@@ -138,6 +138,7 @@ class SweepPlan:
         """For each call that only a fault causes, the sets of services written to before it."""
         self._one_way_callers: set[str] = set()
         self._early_kills: set[CallPoint] = set()
+        self._redundant_kills: set[CallPoint] = set()
         self._partitioned: set[tuple[str, str]] = set()
         self._positions: dict[AttemptSchedule, Position] = {}
         """Every schedule that has been planned."""
@@ -193,6 +194,7 @@ class SweepPlan:
         self._one_way_callers = {call.name.caller for call in calls if depths.is_one_way(call)}
         for recording in recordings:
             self._early_kills |= depths.points_around_one_way_writes(recording)
+        self._redundant_kills |= file_kills.redundant_kills(recordings)
         for entry in select_calls(recordings, self._settings.occurrences):
             self._add_entry(entry)
         self._recorded_names |= {call.name for call in calls}
@@ -214,6 +216,7 @@ class SweepPlan:
 
     def add_startups(self, startups: Sequence[Recording]) -> None:
         """Plan the faults at the calls and connections with which the programs start."""
+        self._redundant_kills |= file_kills.redundant_kills(startups)
         for entry in select_startup_calls(startups, self._settings.occurrences):
             self._startup_kinds.add(entry.call.kind)
             self._add_entry(entry)
@@ -453,29 +456,31 @@ class SweepPlan:
     def _steps(self, entry: CallEntry) -> list[FaultStep]:
         points = entry.points
         steps = [
-            FaultStep(fault, points[FAULT_SIDES[fault]])
+            FaultStep(fault, points[side])
             for fault in self._faults_for(entry.call)
-            if FAULT_SIDES[fault] in points
+            for side in self._sides(fault, entry)
+            if side in points
         ]
-        if self._needs_early_kill(entry.call) and BEFORE in points:
-            steps.append(FaultStep("kill", points[BEFORE]))
         if not entry.treatment.is_sampled:
             return steps
         preferred = [step for step in steps if step.fault in _SAMPLE_FAULTS]
         return preferred or steps[: len(_SAMPLE_FAULTS)]
 
-    def _needs_early_kill(self, call: Observed) -> bool:
-        """Whether to kill the caller just before a call.
-
-        That usually equals a kill after its previous call, which is impossible without a reply.
-        """
-        if call.is_startup or call.is_idle or "kill" not in self._faults_for(call):
-            return False
-        return call.name.caller in self._one_way_callers
+    def _sides(self, fault: str, entry: CallEntry) -> list[str]:
+        if fault != "kill":
+            return [FAULT_SIDES[fault]]
+        call = entry.call
+        return decisions.kill_sides(
+            call,
+            is_caller_one_way=call.name.caller in self._one_way_callers,
+            equals_next_kill=call.after in self._redundant_kills,
+        )
 
     def _faults_for(self, call: Observed) -> Iterator[str]:
         writes_in_startup = (call.writes or call.may_write) and not call.is_idle
         for fault in self._settings.faults:
+            if call.is_file and fault != "kill":
+                continue
             if fault in ERROR_FAULTS and not call.accepts_error:
                 continue
             if fault in PROCESS_FAULTS and call.name.caller in self._unkillable:

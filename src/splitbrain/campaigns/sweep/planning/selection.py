@@ -12,7 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import UNPARSED, Observed
-from splitbrain.campaigns.sweep.planning import decisions
+from splitbrain.campaigns.sweep.planning import decisions, file_kills
 from splitbrain.campaigns.sweep.planning.ledger import (
     CallEntry,
 )
@@ -29,6 +29,7 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
     counts = Counter(point for calls in recordings for point in {call.point for call in calls})
     entries: dict[CallPoint, CallEntry] = {}
     for calls in recordings:
+        in_long_runs = file_kills.inside_long_runs(calls, occurrences)
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
@@ -38,6 +39,7 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
                 is_early=point.occurrence <= occurrences,
                 is_last=is_in_all and following not in counts,
                 is_stable=counts[point] >= min(2, len(recordings)),
+                is_in_long_run=call in in_long_runs,
             )
             is_optional = decisions.may_be_absent(call, is_in_all_recordings=is_in_all)
             entry = CallEntry(call, decisions.in_test(call, known), is_optional=is_optional)

@@ -58,6 +58,30 @@ class Treatment(Enum):
     MISSED_WRITE = Extent.GAP, "that occurred in only some attempts"
     MISSED_RECOVERY = Extent.GAP, "that followed a fault, and got no further one"
 
+    # Files
+    UNCHANGED = Extent.NONE, "that only sync a file or fail, so a kill there equals another one"
+    SQLITE_STEPS = Extent.NONE, "within SQLite's commits that repeat, vary or precede the test"
+    FILE_REPEATED = (
+        Extent.NONE,
+        "in a long series of changes to files",
+        "raise occurrences to include them",
+    )
+    LOG = (
+        Extent.NONE,
+        "assumed to hold only log messages",
+        "if one holds data, give it a name without 'log'",
+    )
+    OUTSIDE_DATA = (
+        Extent.NONE,
+        "outside {data}",
+        "keep state in {data}, where it is reset and its changes get kills",
+    )
+    MAPPED = (
+        Extent.NONE,
+        "through mapped memory, which cannot be observed",
+        "to kill the program between them, configure it to use ordinary writes",
+    )
+
     # Outside the proxy
     IDLE_BYPASS = Extent.NONE, "that the application also sends when it is idle"
     EARLY_BYPASS = Extent.NONE, "that precedes the test"

@@ -298,6 +298,13 @@ def _links(entries: Sequence[CallEntry]) -> str:
     return and_list(list(dict.fromkeys(_link(entry.call) for entry in entries)))
 
 
+def _files(entries: Sequence[CallEntry]) -> str:
+    names = [f"{entry.call.name.caller}: {entry.call.name.signature}" for entry in entries]
+    if len(names) > _EXAMPLES_MAX:
+        names[_EXAMPLES_MAX:] = [f"{len(names) - _EXAMPLES_MAX} more"]
+    return f"{plural(len(entries), 'file')} ({and_list(names)})"
+
+
 def _omissions(
     findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> Iterator[str]:
@@ -326,8 +333,11 @@ def _skipped_calls(plan: SweepPlan) -> Iterator[str]:
             advice = f"; {treatment.advice}" if treatment.advice else ""
             by_reason[treatment.text + advice].append(entry)
     for reason, entries in by_reason.items():
-        calls = plural(sum(entry.count for entry in entries), "call")
-        yield f"{calls} ({_links(entries)}) {reason}"
+        if all(entry.call.is_notice for entry in entries):
+            yield f"the changes to {_files(entries)} {reason}"
+        else:
+            calls = plural(sum(entry.count for entry in entries), "call")
+            yield f"{calls} ({_links(entries)}) {reason}"
     if plan.ledger.plumbing:
         exchanges = plural(plan.ledger.plumbing, "exchange")
         yield f"{exchanges} without any effect, such as logins and pings"

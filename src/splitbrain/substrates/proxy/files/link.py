@@ -1,0 +1,128 @@
+"""The link from a program to its files: a Unix socket at which its tracer reports changes."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import time
+from collections.abc import Callable
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.substrates.proxy import HeldCall
+from splitbrain.substrates.proxy.files import FILE, SQLITE_STEP, FileChange, FileReport
+from splitbrain.substrates.proxy.files.calls import FileCalls
+from splitbrain.substrates.proxy.files.names import FileNames
+from splitbrain.substrates.proxy.watch import CallWatch
+
+_DECODER = msgspec.json.Decoder(FileReport)
+
+
+class _WaitingThread:
+    """Implements ``HoldingGate``. Only a kill or the disk can make a change fail."""
+
+    def __init__(
+        self, tracer: asyncio.StreamWriter, number: int, on_kill: Callable[[], None]
+    ) -> None:
+        self._tracer = tracer
+        self._number = number
+        self._on_kill = on_kill
+
+    def release(self) -> None:
+        if self._number and not self._tracer.is_closing():
+            self._tracer.write(b"%d\n" % self._number)
+
+    def drop(self) -> None:
+        self._on_kill()
+        self.release()
+
+    def answer_with_error(self, *_: object) -> None:
+        self.release()
+
+
+class FileLink:
+    """Programs can share files, so all links of a proxy have the same ``names``."""
+
+    def __init__(self, name: str, watch: CallWatch, names: FileNames) -> None:
+        self._name = name
+        self._watch = watch
+        self._calls = FileCalls(names)
+        self._pending: dict[int | str, HeldCall] = {}
+        """The unfinished calls by thread, and the commits that await an unlock by database."""
+        self._noticed: set[tuple[str, str]] = set()
+
+    async def listen(self, path: str) -> None:
+        self._server = await asyncio.start_unix_server(self._serve, path, limit=1 << 20)
+
+    def begin_attempt(self) -> None:
+        self._pending.clear()
+        self._noticed.clear()
+        self._calls.forget_transactions()
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer), contextlib.suppress(ConnectionError):
+            while (line := await reader.readline()).endswith(b"\n"):
+                report = _DECODER.decode(line)
+                thread = _WaitingThread(writer, report.number, self._abandon_all)
+                call = self._call_at(report) if self._name in self._watch.links else None
+                if call is None or not self._watch.offer(call, thread):
+                    thread.release()
+        self._abandon_all()
+
+    def _call_at(self, report: FileReport) -> HeldCall | None:
+        """Return the side of a call at which the thread can be held, if there is one."""
+        if report.result is not None:
+            return self._end(report.thread, report.result)
+        if report.change is None:
+            self._abandon_all()
+            return None
+        if report.change.kind == "unlock":
+            return self._end(report.change.database, 0)
+        return self._begin(report.thread, report.change)
+
+    def _begin(self, thread: int, change: FileChange) -> HeldCall | None:
+        call = self._calls.call_of(change)
+        is_notice = call.protocol not in (FILE, SQLITE_STEP)
+        held = HeldCall(
+            number=next(self._watch.numbers),
+            side="request",
+            link=self._name,
+            protocol=call.protocol,
+            signature=call.signature,
+            writes=call.changes,
+            may_write=call.changes and call.protocol == FILE,
+            has_reply=not is_notice,
+            time_ns=time.monotonic_ns(),
+            request_digests=call.digests,
+        )
+        if is_notice:
+            if (call.protocol, call.signature) not in self._noticed:
+                self._noticed.add((call.protocol, call.signature))
+                self._watch.offer(held, None)
+            return None
+        key = change.database if call.ends_at_unlock else thread
+        if key in self._pending:  # SQLite can repeat the last frame, to fill a sector
+            return None
+        self._pending[key] = held
+        return held
+
+    def _end(self, key: int | str, result: int) -> HeldCall | None:
+        call = self._pending.pop(key, None)
+        if call is None:
+            return None
+        call = replace(call, side="reply", time_ns=time.monotonic_ns())
+        if result < 0:
+            status = errno.errorcode.get(-result, "")
+            return replace(call, outcome="error", status=status, may_write=False)
+        return replace(call, outcome="data")
+
+    def _abandon_all(self) -> None:
+        """The program has been killed."""
+        for call in self._pending.values():
+            self._watch.offer(
+                replace(call, side="abandoned", time_ns=time.monotonic_ns()), None
+            )
+        self._pending.clear()
+        self._calls.forget_transactions()

@@ -1,0 +1,290 @@
+"""Reports a program's changes to files to the proxy, which can hold each one like a request.
+
+``interception`` stops a thread before and after each system call that changes a file. The thread
+continues when the proxy has echoed the number of the report. ``proxy.files`` defines the reports.
+A call that cannot change anything, such as creating a directory that exists, is not reported.
+
+Keepers import this file as a top-level module, so it uses only the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import select
+import socket
+import stat
+import struct
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any
+
+_ON_DESCRIPTORS = {
+    "write": ("write", 0), "pwrite64": ("write", 0), "writev": ("write", 0),
+    "pwritev": ("write", 0), "pwritev2": ("write", 0), "sendfile": ("write", 0),
+    "copy_file_range": ("write", 2), "splice": ("write", 2), "ftruncate": ("truncate", 0),
+    "fallocate": ("allocate", 0), "fsync": ("sync", 0), "fdatasync": ("sync", 0),
+    "mmap": ("map", 4), "fcntl": ("unlock", 0),
+}  # fmt: skip
+"""The kind of each call, and the position of its descriptor among the arguments."""
+_ON_PATHS = {
+    "open": ("create", 0), "creat": ("create", 0), "openat": ("create", 1),
+    "openat2": ("create", 1), "truncate": ("truncate", 0), "mkdir": ("mkdir", 0),
+    "mkdirat": ("mkdir", 1), "unlink": ("delete", 0), "unlinkat": ("delete", 1),
+    "rmdir": ("delete", 0), "rename": ("rename", 1), "renameat": ("rename", 3),
+    "renameat2": ("rename", 3), "link": ("link", 1), "linkat": ("link", 3),
+    "symlink": ("link", 1), "symlinkat": ("link", 2),
+}  # fmt: skip
+"""The same for the path that a call changes. For a rename, that is the new one."""
+_NOT_STORAGE = ("/proc/", "/sys/")
+_CURRENT_DIRECTORY = -100 & 0xFFFFFFFF
+_PROT_WRITE = 2
+_F_UNLCK = 2
+_PATH_BYTES_MAX = 4096
+_EXCERPT_BYTES = 512
+_TEMPORARY_DIRECTORY_MODE = 0o700
+_SQLITE_MAGIC = b"SQLite format 3\0"
+_WAL_WRITER_BYTE = 120
+"""The byte of the ``-shm`` file that SQLite's writer locks."""
+_LOCK = struct.Struct("hhq")
+"""The type, origin and start in ``struct flock``."""
+_VECTOR = struct.Struct("PN")
+
+Report = dict[str, Any]
+
+
+class FileChanges:
+    """Implements ``interception.Holder``.
+
+    Args:
+        address: the Unix socket of the program's link in the proxy.
+        roots: the directories with data, each with the prefix that replaces it in reports.
+        ignored: the beginnings of the paths of splitbrain's own files.
+        on_gap: called with the reason if a change may have been missed.
+    """
+
+    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "io_submit")
+
+    def __init__(
+        self,
+        address: str,
+        roots: Mapping[str, str],
+        ignored: Sequence[str],
+        on_gap: Callable[[str], None],
+    ) -> None:
+        self._proxy = socket.socket(socket.AF_UNIX)
+        self._proxy.connect(address)
+        self._roots = roots
+        self._ignored = (*_NOT_STORAGE, *ignored)
+        self._on_gap = on_gap
+        self._numbers = itertools.count(1)
+        self._held: dict[int, int] = {}
+        """The waiting threads, by the numbers of their reports."""
+        self._unread = b""
+        self._locked: set[str] = set()
+        """The SQLite databases whose writer has locked the index of the write-ahead log."""
+
+    def before(self, thread: int, name: str, arguments: Sequence[int]) -> bool:
+        try:
+            change = self._describe(thread, name, arguments)
+        except (FileNotFoundError, NotADirectoryError, ProcessLookupError):
+            return False  # the process was killed, or the call is about to fail
+        except Exception as error:  # noqa: BLE001 - without this thread, the node would hang
+            reason = getattr(error, "strerror", None) or repr(error)
+            self._on_gap(f"a call could not be examined: {reason}")
+            return False
+        if change is None:
+            return False
+        if change["is_outside"]:
+            self._send({"thread": thread, "change": change})
+            return False
+        self._hold(thread, {"change": change})
+        return True
+
+    def after(self, thread: int, result: int) -> None:
+        self._hold(thread, {"result": result})
+
+    def forget(self, thread: int) -> None:
+        self._held = {number: held for number, held in self._held.items() if held != thread}
+        self._send({"thread": thread})
+
+    def released(self, timeout_s: float) -> list[int]:
+        if not select.select([self._proxy], [], [], timeout_s)[0]:
+            return []
+        data = b""
+        with contextlib.suppress(OSError):
+            data = self._proxy.recv(1 << 16)
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        has_proxy_exited = not data
+        numbers = list(self._held) if has_proxy_exited else [int(line) for line in lines]
+        return [self._held.pop(number) for number in numbers if number in self._held]
+
+    def _hold(self, thread: int, report: Report) -> None:
+        number = next(self._numbers)
+        self._held[number] = thread
+        self._send({"number": number, "thread": thread, **report})
+
+    def _send(self, report: Report) -> None:
+        with contextlib.suppress(OSError):  # ``released`` notices that the proxy has exited
+            self._proxy.sendall(json.dumps(report).encode() + b"\n")
+
+    def _describe(self, thread: int, name: str, arguments: Sequence[int]) -> Report | None:
+        if name == "io_submit":
+            self._on_gap("it uses asynchronous I/O")
+            return None
+        describe = _descriptor_change if name in _ON_DESCRIPTORS else _path_change
+        change = describe(thread, name, arguments)
+        if change is None:
+            return None
+        path = change["path"]
+        if path.startswith(self._ignored) or "/__pycache__" in path:
+            return None
+        database = _sqlite_database(thread, path)
+        if change["kind"] == "unlock":
+            if not self._ends_write_lock(thread, database, arguments[2]):
+                return None
+        elif database and path.endswith("-shm"):  # SQLite rebuilds it after a crash
+            return None
+        change["is_locked"] = database in self._locked
+        paths = {"path": path, "source": change.get("source", ""), "database": database}
+        change["is_outside"] = not any(map(self._within_data, paths.values()))
+        for field, absolute in paths.items():
+            shown = self._within_data(absolute) or absolute
+            change[field] = os.fsencode(shown).decode(errors="backslashreplace")
+        return change
+
+    def _ends_write_lock(self, thread: int, database: str, pointer: int) -> bool:
+        kind, _, start = _LOCK.unpack(_read(thread, pointer, _LOCK.size))
+        if not database or start != _WAL_WRITER_BYTE:
+            return False
+        if kind != _F_UNLCK:
+            self._locked.add(database)
+            return False
+        self._locked.discard(database)
+        return True
+
+    def _within_data(self, path: str) -> str:
+        """Return the name of a path in reports, or "" if it is outside the data."""
+        for root, prefix in self._roots.items():
+            if path and f"{path}/".startswith(f"{root}/"):
+                return prefix + (path[len(root) + 1 :] or ".")
+        return ""
+
+
+def _descriptor_change(thread: int, name: str, arguments: Sequence[int]) -> Report | None:
+    kind, position = _ON_DESCRIPTORS[name]
+    link = f"/proc/{thread}/fd/{arguments[position] & 0xFFFFFFFF}"
+    path = os.readlink(link)
+    if not path.startswith("/"):  # a socket or a pipe
+        return None
+    if kind == "map" and not arguments[2] & _PROT_WRITE:
+        return None
+    if kind == "unlock" and not path.endswith("-shm"):
+        return None
+    status = os.stat(link)
+    if not status.st_nlink or stat.S_IFMT(status.st_mode) not in (stat.S_IFREG, stat.S_IFDIR):
+        return None
+    change: Report = {"kind": kind, "path": path}
+    if "write" in name:
+        pointer, size = arguments[1:3]
+        if not size:
+            return None
+        if "writev" in name:
+            pointer, size = _VECTOR.unpack(_read(thread, pointer, _VECTOR.size))
+        change["excerpt"] = _read(thread, pointer, min(size, _EXCERPT_BYTES)).hex()
+    if name == "pwrite64":
+        change["offset"] = arguments[3]
+    return change
+
+
+def _path_change(thread: int, name: str, arguments: Sequence[int]) -> Report | None:
+    kind, position = _ON_PATHS[name]
+    has_directory = name.endswith(("at", "at2")) and name != "creat"
+
+    def path_at(index: int) -> str:
+        directory = arguments[index - 1] & 0xFFFFFFFF if has_directory else _CURRENT_DIRECTORY
+        return _resolve(thread, directory, arguments[index])
+
+    path = path_at(position)
+    if kind == "create":
+        return _opening(thread, path, _open_flags(thread, name, arguments[position + 1]))
+    exists = os.path.lexists(_seen_by(thread, path))
+    if kind == "rename":
+        return {"kind": kind, "path": path, "source": path_at(1 if has_directory else 0)}
+    must_exist = kind in ("delete", "truncate")
+    if exists != must_exist:
+        return None
+    is_private = kind == "mkdir" and arguments[position + 1] == _TEMPORARY_DIRECTORY_MODE
+    return {"kind": kind, "path": path, "is_exclusive": is_private}
+
+
+def _open_flags(thread: int, name: str, argument: int) -> int:
+    if name == "creat":
+        return os.O_CREAT | os.O_TRUNC
+    if name == "openat2":
+        return int.from_bytes(_read(thread, argument, 8), "little")
+    return argument
+
+
+def _opening(thread: int, path: str, flags: int) -> Report | None:
+    if path.startswith(("/dev/std", "/dev/fd/")):  # they would lead to this process's files
+        return None
+    is_exclusive = bool(flags & os.O_EXCL)
+    try:
+        status = os.stat(_seen_by(thread, path))
+    except FileNotFoundError:
+        if flags & os.O_CREAT:
+            return {"kind": "create", "path": path, "is_exclusive": is_exclusive}
+        return None
+    has_data = stat.S_ISREG(status.st_mode) and status.st_size > 0
+    if has_data and flags & os.O_TRUNC and not is_exclusive:
+        return {"kind": "truncate", "path": path}
+    return None
+
+
+def _resolve(thread: int, directory: int, pointer: int) -> str:
+    """Return an absolute path, without symbolic links among its directories."""
+    path = os.fsdecode(_read(thread, pointer, _PATH_BYTES_MAX).partition(b"\0")[0])
+    if path.startswith("/"):
+        base = "root"
+    else:
+        base = "cwd" if directory == _CURRENT_DIRECTORY else f"fd/{directory}"
+    parent, name = os.path.split(path.rstrip("/"))
+    opened = os.open(f"/proc/{thread}/{base}/{parent}", os.O_PATH)
+    try:
+        return os.path.join(os.readlink(f"/proc/self/fd/{opened}"), name)
+    finally:
+        os.close(opened)
+
+
+def _sqlite_database(thread: int, path: str) -> str:
+    """Return the SQLite database to which a file belongs, or "" if it has no journal or log."""
+    database, _, suffix = path.rpartition("-")
+    if suffix not in ("journal", "wal", "shm"):
+        database = path
+        journals = (_seen_by(thread, path + ending) for ending in ("-wal", "-journal"))
+        if not any(map(os.path.exists, journals)):
+            return ""
+    location = _seen_by(thread, database)
+    if not os.path.isfile(location):
+        return ""
+    with open(location, "rb", buffering=0) as file:
+        start = file.read(len(_SQLITE_MAGIC))
+    return database if start in (_SQLITE_MAGIC, b"") else ""
+
+
+def _seen_by(thread: int, path: str) -> str:
+    """The thread may be in a container."""
+    return f"/proc/{thread}/root{path}"
+
+
+def _read(thread: int, pointer: int, size: int) -> bytes:
+    memory = os.open(f"/proc/{thread}/mem", os.O_RDONLY)
+    try:
+        data = os.pread(memory, size, pointer)
+    finally:
+        os.close(memory)
+    if size and not data:
+        raise ProcessLookupError
+    return data
