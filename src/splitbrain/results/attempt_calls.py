@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from splitbrain.errors import MalformedFile
-from splitbrain.results.attempts import CALL, FAULT_NOUNS
+from splitbrain.results.attempts import CALL, FAULT_NOUNS, FILE_PROTOCOLS, reply_text
 from splitbrain.results.runs import StoredRun
 
 CLIENT: Final = "client"
@@ -43,6 +43,19 @@ class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     startup: bool = False
     fault: str = ""
     actor: str = ""
+    protocol: str = ""
+    statement: str = ""
+    """The whole SQL without its values, if the signature abbreviates it."""
+    effect: str = ""
+    """A ``CallEffect``, if a fault has struck the call."""
+
+    @property
+    def text(self) -> str:
+        return self.statement or self.shape
+
+    @property
+    def is_file(self) -> bool:
+        return self.protocol in FILE_PROTOCOLS
 
     @property
     def name(self) -> CallName:
@@ -55,7 +68,7 @@ class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
 
     @property
     def reply(self) -> str:
-        return self.status or self.outcome or "no reply"
+        return reply_text(self.protocol, self.outcome, self.status)
 
     @property
     def is_background(self) -> bool:

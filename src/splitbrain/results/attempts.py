@@ -19,6 +19,8 @@ from splitbrain.results.text import and_list, plural, shorten, visible, with_ver
 WORKLOAD: Final = "sweep attempt"
 """The workload in the spec of an attempt. No plugin can use a name with a space."""
 CALL: Final = "call"
+FILE_PROTOCOLS: Final = ("file", "sqlite")
+"""The protocols of changes to files, which have neither a request nor a reply."""
 
 Event = Mapping[str, Any]
 
@@ -52,11 +54,20 @@ _SIGNATURE_WIDTH_MAX: Final = 50
 
 def call_result(call: Event) -> str:
     """Describe how a call ended, as in ``200`` or ``the reply was lost``."""
+    if call["fault"] == "kill" and call.get("protocol") in FILE_PROTOCOLS:
+        return f"{call['node']} was killed just {'after' if call['outcome'] else 'before'} it"
     if call["fault"] == "kill" and not call["outcome"]:
         return f"{call['node']} was killed before the request arrived"
     if call["fault"]:
         return _FAULT_TEXTS[call["fault"]].format_map(call)
-    return str(call["status"] or call["outcome"] or "no reply")
+    return reply_text(call.get("protocol", ""), call["outcome"], call["status"])
+
+
+def reply_text(protocol: str, outcome: str, status: str) -> str:
+    """Describe a reply, or the result of a change to a file."""
+    if protocol in FILE_PROTOCOLS:
+        return status or {"": "unfinished", "error": "failed"}.get(outcome, "done")
+    return status or outcome or "no reply"
 
 
 def attempt_text(
@@ -126,7 +137,16 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     related = [call for call in later if call["fault"] or call["shape"] in signatures]
     writes = [call for call in later if call in related or call["writes"]]
     has_repetitions = len(related) > len(struck)
-    return related if has_repetitions and len(writes) > _LINES_MAX else writes
+    notable = related if has_repetitions and len(writes) > _LINES_MAX else writes
+    return [*_previous_change(calls[:first], calls[first]), *notable]
+
+
+def _previous_change(earlier: Sequence[Event], struck: Event) -> list[Event]:
+    """A fault at a file separates two writes of its program. Return the first, if there is one."""
+    if struck.get("protocol") not in FILE_PROTOCOLS:
+        return []
+    writes = [call for call in earlier if call["node"] == struck["node"] and call["writes"]]
+    return writes[-1:]
 
 
 def _effective_ns(call: Event) -> int:

@@ -45,6 +45,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         is_startup: whether a program causes it while it starts, before the test.
         skipped: why it gets no faults, if it gets none.
         count: how many such calls a skipped row stands for, in the attempt that had the most.
+        statement: the whole SQL without its values, if the signature abbreviates it.
     """
 
     caller: str
@@ -59,6 +60,7 @@ class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     is_startup: bool = False
     skipped: str = ""
     count: int = 1
+    statement: str = ""
 
 
 class PlannedFault(msgspec.Struct, frozen=True, kw_only=True):

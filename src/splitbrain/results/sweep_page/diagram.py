@@ -212,7 +212,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
     yield DiagramRow(
         kind="request",
         time_ns=call.time_ns,
-        text=prefix + call.shape,
+        text=prefix + call.text,
         source=call.caller,
         target=call.callee,
         style=f"{style} struck" if call.fault else style,
@@ -224,7 +224,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
         yield DiagramRow(
             kind="reply",
             time_ns=max(call.replied_ns, call.time_ns),
-            text=f"{prefix}reply to {call.shape}",
+            text=f"{prefix}{'end of' if call.is_file else 'reply to'} {call.shape}",
             source=call.callee,
             target=call.caller,
             style=f"{style} struck" if is_reply_lost else style,
@@ -239,7 +239,7 @@ def _missing_arrow(call: StoredCall, due_ns: int) -> DiagramRow:
     return DiagramRow(
         kind="request",
         time_ns=due_ns,
-        text=call.shape,
+        text=call.text,
         source=call.caller,
         target=call.callee,
         style="write missing" if call.writes else "read missing",

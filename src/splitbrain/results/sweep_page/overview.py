@@ -21,6 +21,7 @@ from splitbrain.results.attempt_calls import (
     by_name,
 )
 from splitbrain.results.attempts import FAULT_NOUNS, call_result
+from splitbrain.results.call_effects import effect_text
 
 _FIRST_SCREEN_ROWS: Final = 13
 _REQUEST_ROWS: Final = 4
@@ -33,12 +34,16 @@ _REPLIES_MAX: Final = 6
 
 
 class Line(msgspec.Struct, frozen=True, kw_only=True):
-    """All calls with one name. ``usual`` and ``actual`` list their replies in both attempts."""
+    """All calls with one name. ``usual`` and ``actual`` list their replies in both attempts.
+
+    The line of a fault has an ``effect``: whether its call took effect, and the evidence.
+    """
 
     call: StoredCall
     writes: bool
     usual: str
     actual: str
+    effect: tuple[str, str] | None = None
 
 
 class LineGroup(msgspec.Struct, kw_only=True):
@@ -63,7 +68,11 @@ def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> l
     requests = [line for line in lines.values() if line.call.caller == CLIENT]
     faults = [
         msgspec.structs.replace(
-            lines[call.key], actual=call_result(msgspec.structs.asdict(call))
+            lines[call.key],
+            actual=call_result(msgspec.structs.asdict(call)),
+            effect=effect_text(
+                call.effect, "the kernel" if call.is_file else call.callee, call.status
+            ),
         )
         for call in struck
     ]
