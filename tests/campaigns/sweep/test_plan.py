@@ -76,14 +76,38 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
 
 def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():
     acknowledgment = replace(call("ack", has_reply=False), after=None, outcome="")
-    write, other = call("COMMIT"), call("COMMIT", caller="other")
+    read, other = call("SELECT"), call("SELECT", caller="other")
     plan = SweepPlan(SweepSettings(faults=("kill",)), (), ())
-    plan.add_recordings([[acknowledgment, write, other]] * 2)
+    plan.add_recordings([[acknowledgment, read, other]] * 2)
 
     points = {
         AttemptSchedule.parse(schedule.texts).steps[0].point for schedule in plan.remaining
     }
-    assert points == {acknowledgment.before, write.before, write.after, other.after}
+    assert points == {acknowledgment.before, read.before, read.after, other.after}
+
+
+@given(st.lists(st.sampled_from(["write", "rename", "sync", "COMMIT", "SELECT"]), max_size=5))
+def test_the_first_depth_kills_a_program_on_both_sides_of_each_write(kinds):
+    calls, states, wanted, state = [], {}, set(), 0
+    for position, kind in enumerate(kinds):
+        made = call(kind, kinds[: position + 1].count(kind), replied_ns=2 * position + 1)
+        made.sent_ns = 2 * position
+        made.writes = made.may_write = kind not in ("sync", "SELECT")
+        if kind.islower():
+            made.target, made.protocol = "files", "file"
+        calls.append(made)
+        states[made.before] = state
+        state += kind != "sync"
+        states[made.after] = state
+        if made.may_write:
+            wanted |= {state - 1, state}
+    plan = SweepPlan(SweepSettings(faults=("kill",), depth="writes"), (), ())
+    plan.add_recordings([calls] * 2)
+
+    points = [plan.pop().steps[0].point for _ in range(len(plan))]
+    assert {states[point] for point in points} == wanted
+    at_files = [states[point] for point in points if point.name.signature.islower()]
+    assert len(at_files) == len(set(at_files))
 
 
 @pytest.mark.parametrize("origin", CallOrigin)
@@ -139,7 +163,8 @@ def test_the_depths_divide_the_attempts_and_every_possible_write_is_in_the_first
     }
     damaging = faults & {"lost-reply", "kill", "dropped-request"}
     if damaging and writes:
-        assert len(writes) == len(damaging) * sum(each.may_write for each in test)
+        per_write = len(damaging) + ("kill" in faults)  # a kill has two sides
+        assert len(writes) == per_write * sum(each.may_write for each in test)
 
 
 def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
@@ -152,7 +177,7 @@ def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
     assert not unswept_writes(plan.ledger, IdleCalls(), plan.depth)
 
     plan.account(AttemptSchedule(), [timer])
-    assert len(plan) == len(FAULT_SIDES.keys() - ERROR_FAULTS)
+    assert {each.steps[0].fault for each in plan.remaining} == FAULT_SIDES.keys() - ERROR_FAULTS
     assert unswept_writes(plan.ledger, IdleCalls(), plan.depth) == [timer]
 
 
@@ -207,7 +232,11 @@ def test_recovery_code_gets_faults_before_and_after_the_job_has_had_its_effect()
         )
 
     points = [[step.point for step in schedule.steps] for schedule in plan.remaining]
-    assert points == [[charge.after, requeue.after], [claim.after, requeue.after]]
+    assert points == [
+        [first.after, second]
+        for first in (charge, claim)
+        for second in (requeue.after, requeue.before)
+    ]
 
 
 def test_each_step_of_a_startup_gets_faults_and_so_does_its_repair():

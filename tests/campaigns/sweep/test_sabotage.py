@@ -1,6 +1,7 @@
-"""A sweep finds each generated application that wrongly retries a write, and passes its twin.
+"""A sweep finds each generated application that has a bug, and passes its correct twin.
 
 To repeat one, run ``SABOTAGE_DESIGNS=DESIGN pytest sabotage/orders.py`` in a copy of ``sabotage``.
+The designs of wallets belong to ``transfers.py``.
 """
 
 import os
@@ -12,21 +13,25 @@ from xml.etree import ElementTree
 
 import pytest
 
-from tests.campaigns.sweep.sabotage.designs import Design, covering
+from tests.campaigns.sweep.sabotage.designs import Design, covering, wallets
 from tests.rotation import DAYS
 
 pytestmark = pytest.mark.processes
-EXPECTED = {"buggy": "INVALID: charged_once failed after ", "idempotent": "VALID: "}
+EXPECTED = {
+    "buggy": "INVALID: charged_once failed after ",
+    "idempotent": "VALID: ",
+    "correct": "VALID: ",
+}
 WORKERS = 6
 """A sweep spends most of its time waiting."""
 
 
-def sweep_all(designs, directory, options):
+def sweep_all(designs, directory, options, test):
     shutil.copytree(Path(__file__).with_name("sabotage"), directory / "sabotage")
-    count = len(EXPECTED) * len(designs)
+    count = 2 * len(designs)
     options = *options, f"-n{min(WORKERS, count)}", "--maxschedchunk=1", "--junitxml=junit.xml"
     done = subprocess.run(
-        [sys.executable, "-m", "pytest", "sabotage/orders.py", *options],
+        [sys.executable, "-m", "pytest", f"sabotage/{test}", *options],
         cwd=directory,
         env={**os.environ, "SABOTAGE_DESIGNS": " ".join(map(str, designs))},
         capture_output=True,
@@ -44,9 +49,9 @@ def verdict_of(case):
     return "\n".join(problems or verdicts)
 
 
-def require_right_verdicts(designs, directory, *options):
+def require_right_verdicts(designs, directory, *options, test="orders.py"):
     wrong, missing = [], set()
-    for name, case in sweep_all(designs, directory, options).items():
+    for name, case in sweep_all(designs, directory, options, test).items():
         if (skipped := case.find("skipped")) is not None:
             missing.add(skipped.get("message"))
         elif not verdict_of(case).startswith(EXPECTED[name.rpartition(",")[2]]):
@@ -78,3 +83,16 @@ def test_the_first_depth_gives_the_same_verdicts_with_parallel_attempts(part, tm
     options = "--splitbrain-depth=writes", "--splitbrain-jobs=2"
     designs = covering(seed=1)[::5]
     require_right_verdicts(designs[part::3], tmp_path, *options)
+
+
+@pytest.mark.deep
+def test_only_the_wallets_that_withstand_crashes_are_valid_in_python(tmp_path):
+    require_right_verdicts(wallets("python"), tmp_path, test="transfers.py")
+
+
+@pytest.mark.deep
+@pytest.mark.skipif(not shutil.which("go"), reason="Go is not installed")
+def test_only_the_wallets_that_withstand_crashes_are_valid_in_go(tmp_path):
+    source = Path(__file__).with_name("sabotage") / "wallet.go"
+    subprocess.run(["go", "build", "-o", tmp_path / "wallet", source], check=True)
+    require_right_verdicts(wallets("go"), tmp_path, test="transfers.py")

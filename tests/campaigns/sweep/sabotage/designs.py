@@ -1,4 +1,4 @@
-"""Generates the designs of small applications that retry a write."""
+"""Generates the designs of small applications that retry a write, or keep state in files."""
 
 import itertools
 import random
@@ -60,3 +60,13 @@ def covering(seed):
         details = str(generator.randrange(1000))
         designs.append(Design(protocol, next(spellings[protocol]), *rest, details))
     return sorted(designs)
+
+
+def wallets(language):
+    """Return the designs of the applications that a crash or an error can damage."""
+    flaws = ["in-place", "deletes-first", "two-files", "two-appends"]
+    flaws += ["answers-first", "buffered", "status"]
+    if language == "python":
+        flaws[:0] = ["sqlite-delete", "sqlite-wal"]
+    noises = itertools.cycle(["none", "log", "heartbeat"])
+    return [f"{language},{flaw},{next(noises)}" for flaw in flaws]

@@ -54,11 +54,14 @@ class FileCalls:
     def forget_transactions(self) -> None:
         self._transactions.clear()
 
-    def call_of(self, change: FileChange) -> FileCall:
+    def call_of(self, change: FileChange) -> FileCall | None:
+        """Return None for the creation of an empty file whose first write may show a log."""
         if change.is_exclusive:
             self._names.add_exclusive(change.path)
         name = self._names.mask(change.database or change.path)
-        if self._concerns_log(change):
+        if change.kind == "create" and _LOG_NAME.search(change.path.rpartition("/")[2]):
+            return None
+        if change.kind != "create" and self._concerns_log(change):
             return FileCall(LOG_FILE, shorten(name))
         if change.is_outside:
             return FileCall(OUTSIDE_FILE, shorten(name))
@@ -80,7 +83,7 @@ class FileCalls:
             self._is_log[path] = False
         elif change.kind == "write" and path not in self._is_log:
             self._is_log[path] = bool(_LOG_LINE.match(bytes.fromhex(change.excerpt)))
-        return self._is_log.get(path, change.kind == "create")
+        return self._is_log.get(path, False)
 
     def _sqlite_call(self, change: FileChange, name: str) -> FileCall:
         if not self._transactions[change.database].is_committed_by(change):

@@ -53,8 +53,8 @@ class FileLink:
         """The unfinished calls by thread, and the commits that await an unlock by database."""
         self._noticed: set[tuple[str, str]] = set()
 
-    async def listen(self, path: str) -> None:
-        self._server = await asyncio.start_unix_server(self._serve, path, limit=1 << 20)
+    async def listen(self, path: str) -> asyncio.Server:
+        return await asyncio.start_unix_server(self._serve, path, limit=1 << 20)
 
     def begin_attempt(self) -> None:
         self._pending.clear()
@@ -84,6 +84,8 @@ class FileLink:
 
     def _begin(self, thread: int, change: FileChange) -> HeldCall | None:
         call = self._calls.call_of(change)
+        if call is None:
+            return None
         is_notice = call.protocol not in (FILE, SQLITE_STEP)
         held = HeldCall(
             number=next(self._watch.numbers),
