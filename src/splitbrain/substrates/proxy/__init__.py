@@ -101,7 +101,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         state: ``held`` if the gate waits for a decision, and ``struck`` if the proxy has begun the
             action of a trigger.
         triggers: the IDs of the triggers that have counted it.
-        accepts_error: whether the proxy can answer it with an error.
+        errors: the errors with which the proxy can answer it.
         request_digests: stand for its values (see ``digests``), like ``reply_digests``.
     """
 
@@ -118,9 +118,14 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     time_ns: int = 0
     state: Literal["forwarded", "held", "struck"] = "forwarded"
     triggers: tuple[int, ...] = ()
-    accepts_error: bool = False
+    errors: tuple[str, ...] = ()
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
+
+    @property
+    def accepts_error(self) -> bool:
+        """Whether the proxy can answer it with status 503."""
+        return "503" in self.errors
 
 
 class Likeness(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -141,11 +146,13 @@ class Action(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     Attributes:
         hold_s: how much longer it is held.
         ending: whether it is then forwarded, its connection is reset, or the caller gets an error.
+        error: which of the call's ``errors`` the caller gets.
         cuts: the links that have ``cut_state`` while it is held.
     """
 
     hold_s: float = 0.0
     ending: Literal["forward", "reset", "error"] = "forward"
+    error: str = "503"
     cuts: tuple[str, ...] = ()
     cut_state: LinkState = LinkState()
 

@@ -74,12 +74,10 @@ class ParsedConnection:
         responder = self._parser.responder
         self._deliver(responder.edit(data, side) if responder else [(side, data)])
 
-    def fail(self, call: ParsedCall, side: Side) -> bool:
+    def fail(self, call: ParsedCall, side: Side, error: str) -> bool:
         """Answer a held call with an error, and return whether that is possible."""
         responder = self._parser.responder
-        if not responder or not call.accepts_error:
-            return False
-        deliveries = responder.fail(call, side)
+        deliveries = responder.fail(call, side, error) if responder else None
         if deliveries is None:
             return False
         self._deliver(deliveries)
@@ -146,7 +144,7 @@ class ParsedConnection:
             may_write=call.may_write,
             has_reply=call.has_reply,
             time_ns=time.monotonic_ns(),
-            accepts_error=call.accepts_error,
+            errors=call.errors,
             request_digests=call.request_digests,
             reply_digests=digests_of(call.result) if is_reply else (),
         )
@@ -172,6 +170,7 @@ class CallGate:
         self._passed: list[Item] = []
         self._held: ParsedCall | None = None
         self._held_since = 0.0
+        self._error = ""
         self._is_holding = False
         self._has_ended = False
         self._has_passed_ending = False
@@ -223,12 +222,19 @@ class CallGate:
     def drop(self) -> None:
         self.connection.drop()
 
-    def answer_with_error(self) -> None:
+    def answer_with_error(self, error: str) -> None:
         """Give the caller an error instead of forwarding the held request or reply.
 
-        If the protocol has no way to do that, the connection is reset.
+        A call that cannot get this error is forwarded. If it is too late, the connection is reset.
         """
-        if self._held and self.connection.fail(self._held, self.side):
+        call = self._held
+        assert call is not None
+        if error not in call.errors:
+            self._advance()
+        elif call.substitute:
+            self._error = error
+            self._advance()
+        elif self.connection.fail(call, self.side, error):
             self._advance()
         else:
             self.connection.reset()
@@ -251,6 +257,15 @@ class CallGate:
         if passed:
             self.forward(passed)
 
+    def _substitute(self, data: bytes) -> bytes:
+        """Return what to forward instead of bytes, which may be the first ones after a mark."""
+        call = self._held
+        if self.side == "reply" or call is None or call.substitute is None:
+            return data
+        substitute, call.substitute = call.substitute, None
+        error, self._error = self._error, ""
+        return substitute(data, error)
+
     def _advance(self, *, delays_ending: bool = False) -> None:
         loop = asyncio.get_running_loop()
         self._is_holding = False
@@ -270,6 +285,6 @@ class CallGate:
                 self.send(item)
             else:
                 self.queued_bytes -= len(item)
-                self.connection.send(item, self.side)
+                self.connection.send(self._substitute(item), self.side)
         self.connection.requests.flush()
         self.connection.replies.flush()

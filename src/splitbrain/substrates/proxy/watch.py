@@ -25,7 +25,7 @@ class HoldingGate(Protocol):
 
     def release(self) -> None: ...
     def drop(self) -> None: ...
-    def answer_with_error(self) -> None: ...
+    def answer_with_error(self, error: str) -> None: ...
 
 
 @dataclass
@@ -121,14 +121,14 @@ class CallWatch:
         self._change_cuts(hold, action)
         if action.hold_s:
             loop = asyncio.get_running_loop()
-            ending = Action(ending=action.ending)
+            ending = Action(ending=action.ending, error=action.error)
             hold.timer = loop.call_later(action.hold_s, self.act, number, side, ending)
             return
         del self._holds[number, side]
         if action.ending == "reset":
             hold.gate.drop()
         elif action.ending == "error":
-            hold.gate.answer_with_error()
+            hold.gate.answer_with_error(action.error)
         else:
             hold.gate.release()
 

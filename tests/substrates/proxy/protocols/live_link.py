@@ -31,12 +31,17 @@ class LiveLink:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop).result()
 
     def strike(
-        self, side: str, signature: str, ending: str = "error", hold_s: float = 0
+        self,
+        side: str,
+        signature: str,
+        ending: str = "error",
+        hold_s: float = 0,
+        error: str = "503",
     ) -> None:
         """Act on the next call of a signature."""
 
         async def set_trigger() -> None:
-            action = Action(ending=ending, hold_s=hold_s)
+            action = Action(ending=ending, hold_s=hold_s, error=error)
             links = self._watch.links
             self._watch.set_triggers([])
             self._watch.set_triggers(

@@ -79,13 +79,15 @@ def test_http_client_gets_the_status_and_can_continue(web, side, method, size):
     wait_until(lambda: not link.counts().open)
 
 
-def test_urllib_raises_the_status(web):
+@pytest.mark.parametrize("status", ["429", "500", "503", "504"])
+def test_urllib_raises_the_status(web, status):
     link, handled = web
-    link.strike("request", "POST /a")
+    link.strike("request", "POST /a", error=status)
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    with pytest.raises(urllib.error.HTTPError, match="503") as raised:
+    with pytest.raises(urllib.error.HTTPError, match=status) as raised:
         opener.open(f"http://127.0.0.1:{link.port}/a", b"x")
     raised.value.close()
+    assert raised.value.headers["Retry-After"] == ("1" if status == "429" else None)
     assert not handled
 
 
@@ -136,6 +138,18 @@ def test_grpc_error_leaves_the_rest_of_the_connection_intact(bank, side):
         requests.put(None)
         assert not list(chat)
     assert link.counts().connections == 1
+
+
+def test_each_status_has_a_grpc_counterpart(bank):
+    link, started = bank
+    codes = {"429": "RESOURCE_EXHAUSTED", "500": "INTERNAL", "504": "DEADLINE_EXCEEDED"}
+    with open_channel(link.port) as channel:
+        for status, code in codes.items():
+            link.strike("request", "/Bank/Charge", error=status)
+            assert channel.unary_unary("/Bank/Charge").future(b"", 30).code().name == code
+        assert not started
+        link.strike("request", "/Bank/Chat send", error="429")  # too late for a rate limit
+        assert list(channel.stream_stream("/Bank/Chat")(iter([b"a", b"b"]))) == [b"a", b"b"]
 
 
 @pytest.mark.parametrize("ending", ["error", "reset"])

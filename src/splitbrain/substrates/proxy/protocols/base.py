@@ -11,6 +11,10 @@ from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
 Outcome = Literal["", "data", "empty", "error"]
 Side = Literal["request", "reply"]
 
+DEADLOCK = "deadlock"
+SERIALIZATION_FAILURE = "serialization-failure"
+READ_ONLY = "read-only"
+
 
 @dataclass(eq=False, slots=True)
 class ParsedCall:
@@ -33,7 +37,11 @@ class ParsedCall:
             values are unknown, or too long to keep.
         result: the reply's values, or a part of them.
         request_digests: stand for ``content`` once the call has been reported.
-        accepts_error: whether a ``Responder`` can answer the call with an error.
+        errors: the errors that a real server could return instead, and that the proxy can inject.
+            Each is an HTTP status, or one of the errors of databases above.
+        substitute: injects them by changing the request, so that no ``Responder`` is needed. It is
+            called once, with bytes that begin with the whole request, and with an error or "". It
+            returns the bytes to forward.
         stream_id: the HTTP/2 stream that carries the call, or 0.
     """
 
@@ -47,7 +55,8 @@ class ParsedCall:
     content: bytes | None = field(default=None, repr=False)
     result: bytes | None = field(default=None, repr=False)
     request_digests: tuple[str, ...] = field(default=(), repr=False)
-    accepts_error: bool = field(default=False, repr=False)
+    errors: tuple[str, ...] = field(default=(), repr=False)
+    substitute: Callable[[bytes, str], bytes] | None = field(default=None, repr=False)
     stream_id: int = field(default=0, repr=False)
     details: CallDetails = field(default=NO_DETAILS, repr=False)
 
@@ -79,7 +88,7 @@ Delivery = tuple[Side, bytes]
 class Responder(Protocol):
     """Answers held calls with errors. All bytes that have passed the marks go through ``edit``."""
 
-    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side, error: str) -> list[Delivery] | None:
         """Replace the request or reply at a mark with an error. Return None if it is too late."""
 
     def closing_notice(self) -> list[Delivery]:

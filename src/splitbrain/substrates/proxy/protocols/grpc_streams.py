@@ -14,7 +14,12 @@ from collections.abc import Callable, Iterator
 from splitbrain.substrates.proxy.protocols.base import Outcome, ParsedCall
 from splitbrain.substrates.proxy.protocols.http2_frames import DATA, Http2Frame, Slot
 from splitbrain.substrates.proxy.protocols.http2_streams import BODY_BYTES_MAX, Http2Stream
-from splitbrain.substrates.proxy.protocols.http_calls import Body, head_values
+from splitbrain.substrates.proxy.protocols.http_calls import (
+    ERRORS,
+    SERVER_ERRORS,
+    Body,
+    head_values,
+)
 from splitbrain.substrates.proxy.protocols.signatures import mask_path, shorten
 from splitbrain.substrates.proxy.protocols.stream import PostponedDecision
 
@@ -137,7 +142,8 @@ class GrpcStream(Http2Stream):
             "grpc",
             shorten(signature, "/" + signature.rpartition(".")[2]),
             writes=self._writes,
-            accepts_error=True,
+            # A rate limit must not follow messages that the server has executed.
+            errors=ERRORS if suffix in ("", " open") else SERVER_ERRORS,
             stream_id=self._stream_id,
         )
 

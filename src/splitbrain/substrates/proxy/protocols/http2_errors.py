@@ -1,4 +1,4 @@
-"""Answers a call on an HTTP/2 stream with 503 or UNAVAILABLE, and keeps the other streams intact."""
+"""Answers a call on an HTTP/2 stream with an error status, and keeps the other streams intact."""
 
 from __future__ import annotations
 
@@ -11,11 +11,15 @@ from splitbrain.substrates.proxy.protocols.http2_frames import (
     encode_frame,
     encode_headers,
 )
-from splitbrain.substrates.proxy.protocols.http_calls import Headers, body_may_be_late
+from splitbrain.substrates.proxy.protocols.http_calls import (
+    RETRY_AFTER_S,
+    Headers,
+    body_may_be_late,
+)
 
-_HTTP_ERROR = ((b":status", b"503"), (b"content-length", b"0"))
 _GRPC_HEAD = ((b":status", b"200"), (b"content-type", b"application/grpc"))
-_GRPC_ERROR = ((b"grpc-status", b"14"), (b"grpc-message", b"error injected by splitbrain"))
+_GRPC_STATUSES = {"429": b"8", "500": b"13", "503": b"14", "504": b"4"}
+"""RESOURCE_EXHAUSTED, INTERNAL, UNAVAILABLE and DEADLINE_EXCEEDED."""
 _NO_ERROR, _CANCEL = (0).to_bytes(4), (8).to_bytes(4)
 _ANY_STREAM = (2**31 - 1).to_bytes(4)
 
@@ -36,7 +40,7 @@ class Http2Responder:
         self._last_stream_id = 0
         self._has_response: dict[int, bool] = {}  # for each open stream
         self._failed: set[int] = set()
-        self._uploading: set[int] = set()  # failed streams that have not got their error yet
+        self._uploading: dict[int, str] = {}  # the errors that failed streams have not got yet
         # A peer's preface must be the first thing that it receives.
         self._before_preface: dict[Side, list[Delivery]] = {"request": [], "reply": []}
 
@@ -44,7 +48,7 @@ class Http2Responder:
         self._last_stream_id = stream_id
         self._has_response[stream_id] = False
 
-    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side, error: str) -> list[Delivery] | None:
         stream_id = call.stream_id
         server_has_stream = stream_id <= self._last_stream_id
         if server_has_stream and stream_id not in self._has_response:
@@ -52,12 +56,12 @@ class Http2Responder:
         self._failed.add(stream_id)
         self._forget(stream_id)
         if call.protocol != "grpc" and not server_has_stream:
-            self._uploading.add(stream_id)
+            self._uploading[stream_id] = error
             return []
-        headers: Headers = _HTTP_ERROR
+        headers = _http_error(error)
         has_response = self._has_response.pop(stream_id, False)
         if call.protocol == "grpc":
-            headers = _GRPC_ERROR if has_response else _GRPC_HEAD + _GRPC_ERROR
+            headers = _grpc_error(error) if has_response else [*_GRPC_HEAD, *_grpc_error(error)]
         output = self._respond(stream_id, headers)
         if server_has_stream:
             cancellation = encode_frame(frames.RST_STREAM, stream_id, _CANCEL)
@@ -121,8 +125,7 @@ class Http2Responder:
                     encode_frame(frames.WINDOW_UPDATE, stream_id, size), sender
                 )
         if stream_id in self._uploading and not _upload_continues(frame):
-            self._uploading.remove(stream_id)
-            output += self._respond(stream_id, _HTTP_ERROR)
+            output += self._respond(stream_id, _http_error(self._uploading.pop(stream_id)))
         return output
 
     def _insert(self, data: bytes, side: Side) -> list[Delivery]:
@@ -130,6 +133,23 @@ class Http2Responder:
             self._before_preface[side].append((side, data))
             return []
         return [(side, data)]
+
+
+def _http_error(status: str) -> Headers:
+    headers = [(b":status", status.encode()), (b"content-length", b"0")]
+    if status == "429":
+        headers.append((b"retry-after", b"%d" % RETRY_AFTER_S))
+    return headers
+
+
+def _grpc_error(status: str) -> Headers:
+    headers = [
+        (b"grpc-status", _GRPC_STATUSES[status]),
+        (b"grpc-message", b"error injected by splitbrain"),
+    ]
+    if status == "429":
+        headers.append((b"grpc-retry-pushback-ms", b"%d" % (1000 * RETRY_AFTER_S)))
+    return headers
 
 
 def _upload_continues(frame: Http2Frame) -> bool:

@@ -13,6 +13,9 @@ from splitbrain.substrates.proxy.protocols.stream import PostponedDecision
 Headers = Iterable[tuple[bytes, bytes]]
 
 READS = frozenset({"GET", "HEAD", "OPTIONS"})
+SERVER_ERRORS = ("500", "503", "504")
+ERRORS = ("429", *SERVER_ERRORS)
+RETRY_AFTER_S = 1
 WAIT_S = 0.1
 """How long the start of a message is withheld, in case the rest follows immediately."""
 
@@ -64,7 +67,7 @@ def new_call(method: str, target: bytes) -> ParsedCall:
     signature = f"{method} ?"
     if path and method != "CONNECT":
         signature = shorten(f"{method} {mask_path(path[1] or '/')}")
-    return ParsedCall("http", signature, writes=method not in READS, accepts_error=True)
+    return ParsedCall("http", signature, writes=method not in READS, errors=ERRORS)
 
 
 def new_message(method: str, target: bytes, part: Body) -> ParsedCall:

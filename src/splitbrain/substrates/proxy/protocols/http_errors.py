@@ -1,14 +1,19 @@
-"""Answers an HTTP/1 call with status 503, as a gateway would."""
+"""Answers an HTTP/1 call with an error status, as a gateway would."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from http import HTTPStatus
 
 from splitbrain.substrates.proxy.protocols.base import Delivery, ParsedCall, Side
+from splitbrain.substrates.proxy.protocols.http_calls import RETRY_AFTER_S
 
-_RESPONSE = (
-    b"HTTP/1.1 503 Service Unavailable\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
-)
+
+def _response(status: str) -> bytes:
+    head = f"HTTP/1.1 {status} {HTTPStatus(int(status)).phrase}\r\n"
+    if status == "429":
+        head += f"Retry-After: {RETRY_AFTER_S}\r\n"
+    return f"{head}Content-Length: 0\r\nConnection: close\r\n\r\n".encode()
 
 
 class HttpResponder:
@@ -24,6 +29,7 @@ class HttpResponder:
     def __init__(self, reply_position: Callable[[ParsedCall], int | None]) -> None:
         self._reply_position = reply_position
         self._reply_bytes = 0
+        self._status = ""
         self._failed: ParsedCall | None = None
         self._has_responded = False
 
@@ -31,8 +37,9 @@ class HttpResponder:
     def has_failed(self) -> bool:
         return self._failed is not None
 
-    def fail(self, call: ParsedCall, side: Side) -> list[Delivery] | None:
+    def fail(self, call: ParsedCall, side: Side, error: str) -> list[Delivery] | None:
         self._failed = call
+        self._status = error
         if side == "reply":
             return self._respond()
         if call.outcome:  # the server has responded without having received the request
@@ -65,4 +72,4 @@ class HttpResponder:
         if self._has_responded:
             return []
         self._has_responded = True
-        return [("reply", _RESPONSE), ("reply", b""), ("request", b"")]
+        return [("reply", _response(self._status)), ("reply", b""), ("request", b"")]
