@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
+from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
 from splitbrain.substrates.proxy.digests import WORDS
 from splitbrain.substrates.proxy.files import FILE, SQLITE_STEP
 
@@ -134,6 +135,7 @@ class Observed:
     accepts_error: bool = False
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
+    details: CallDetails = NO_DETAILS
     replied_ns: int | None = None
     before: CallPoint | None = None
     after: CallPoint | None = None

@@ -27,6 +27,8 @@ from typing import Final, Literal
 
 import msgspec
 
+from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
+
 CONNECT: Final = "connect"
 """The signature with which a new connection is held. It is like a request that has no reply."""
 UNCONFIRMED_HOLD_S: Final = 5.0
@@ -121,6 +123,7 @@ class HeldCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     errors: tuple[str, ...] = ()
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
+    details: CallDetails = NO_DETAILS
 
     @property
     def accepts_error(self) -> bool:

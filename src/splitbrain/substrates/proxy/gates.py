@@ -147,6 +147,7 @@ class ParsedConnection:
             errors=call.errors,
             request_digests=call.request_digests,
             reply_digests=digests_of(call.result) if is_reply else (),
+            details=call.details,
         )
 
 

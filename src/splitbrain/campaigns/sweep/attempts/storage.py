@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
+from splitbrain.campaigns.sweep.attempts.effects import effect_of
 from splitbrain.campaigns.sweep.calls import AttemptSchedule, FaultStep, Observed
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.runs.attempts import AttemptChecker
@@ -37,7 +38,7 @@ def store_attempt(
     # A report compares a startup that has had a fault with that of a recording.
     if attempt.schedule.is_startup or attempt.schedule == AttemptSchedule():
         calls = attempt.traffic.startup_calls + calls
-    events = [_event(call) for call in calls]
+    events = [_event(call, attempt.traffic.all_calls) for call in calls]
     result = AttemptChecker().check(history, {}, Budget())
     sentence, details = attempt_text(result, history, events)
     stored = with_fields(result, sentence=sentence, details=details)
@@ -78,7 +79,7 @@ def _scheduled(steps: Sequence[FaultStep]) -> Iterator[ScheduledFault]:
         yield ScheduledFault(time_ns=_STOP_NS, f=f"stop-{name}", id=f"f{number}")
 
 
-def _event(call: Observed) -> dict[str, Any]:
+def _event(call: Observed, all_calls: Sequence[Observed]) -> dict[str, Any]:
     return {
         "time_ns": call.sent_ns,
         "node": call.node,
@@ -96,4 +97,6 @@ def _event(call: Observed) -> dict[str, Any]:
         "startup": call.is_startup,
         "fault": call.fault,
         "actor": call.actor,
+        "statement": call.details.statement,
+        "effect": effect_of(call, all_calls).value if call.fault else "",
     }

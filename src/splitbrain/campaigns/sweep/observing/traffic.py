@@ -168,6 +168,7 @@ class AttemptTraffic:
             has_reply=held.has_reply,
             accepts_error=held.accepts_error,
             request_digests=held.request_digests,
+            details=held.details,
             sent_ns=held.time_ns - self._began_ns,
             is_excluded=self.habits.exclusions.includes(name),
         )
@@ -208,6 +209,7 @@ class AttemptTraffic:
         call.writes = held.writes
         call.may_write = held.may_write
         call.reply_digests = held.reply_digests
+        call.details = held.details
         call.replied_ns = held.time_ns - self._began_ns
         call.is_idle = self.habits.idle.includes(call)
         if not self._is_swept(call):

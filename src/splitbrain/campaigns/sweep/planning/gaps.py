@@ -81,7 +81,8 @@ def bypass_gap(bypass: Bypass) -> Gap:
     link = f"{bypass.caller or '*'}->{bypass.callee}"
     return BYPASSED, (
         f"{_caller(bypass)} reached {bypass.callee} {bypass.route} and so bypassed the proxy; "
-        f"those calls got no faults, so use an address that the sweep provides, or exclude '{link}'"
+        "those calls got no faults, so use an address that the sweep provides. Do not "
+        f"exclude '{link}' unless it carries none of the test's writes"
     )
 
 
@@ -96,14 +97,14 @@ def leak_gap(calls: Sequence[Observed]) -> Gap:
 def unswept_gap(calls: Sequence[Observed]) -> Gap:
     return UNSWEPT, (
         f"{_calls(calls)} may write, but got no fault because only some attempts made "
-        f"{'them' if len(_names(calls)) > 1 else 'it'}; make the test deterministic, or use exclude"
+        f"{'them' if len(_names(calls)) > 1 else 'it'}; make the test deterministic"
     )
 
 
 def background_gap(calls: Sequence[Observed]) -> Gap:
     return UNSWEPT, (
         f"the test's process made {_calls(calls)} after its action had returned, when its calls get "
-        "no faults; wait for that work inside the action, or use exclude"
+        "no faults; wait for that work inside the action"
     )
 
 

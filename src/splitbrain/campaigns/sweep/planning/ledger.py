@@ -73,6 +73,7 @@ class CallEntry:
             is_startup=call.is_startup,
             skipped="" if self.treatment.gets_faults else self.treatment.text,
             count=self.count,
+            statement=call.details.statement,
         )
 
 
