@@ -806,7 +806,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "bypassed": UnknownReason(
         "some traffic of a sweep's application bypassed the proxy, so it got no faults",
-        "use the addresses that the sweep provides, or exclude the link that the verdict names",
+        "use the addresses that the sweep provides",
     ),
     "leaked-state": UnknownReason(
         "only the first attempt of a sweep made a write, so state has leaked",
@@ -814,7 +814,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "unswept": UnknownReason(
         "a call that may write got no fault in a sweep",
-        "make the call occur in every attempt and inside an action, or exclude it",
+        "make the call occur in every attempt and inside an action",
     ),
     "unconfirmed": UnknownReason(
         "an attempt of a sweep failed, but passed when it was repeated",
