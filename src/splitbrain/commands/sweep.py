@@ -55,8 +55,9 @@ _SETTINGS = (
         str,
         "NAMES",
         (
-            "Comma-separated faults to inject, all or none. Default: lost-reply, kill, error-reply, "
-            "dropped-request, rejected-request, late-request, pause, partition and silent-partition."
+            "Comma-separated faults to inject, all or none. Default: lost-reply, kill, callee-kill, "
+            "error-reply, dropped-request, rejected-request, late-request, pause, partition and "
+            "silent-partition."
         ),
     ),
     (

@@ -27,6 +27,7 @@ Event = Mapping[str, Any]
 FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "lost-reply": ("lost reply", "lost replies"),
     "kill": ("kill", "kills"),
+    "callee-kill": ("callee kill", "callee kills"),
     "error-reply": ("error reply", "error replies"),
     "dropped-request": ("dropped request", "dropped requests"),
     "rejected-request": ("rejected request", "rejected requests"),
@@ -38,6 +39,7 @@ FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
 _FAULT_TEXTS: Final = {
     "lost-reply": "the reply was lost",
     "kill": "{node} was killed before it got the reply",
+    "callee-kill": "{callee} was killed just after it had replied",
     "dropped-request": "the request was dropped",
     "error-reply": "it was executed, but answered with an error",
     "rejected-request": "it was answered with an error, and not executed",

@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from splitbrain.campaigns.sweep.calls import (
     FAULT_SIDES,
+    STORAGE_FAULTS,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -29,6 +30,8 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import CallPoint, Name
+
+GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS - STORAGE_FAULTS
 
 
 def call(signature, occurrence=1, *, caller="web", callee="db", **fields):
@@ -69,7 +72,7 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
     rows = [entry.row for entry in plan.ledger.entries]
     for position, row in enumerate(rows):
         faults = {step.fault for step in steps if position in plan.describe(step).calls}
-        assert faults == (set() if row.skipped else FAULT_SIDES.keys() - ERROR_FAULTS)
+        assert faults == (set() if row.skipped else GENERAL_FAULTS)
     skipped = [(row.caller, row.shape, row.count) for row in rows if row.skipped]
     assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
 
@@ -139,7 +142,7 @@ def test_calls_that_the_recordings_lack_get_faults():
     calls=st.lists(
         st.tuples(st.sampled_from(["SELECT", "COMMIT", "CALL"]), st.booleans()), max_size=6
     ),
-    faults=st.sets(st.sampled_from(sorted(FAULT_SIDES.keys() - ERROR_FAULTS)), min_size=1),
+    faults=st.sets(st.sampled_from(sorted(GENERAL_FAULTS)), min_size=1),
 )
 def test_the_depths_divide_the_attempts_and_every_possible_write_is_in_the_first(calls, faults):
     test, startup = [], []
@@ -177,7 +180,7 @@ def test_a_write_that_load_may_have_caused_is_sampled_until_it_occurs_alone():
     assert not unswept_writes(plan.ledger, IdleCalls(), plan.depth)
 
     plan.account(AttemptSchedule(), [timer])
-    assert {each.steps[0].fault for each in plan.remaining} == FAULT_SIDES.keys() - ERROR_FAULTS
+    assert {each.steps[0].fault for each in plan.remaining} == GENERAL_FAULTS
     assert unswept_writes(plan.ledger, IdleCalls(), plan.depth) == [timer]
 
 

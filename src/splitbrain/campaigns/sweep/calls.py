@@ -17,7 +17,7 @@ from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
 from splitbrain.substrates.proxy.digests import WORDS
-from splitbrain.substrates.proxy.files import FILE, SQLITE_STEP
+from splitbrain.substrates.proxy.files import FILE, MAPPED_FILE, SQLITE_STEP
 
 CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
@@ -26,6 +26,7 @@ FILES: Final = "files"
 FAULT_SIDES: Final = {
     "lost-reply": AFTER,
     "kill": AFTER,
+    "callee-kill": AFTER,
     **CALL_FAULTS,
     "pause": BEFORE,
     "partition": BEFORE,
@@ -36,6 +37,9 @@ FAULT_SIDES: Final = {
 A kill can strike on both sides.
 """
 PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
+"""The faults that strike the caller's process."""
+STORAGE_FAULTS: Final = frozenset({"callee-kill"})
+"""The faults that strike only programs with data in files."""
 UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
 
@@ -178,6 +182,11 @@ class Observed:
     def is_notice(self) -> bool:
         """Whether it only stands for a file whose changes are not calls."""
         return self.is_file and self.protocol not in (FILE, SQLITE_STEP)
+
+    @property
+    def shows_storage(self) -> bool:
+        """Whether it shows that its caller keeps data in files."""
+        return self.protocol in (FILE, SQLITE_STEP, MAPPED_FILE) and not self.is_excluded
 
     @property
     def has_effect(self) -> bool:

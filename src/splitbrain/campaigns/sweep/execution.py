@@ -341,6 +341,7 @@ class Sweeper:
         programs = set(self._application.programs)
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
+        findings.killable = owners - self._application.protected
         findings.has_programs = bool(owners)
         findings.has_active_programs = bool(owners - self._application.passive)
         findings.parallel = sum(attempt.is_parallel for attempt in records.attempts)

@@ -36,6 +36,8 @@ _LOST_REQUESTS: Final = frozenset({"dropped-request", "rejected-request", "parti
 _FAULT_NOTES: Final = {
     "start-kill": "{node} was killed",
     "stop-kill": "{node} was restarted",
+    "start-callee-kill": "{node} was killed",
+    "stop-callee-kill": "{node} was restarted",
     "start-pause": "{node} was paused",
     "stop-pause": "{node} was resumed",
     "stop-late-request": "the late request was delivered",

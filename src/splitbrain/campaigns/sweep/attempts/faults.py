@@ -5,13 +5,20 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Collection, Sequence
+from functools import partial
 from typing import Any, Final, Protocol
 
 import msgspec
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.programs import Programs
-from splitbrain.campaigns.sweep.calls import CLIENT, PROCESS_FAULTS, FaultStep, Observed
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    PROCESS_FAULTS,
+    STORAGE_FAULTS,
+    FaultStep,
+    Observed,
+)
 from splitbrain.campaigns.sweep.observing.triggers import Triggers
 from splitbrain.contracts.fault import Proof
 from splitbrain.env.tasks import end_tasks
@@ -23,6 +30,7 @@ _LATE_REPLY_S: Final = 0.3
 """How long the callee gets to execute a late request, before the fault counts as over."""
 _HEAD_START_S: Final = 0.25
 _HEAD_STARTS_MAX: Final = 8
+_REST_OF_REPLY_S: Final = 0.05
 
 Record = Callable[[str, dict[str, Any]], None]
 """Writes a nemesis operation, given its function and its value."""
@@ -95,12 +103,13 @@ class AttemptFaults:
     ) -> None:
         fault, proxies = step.fault, self._application.proxies
         link = f"{call.name.caller}/{call.name.callee}"
-        target = call.node if fault in PROCESS_FAULTS else link
+        node = call.target if fault == "callee-kill" else call.node
+        target = node if fault in PROCESS_FAULTS | STORAGE_FAULTS else link
         value = {
             "id": fault_id,
             "fault": fault,
             "targets": [target],
-            "parameters": {"at": str(step.point), "node": call.node},
+            "parameters": {"at": str(step.point), "node": node},
         }
 
         def prove(is_effective: bool, observed: str) -> None:
@@ -111,8 +120,11 @@ class AttemptFaults:
         try:
             if fault == "kill":
                 if held.side == "request" and call.is_possible_write:
-                    await self._await_other_threads(call.node)
-                await self._kill(held, call.node, prove)
+                    await self._let_continue(node, _HEAD_START_S)
+                await self._kill(node, prove, then=partial(proxies.drop, held))
+            elif fault == "callee-kill":
+                await self._let_continue(node, _REST_OF_REPLY_S)
+                await self._kill(node, prove, then=partial(proxies.release, held))
             elif fault == "pause":
                 await self._pause(held, call.node, prove)
             else:
@@ -123,17 +135,17 @@ class AttemptFaults:
             self._record(f"stop-{fault}", {**value, "proof": []})
             self.healed_s = time.monotonic()
 
-    async def _await_other_threads(self, name: str) -> None:
-        """Let a program acknowledge its work, if it does so without waiting for the held write."""
+    async def _let_continue(self, name: str, interval_s: float) -> None:
+        """Let a program send all of an acknowledgment that does not wait for the held call."""
         for _ in range(_HEAD_STARTS_MAX):
-            await asyncio.sleep(_HEAD_START_S)
+            await asyncio.sleep(interval_s)
             if name == CLIENT or not await self._application.is_busy([name]):
                 return
 
     async def _kill(
-        self, held: HeldCall, name: str, prove: Callable[[bool, str], None]
+        self, name: str, prove: Callable[[bool, str], None], *, then: Callable[[], None]
     ) -> None:
-        """The connection is reset only afterward, because error handlers must not run."""
+        """``then`` ends the hold. Any earlier, an error handler or a further request could run."""
         if name == CLIENT:
             is_killed = self.client is not None and await self.client.kill()
             prove(is_killed, "the command was killed")
@@ -141,7 +153,7 @@ class AttemptFaults:
         await self._programs.kill(name)
         state = (await self._application.node(name).observe()).process
         prove(state == "absent", f"process {state}")
-        self._application.proxies.drop(held)
+        then()
         await self._programs.restart(name)
 
     async def _pause(

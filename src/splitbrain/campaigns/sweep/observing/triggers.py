@@ -12,7 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, FaultStep
+from splitbrain.campaigns.sweep.calls import PROCESS_FAULTS, STORAGE_FAULTS, FaultStep
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
 from splitbrain.nemesis.triggers.call_actions import action_of
@@ -75,6 +75,7 @@ class Triggers:
 
     def _trigger(self, trigger_id: int, step: FaultStep, *, may_act: bool) -> Trigger:
         point = step.point
+        is_network_fault = step.fault not in PROCESS_FAULTS | STORAGE_FAULTS
         return Trigger(
             id=trigger_id,
             links=frozenset(self.links(point.name.caller, point.name.callee)),
@@ -86,7 +87,7 @@ class Triggers:
                 number for number, call in self._traffic.pending.items() if call.is_observer
             ),
             first=point.occurrence + self._uncounted[trigger_id],
-            action=self.action(step) if may_act and step.fault not in PROCESS_FAULTS else None,
+            action=self.action(step) if may_act and is_network_fault else None,
         )
 
     def links(self, caller: str, callee: str) -> tuple[str, ...]:

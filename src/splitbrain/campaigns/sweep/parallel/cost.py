@@ -94,7 +94,8 @@ class Meter:
 
     def _fault_s(self, step: FaultStep) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
-        if step.fault == "kill" and step.point.name.caller != CLIENT:
+        kills_caller = step.fault == "kill" and step.point.name.caller != CLIENT
+        if kills_caller or step.fault == "callee-kill":
             seconds += self.phases.start
         if step.point.is_startup:
             seconds += self._settings.recovery_s + self.first_start_s

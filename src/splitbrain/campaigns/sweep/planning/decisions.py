@@ -11,6 +11,7 @@ be skipped if they repeat or vary, which keeps loops and polls from multiplying 
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -56,6 +57,14 @@ def out_of_scope(
 
 def leaves_files_unchanged(call: Observed) -> bool:
     return call.is_file and (not call.writes or call.outcome == "error")
+
+
+def is_acknowledgment(call: Observed, storing: Collection[str]) -> bool:
+    """Whether the reply may promise data that a program keeps in files.
+
+    A program without files, such as a mock, is not expected to remember anything after a crash.
+    """
+    return not call.is_file and call.is_possible_write and call.name.callee in storing
 
 
 def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: bool) -> list[str]:

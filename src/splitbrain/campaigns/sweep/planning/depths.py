@@ -18,7 +18,7 @@ from splitbrain.substrates.proxy.files import SQLITE_STEP
 WRITES, CALLS, FULL = range(3)
 """Positions in ``results.sweeps.DEPTHS``."""
 
-_DAMAGING: Final = ("lost-reply", "kill", "error-reply", "dropped-request")
+_DAMAGING: Final = ("lost-reply", "kill", "callee-kill", "error-reply", "dropped-request")
 _SUBSTITUTES: Final = 2
 """How many other faults a write gets at the first depth, if no damaging one has been chosen."""
 

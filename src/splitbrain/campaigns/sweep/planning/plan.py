@@ -115,6 +115,7 @@ class SweepPlan:
     Attributes:
         ledger: the calls that the sweep has seen.
         depth: the greatest depth whose attempts are to be made. The plan's length counts only those.
+        storing: the unprotected programs that keep data in files.
         has_more_orders: whether a race has orders beyond the limit on preemptions.
     """
 
@@ -126,6 +127,7 @@ class SweepPlan:
         self._unkillable = unkillable
         self.ledger = CallLedger()
         self.depth = DEPTHS.index(settings.depth)
+        self.storing = frozenset[str]()
         self.has_more_orders = False
         self._skipped: dict[CallPoint, Treatment] = {}
         self._recorded: set[CallPoint | None] = set()
@@ -482,6 +484,8 @@ class SweepPlan:
             if call.is_file and fault != "kill":
                 continue
             if fault in ERROR_FAULTS and not call.accepts_error:
+                continue
+            if fault == "callee-kill" and not decisions.is_acknowledgment(call, self.storing):
                 continue
             if fault in PROCESS_FAULTS and call.name.caller in self._unkillable:
                 continue

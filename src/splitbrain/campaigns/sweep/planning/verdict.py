@@ -57,6 +57,7 @@ class SweepFindings:
         shared_logs: describes the logs to which all copies append.
         missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: the label and text of further lines.
+        killable: the programs that are not protected.
         has_active_programs: whether any program is not declared passive.
         unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
@@ -79,6 +80,7 @@ class SweepFindings:
     jobs: int = 1
     missing: str = ""
     has_race: bool = False
+    killable: set[str] = field(default_factory=set)
     has_programs: bool = False
     has_active_programs: bool = False
     uses_snapshot: bool = False
@@ -283,11 +285,23 @@ def _limits(
             yield "sampled", f"{calls}, {treatment.text}, got two faults at most"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
+    yield from _spared_programs(findings, plan)
     if findings.has_active_programs:
         quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
         yield "assumed", f"the application has finished when it has made {quiet},"
         longer_s = max(settings.quiet_s, settings.recovery_s)
         yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
+
+
+def _spared_programs(findings: SweepFindings, plan: SweepPlan) -> Iterator[tuple[str, str]]:
+    steps = [step for schedule in findings.passed for step in schedule.steps]
+    killed = {step.point.name.caller for step in steps if step.fault == "kill"}
+    killed |= {step.point.name.callee for step in steps if step.fault == "callee-kill"}
+    if spared := findings.killable - killed:
+        text = f"{and_list(sorted(spared))} {'were' if len(spared) > 1 else 'was'} never killed"
+        if spared - plan.storing:
+            text += "; a program is killed after its replies only if it has changed a data file"
+        yield "spared", text
 
 
 def _link(call: Observed) -> str:

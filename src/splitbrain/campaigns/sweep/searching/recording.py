@@ -15,6 +15,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Sequence
+from itertools import chain
 from typing import Final
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, SweepAttempt
@@ -320,9 +321,12 @@ class HabitRecorder:
         self._habits.writes = [call for call in last.traffic.calls if _is_expected_write(call)]
         findings.is_inspected = bool(last.traffic.stage or last.traffic.is_inspected)
         findings.has_race = last.has_raced
-        plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
         start = first.saved_start if first.is_from_snapshot else first.own_start
         assert start is not None
+        seen = chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
+        storing = frozenset(call.name.caller for call in seen if call.shows_storage)
+        plan.storing = storing - application.protected - self._trials.unkillable
+        plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
         self._mark_idle(start.calls)
         plan.add_startups(
             [start.startup_calls, *(attempt.traffic.startup_calls for attempt in first_starts)]
