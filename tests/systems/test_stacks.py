@@ -16,6 +16,7 @@ from splitbrain.contracts.settings import DEFAULTS
 from splitbrain.errors import SplitbrainError
 from splitbrain.runner.catalog import builtin, make_system
 from splitbrain.runner.request import Request
+from splitbrain.systems.stack.definition import calls_of
 from tests.commands.conftest import network_namespaces  # noqa: F401
 
 APP = "{python} {config}/app.py"
@@ -81,6 +82,8 @@ def started(result, fault):
         ({"command": "x {lgo}"}, "service 'job': unknown placeholder 'lgo'"),
         ({"command": "x", "setup": "y {log.prot}"}, "service 'job'.*log.port"),
         ({"command": "x {job}"}, "job does not use {port}"),
+        ({"command": "x {web.data}"}, "each node of web has its own directory"),
+        ({"system": "redis", "setup": "x {job.data}"}, "only a command can share"),
         ({"command": "x && y"}, "service 'job'.*needs a shell"),
         ({"command": "x {port}"}, "could connect to web or job"),
         ({"command": "x", "system": "redis"}, "either a system"),
@@ -113,6 +116,15 @@ def described(system, workload="queue", **settings):
     """Return the resolved test, without starting it."""
     given = {"workload": workload, "system": system, "on": "local", **settings}
     return Request.from_python(given, DEFAULTS).test(1)
+
+
+def test_shared_files_need_one_machine_and_no_link():
+    shop = stack(job=sb.Service(command="x {log.data}"))
+    assert calls_of(shop, "job") == ()
+    with pytest.raises(SplitbrainError, match="share no file system"):
+        described(shop, on="docker")
+    with pytest.raises(SplitbrainError, match="would not lose power with log"):
+        described(shop, nemesis="power")
 
 
 class CacheOptions(sb.Options):

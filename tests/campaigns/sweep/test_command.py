@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 SERVICES = Path(__file__).with_name("services.py")
+STORE = Path(__file__).parents[2] / "systems" / "stack_app.py"
 CLIENT = """
 import json, os, sys
 from urllib.request import urlopen
@@ -52,3 +53,24 @@ def test_a_retry_charges_twice_unless_the_bank_is_idempotent(tool, bug, verdict,
     assert (result["verdict"], completed.returncode) == (verdict, code), completed.stdout
     faults = [fault for each in result["sweep"]["attempts"] for fault in each.get("faults", ())]
     assert {fault["fault"] for fault in faults} == {"lost-reply"}
+
+
+@pytest.mark.processes
+@pytest.mark.deep
+def test_a_program_and_the_check_use_the_data_of_another_command(tool):
+    store = (
+        f"{{python}} {shlex.quote(str(STORE))} store {{host}} {{port}} {{owner.data}}/orders"
+    )
+    (tool.directory / "stack.py").write_text(
+        "import splitbrain as sb\n"
+        f"web, owner = sb.Service(command={store!r}), sb.Service(command='sleep 600')\n"
+        "SYSTEMS = {'shop': sb.Stack({'web': web, 'owner': owner})}\n"
+    )
+    (tool.directory / "client.py").write_text(CLIENT)
+    completed = tool.call(
+        *("sweep", "--load=stack.py", "--faults=kill", "--recovery-s=0.2", "--quiet-s=0.1"),
+        f"--act={shlex.quote(sys.executable)} client.py act {{web}}",
+        "--check=grep order {owner.data}/orders",
+        "--dry-run",
+    )
+    assert completed.returncode == 0, completed.stdout + completed.stderr

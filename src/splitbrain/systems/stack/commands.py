@@ -20,6 +20,7 @@ from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.tools.keeper import WORKING_DIRECTORY
 from splitbrain.systems.stack.definition import (
     Stack,
+    data_owner,
     environment_of,
     listens,
     nodes_of,
@@ -52,6 +53,22 @@ def _url(system: SystemUnderTest, addresses: Sequence[str]) -> str:
     return f"http://{addresses[0]}"
 
 
+def _fields(name: str, system: SystemUnderTest) -> list[str]:
+    additional = ("data",) if isinstance(system, CommandSystem) else system.server.ports
+    return [f"{name}.{suffix}" for suffix in (*SERVICE_FIELDS, *additional)]
+
+
+def _check_data(name: str, system: SystemUnderTest, nodes: Sequence[str], remedy: str) -> None:
+    """Raise RequestError unless ``{NAME.data}`` is one directory of a command."""
+    problem = f"{{{name}.data}} has no value, because"
+    if not isinstance(system, CommandSystem):
+        raise RequestError(
+            f"{problem} only a command can share its data directory. Connect to {{{name}}} instead"
+        )
+    if len(nodes) > 1:
+        raise RequestError(f"{problem} each node of {name} has its own directory. {remedy}")
+
+
 def check_placeholders(stack: Stack, systems: Mapping[str, SystemUnderTest], name: str) -> None:
     """Raise RequestError if a placeholder of a service has no value."""
     known = [*NODE_PLACEHOLDERS, *systems]
@@ -64,9 +81,11 @@ def check_placeholders(stack: Stack, systems: Mapping[str, SystemUnderTest], nam
             if placeholder not in known:
                 raise UnknownName("placeholder", placeholder, known)
             continue
-        fields = [
-            f"{other}.{suffix}" for suffix in (*SERVICE_FIELDS, *systems[other].server.ports)
-        ]
+        if field == "data" and field not in systems[other].server.ports:
+            remedy = "Share the directory of a command with one node"
+            _check_data(other, systems[other], nodes_of(stack, other), remedy)
+            continue
+        fields = _fields(other, systems[other])
         if dot and placeholder not in fields:
             raise UnknownName("placeholder", placeholder, fields)
         if not listens(stack, other):
@@ -137,6 +156,8 @@ class Commands:
         return expand(text, partial(self._value, node))
 
     def _value(self, name: str, placeholder: str) -> str:
+        if owner := data_owner(self._stack, placeholder):
+            return self._testbed.node(nodes_of(self._stack, owner)[0]).data_dir
         service, _, field = placeholder.partition(".")
         if service in self._systems:
             return self._service_value(name, service, field)
@@ -178,10 +199,12 @@ class OutsideView:
         stack: Stack,
         systems: Mapping[str, SystemUnderTest],
         addresses: Mapping[tuple[str, str], str],
+        testbed: Testbed,
     ) -> None:
         self._stack = stack
         self._systems = systems
         self._addresses = addresses
+        self._testbed = testbed
 
     def value(self, placeholder: str) -> str:
         """Return a placeholder's value. It may also name a node in place of its service."""
@@ -192,17 +215,17 @@ class OutsideView:
         )
         if service is None:
             raise UnknownName("service", name, self._systems)
-        if not listens(self._stack, service):
-            raise RequestError(f"{name} has no address, because it does not use {{port}}")
         system = self._systems[service]
         chosen = nodes.get(name, (name,))
+        if field == "data" and field not in system.server.ports:
+            _check_data(name, system, chosen, f"Name a node, as in {{{chosen[0]}.data}}")
+            return self._testbed.node(chosen[0]).data_dir
+        if not listens(self._stack, service):
+            raise RequestError(f"{name} has no address, because it does not use {{port}}")
         if field in system.server.ports:
             return ",".join(self._addresses[node, field] for node in chosen)
         if dot and field not in SERVICE_FIELDS:
-            fields = (*SERVICE_FIELDS, *system.server.ports)
-            raise UnknownName(
-                "placeholder", placeholder, [f"{name}.{suffix}" for suffix in fields]
-            )
+            raise UnknownName("placeholder", placeholder, _fields(name, system))
         value = _field(system, [self._addresses[node, ""] for node in chosen], field)
         if not (value or field):
             raise RequestError(

@@ -257,9 +257,27 @@ def placeholders_of(stack: Stack, name: str, *, setup: bool = False) -> list[str
     ]
 
 
+def data_owner(stack: Stack, placeholder: str) -> str:
+    """Return the command whose directory a placeholder such as ``web.data`` is, or else ""."""
+    name, _, suffix = placeholder.partition(".")
+    service = stack.services.get(name)
+    return name if suffix == "data" and service and service.command else ""
+
+
+def shared_data_of(stack: Stack, name: str) -> list[str]:
+    """Return the other commands whose data directories a service or its setup receives."""
+    received = (*placeholders_of(stack, name), *placeholders_of(stack, name, setup=True))
+    owners = {data_owner(stack, placeholder) for placeholder in received}
+    return [other for other in stack.services if other in owners and other != name]
+
+
 def calls_of(stack: Stack, name: str) -> tuple[str, ...]:
     """Return the other services whose addresses a service's command receives."""
-    named = {placeholder.partition(".")[0] for placeholder in placeholders_of(stack, name)}
+    named = {
+        placeholder.partition(".")[0]
+        for placeholder in placeholders_of(stack, name)
+        if not data_owner(stack, placeholder)
+    }
     return tuple(other for other in stack.services if other in named and other != name)
 
 

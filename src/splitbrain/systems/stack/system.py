@@ -36,7 +36,13 @@ from splitbrain.systems.clients import session_of
 from splitbrain.systems.lifecycle import validate_system
 from splitbrain.systems.requirements import impossible_faults
 from splitbrain.systems.stack.commands import CommandSystem, check_placeholders
-from splitbrain.systems.stack.definition import Stack, calls_of, entry_of, nodes_of
+from splitbrain.systems.stack.definition import (
+    Stack,
+    calls_of,
+    entry_of,
+    nodes_of,
+    shared_data_of,
+)
 from splitbrain.systems.stack.running import RunningStack
 
 _UNSUPPORTED_OPTIONS: Final = (
@@ -244,6 +250,9 @@ class StackSystem(ServiceSystem):
         model = declared_model(service.faults, system, spec)
         is_replicated = service.nodes > 1 and not service.command
         impossible = impossible_faults(system, spec)
+        if shared := shared_data_of(self._stack, name):
+            why = f"{name} uses {{{shared[0]}.data}}, but would not lose power with {shared[0]}"
+            impossible = {**impossible, Fault.POWER: why}
         excluded = set(impossible)
         if not (is_replicated or self._calls[name]):
             excluded |= BETWEEN_NODES
@@ -286,6 +295,13 @@ class StackSystem(ServiceSystem):
     def _validate_service(self, service: ServiceView) -> None:
         system, spec = service.system, service.spec
         check_placeholders(self._stack, self.systems, service.name)
+        shared = shared_data_of(self._stack, service.name)
+        if shared and not spec.traits.uses_local_programs:
+            supported = substrates_with(lambda traits: traits.uses_local_programs)
+            raise RequestError(
+                f"{{{shared[0]}.data}} has no value on {spec.substrate}, where the nodes share no "
+                f"file system. Use --on {supported}"
+            )
         enabled_options = {name for name, value in spec.options.items() if value}
         for option in _UNSUPPORTED_OPTIONS:
             if option in enabled_options:

@@ -34,7 +34,14 @@ from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
-from splitbrain.systems.stack.definition import Stack, listens, nodes_of, without_clients
+from splitbrain.systems.stack.definition import (
+    Stack,
+    data_owner,
+    listens,
+    nodes_of,
+    shared_data_of,
+    without_clients,
+)
 from splitbrain.systems.stack.running import RunningStack, Starter
 from splitbrain.systems.stack.saved_data import (
     clear_directory,
@@ -43,6 +50,7 @@ from splitbrain.systems.stack.saved_data import (
     was_restarted,
 )
 from splitbrain.systems.stack.system import StackSystem
+from splitbrain.systems.stack.templates import placeholders, words_of
 
 _DURABLE: Final = ("postgres", "mongodb", "etcd", "zookeeper")
 """The systems that keep no data only in memory."""
@@ -98,6 +106,12 @@ class StackApplication:
         self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
         self.has_snapshot = False
         for server in self._servers:
+            for word in words_of(stack.services[server].setup):
+                if any(data_owner(stack, name) for name in placeholders(word)):
+                    raise RequestError(
+                        f"service {server!r}: its setup cannot use {word}, because a sweep empties "
+                        "that directory before each attempt. Use the setup of a command"
+                    )
             for command in set(stack.services[server].after).intersection(self._commands):
                 raise RequestError(
                     f"service {server!r}: it cannot start after the command {command!r}, because "
@@ -179,7 +193,7 @@ class StackApplication:
         self.links = links
         opened = await self.proxies.open(list(specs.values()), 0)
         addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
-        self._view = OutsideView(self._stack, self._system.systems, addresses)
+        self._view = OutsideView(self._stack, self._system.systems, addresses, self._bed)
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
 
     async def _members(self) -> list[NodePorts]:
@@ -268,7 +282,9 @@ class StackApplication:
         return partial(asyncio.to_thread, restore)
 
     def has_files(self, node: str) -> bool:
-        return bool(os.listdir(self._bed.node(node).data_dir))
+        shared = shared_data_of(self._stack, node.rpartition("-")[0])
+        owners = (node, *(self.services[name][0] for name in shared))
+        return any(os.listdir(self._bed.node(owner).data_dir) for owner in owners)
 
     async def stop(self) -> None:
         await gather_all(self._bed.node(name).kill() for name in self.programs)

@@ -101,7 +101,8 @@ class Sweep:
         """Return the URL of a service such as ``web``, or of one of its nodes such as ``web-2``.
 
         Calls to it get faults only while ``act`` or ``race`` is running. The parts of a URL have the
-        names of the stack's placeholders, such as ``db.port``.
+        names of the stack's placeholders, such as ``db.port``. In a stack, ``web.data`` returns the
+        path of that command's data directory.
         """
         return self._attempt.application.value(service)
 
