@@ -138,7 +138,7 @@ class FileChanges:
         if change is None:
             return None
         path = change["path"]
-        if path.startswith(self._ignored) or "/__pycache__" in path:
+        if self._is_ignored(path):
             return None
         database = _sqlite_database(thread, path)
         if change["kind"] == "unlock":
@@ -153,6 +153,9 @@ class FileChanges:
             shown = self._within_data(absolute) or absolute
             change[field] = os.fsencode(shown).decode(errors="backslashreplace")
         return change
+
+    def _is_ignored(self, path: str) -> bool:
+        return path.startswith(self._ignored) or "/__pycache__" in path
 
     def _ends_write_lock(self, thread: int, database: str, pointer: int) -> bool:
         kind, _, start = _LOCK.unpack(_read(thread, pointer, _LOCK.size))

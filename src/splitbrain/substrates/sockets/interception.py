@@ -61,7 +61,8 @@ _SET_MODE_FILTER = 1
 _SPEC_ALLOW = 4
 
 _CONTINUE, _SEIZE, _LISTEN, _GET_SYSCALL_INFO = 7, 0x4206, 0x4208, 0x420E
-_FINISH_CALL = 24
+_DETACH, _FINISH_CALL = 17, 24
+_FAULTS = (signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 _OPTIONS = 0x8F
 """Follow fork, vfork and clone, report the calls that the filter selects, and mark their ends."""
 _END_OF_CALL = 0x85
@@ -119,7 +120,7 @@ class Interceptor:
             raise OSError(errno.ENOSYS, f"{system.machine} is not supported")
         if _version(system.release) < _OLDEST_LINUX:
             raise OSError(errno.ENOSYS, "Linux is older than 5.5")
-        self._architecture, self._numbers = _MACHINES[system.machine]
+        _, self._numbers = _MACHINES[system.machine]
         calls = {*calls, *(holder.calls if holder else ())}
         self._names = {number: name for name, number in self._numbers.items() if name in calls}
         self._holder = holder
@@ -134,16 +135,18 @@ class Interceptor:
         self._exits = queue.SimpleQueue[tuple[int, int] | None]()
         threading.Thread(target=self._trace, daemon=True).start()
 
+    def attach(self, pid: int) -> bool:
+        """Trace a process that has one thread. Return whether it may install the filter."""
+        self._child_end.sendall(b"%d" % pid)
+        return self._child_end.recv(1) == b"y"
+
     def enter(self) -> None:
         """Begin the interception. The child calls this before it executes its program."""
         self._own_end.close()
-        self._child_end.sendall(b"%d" % os.getpid())
-        if self._child_end.recv(1) != b"y":  # without a tracer, the filter would fail the calls
+        if not self.attach(os.getpid()):  # without a tracer, the filter would fail the calls
             return
         try:
-            _install(
-                self._libc, self._numbers["seccomp"], _filter(self._architecture, self._names)
-            )
+            _install(self._libc, self._numbers["seccomp"], filter_for(self._names.values()))
         except OSError as error:
             self._on_failure(str(error.strerror))
 
@@ -223,6 +226,8 @@ class Interceptor:
             return
         if event == _EVENT_STOP and signum != signal.SIGTRAP:
             ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
+        elif _is_crash_of_init(thread, signum):
+            ptrace(_DETACH, thread, 0, signum)
         else:
             ptrace(_CONTINUE, thread, 0, 0 if event else signum)
 
@@ -244,8 +249,26 @@ def _version(release: str) -> tuple[int, ...]:
     )
 
 
-def _filter(architecture: int, names: dict[int, str]) -> bytes:
-    """Return the program in classic BPF."""
+def status_of(thread: int) -> dict[str, str]:
+    with open(f"/proc/{thread}/status", encoding="utf-8", errors="replace") as file:
+        fields = (line.partition(":") for line in file)
+        return {name: value.strip() for name, _, value in fields}
+
+
+def _is_crash_of_init(thread: int, signum: int) -> bool:
+    """A container's process 1 cannot crash while it is traced, and would repeat the fault forever."""
+    if signum in _FAULTS:
+        with contextlib.suppress(OSError):
+            status = status_of(thread)
+            is_handled = int(status["SigCgt"], 16) & 1 << (signum - 1)
+            return status["Tgid"] == "1" and not is_handled
+    return False
+
+
+def filter_for(calls: Collection[str]) -> bytes:
+    """Return the seccomp filter, in classic BPF."""
+    architecture, numbers = _MACHINES[os.uname().machine]
+    names = {number: name for name, number in numbers.items() if name in calls}
     allow = (_RETURN, 0, 0, _ALLOW)
     trace = (_RETURN, 0, 0, _TRACE)
     program = [(_LOAD, 0, 0, _ARCHITECTURE), (_JUMP_IF_EQUAL, 1, 0, architecture), allow]

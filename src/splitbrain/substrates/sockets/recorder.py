@@ -48,7 +48,7 @@ _CALLS = {
     "server": ("bind", "listen", "connect"),
     "program": ("bind", "listen", "connect", "sendto", "sendmsg", "sendmmsg", "io_uring_setup"),
 }
-_TRACERS = ("dlv", "gdb", "gdbserver", "lldb", "ltrace", "proot", "py-spy", "rr", "strace")
+TRACERS = ("dlv", "gdb", "gdbserver", "lldb", "ltrace", "proot", "py-spy", "rr", "strace")
 _ADDRESS_BYTES_MAX = 128
 _MESSAGE = struct.Struct("PI52x")
 """The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
@@ -217,15 +217,14 @@ def _unix_path(thread: int, address: bytes) -> str:
 
 
 def _process_of(thread: int) -> int:
-    with open(f"/proc/{thread}/status", "rb") as status:
-        return int(status.read().partition(b"\nTgid:")[2].split()[0])
+    return int(interception.status_of(thread)["Tgid"])
 
 
 def _reason_to_abstain(program: str) -> str:
     """A traced program cannot trace its children, and without root it cannot gain privileges."""
     if os.environ.get(SWITCH) == "0":
         return f"{SWITCH} is 0"
-    if os.path.basename(program) in _TRACERS:
+    if os.path.basename(program) in TRACERS:
         return f"{program} traces its own processes"
     if os.geteuid() == 0:
         return ""
