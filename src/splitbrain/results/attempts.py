@@ -35,6 +35,9 @@ FAULT_NOUNS: Final[Mapping[str, tuple[str, str]]] = {
     "pause": ("pause", "pauses"),
     "partition": ("partition", "partitions"),
     "silent-partition": ("silent partition", "silent partitions"),
+    "power": ("power loss", "power losses"),
+    "disk-full": ("full disk", "full disks"),
+    "disk-error": ("disk error", "disk errors"),
 }
 _FAULT_TEXTS: Final = {
     "lost-reply": "the reply was lost",
@@ -47,6 +50,8 @@ _FAULT_TEXTS: Final = {
     "pause": "{node} was paused before the request arrived",
     "partition": "{caller} was partitioned from {callee}",
     "silent-partition": "the connections from {caller} to {callee} stalled",
+    "disk-full": "it failed with ENOSPC",
+    "disk-error": "it failed with EIO",
 }
 _CALLS_MAX: Final = 12
 _LINES_MAX: Final = 6
@@ -56,6 +61,8 @@ _SIGNATURE_WIDTH_MAX: Final = 50
 
 def call_result(call: Event) -> str:
     """Describe how a call ended, as in ``200`` or ``the reply was lost``."""
+    if call["fault"] == "power":
+        return f"the power failed just {'after' if call['outcome'] else 'before'} it"
     if call["fault"] == "kill" and call.get("protocol") in FILE_PROTOCOLS:
         return f"{call['node']} was killed just {'after' if call['outcome'] else 'before'} it"
     if call["fault"] == "kill" and not call["outcome"]:
@@ -88,6 +95,8 @@ def attempt_text(
         if op.f == ACT and op.type == "info":
             name = op.value.get("actor") or op.value["name"]
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
+        elif op.f in ("start-power", "start-disk-error"):
+            lines += [proof["observed"] for proof in op.value.get("proof", ())]
         elif op.f == UNHEALTHY and result.verdict == INVALID:
             lines.append(f"{op.value['node']} did not become ready again")
     for anomaly in result.anomalies:

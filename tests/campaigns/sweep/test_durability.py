@@ -6,9 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from splitbrain.substrates.lossy_disk.client import why_impossible
 from tests.campaigns.sweep.test_sweeps import run_tests
 
 pytestmark = [pytest.mark.processes, pytest.mark.deep]
+needs_fuse = pytest.mark.skipif(why_impossible() is not None, reason=str(why_impossible()))
 
 TEST = """
 from urllib.request import urlopen
@@ -54,3 +56,47 @@ def verdict(directory, design, *options, has_reader=False, **settings):
 def test_only_a_program_with_files_is_killed_after_its_reply(tmp_path, design, expected):
     text = verdict(tmp_path, design, nemesis="kill,callee-kill,lost-reply")
     assert re.match(expected, text, re.DOTALL), text
+
+
+@needs_fuse
+@pytest.mark.parametrize(
+    ("design", "nemesis", "evidence"),
+    [
+        ("append unsynced", "power", "discarded the unsynced changes to note"),
+        ("rename unsynced", "power", "discarded the unsynced changes to note"),
+        ("wal unsynced", "power", "note-wal"),
+        ("rename ignores-errors", "disk-full", "ENOSPC"),
+        ("append ignores-errors", "disk-error", "write note +it failed with EIO"),
+        ("delete ignores-errors", "disk-full", "commit note +it failed with ENOSPC"),
+        (
+            "append ignores-sync",
+            "disk-error,power",
+            "sync note +it failed.*a power loss killed",
+        ),
+    ],
+)
+def test_a_disk_fault_finds_a_lost_note(tmp_path, design, nemesis, evidence):
+    text = verdict(tmp_path, design, nemesis=nemesis)
+    assert re.match(f"failure INVALID: .*{evidence}", text, re.DOTALL), text
+
+
+@needs_fuse
+@pytest.mark.parametrize(
+    ("design", "settings"),
+    [
+        ("append exits", {"has_reader": True}),
+        ("rename", {"has_reader": True, "jobs": 2}),
+        ("delete", {}),
+        ("wal", {"depth": "full"}),
+    ],
+)
+def test_a_durable_note_survives_all_disk_faults(tmp_path, design, settings):
+    text = verdict(tmp_path, design, nemesis="power,disk-full,disk-error", **settings)
+    assert re.match("VALID: .*power losses, .* full disk.* disk error", text, re.DOTALL), text
+    assert str(tmp_path) not in Path("/proc/mounts").read_text()
+
+
+@needs_fuse
+def test_a_repeat_command_mounts_the_disks_that_its_fault_needs(tmp_path):
+    option = "--splitbrain-attempt=power at after-request(client->web POST / => data)#1"
+    assert verdict(tmp_path, "append unsynced", option).startswith("failure INVALID")

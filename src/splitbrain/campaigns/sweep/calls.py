@@ -23,6 +23,8 @@ CLIENT: Final = "client"
 """The caller of the calls that the test makes itself."""
 FILES: Final = "files"
 """The callee of a program's changes to its files."""
+DISK_FAULTS: Final = {"power": AFTER, "disk-full": BEFORE, "disk-error": BEFORE}
+"""The faults that need a lossy disk. Many applications promise nothing about them."""
 FAULT_SIDES: Final = {
     "lost-reply": AFTER,
     "kill": AFTER,
@@ -31,14 +33,17 @@ FAULT_SIDES: Final = {
     "pause": BEFORE,
     "partition": BEFORE,
     "silent-partition": BEFORE,
+    **DISK_FAULTS,
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied.
 
-A kill can strike on both sides.
+``CRASHES`` can strike on both sides.
 """
+CRASHES: Final = ("kill", "power")
+DEFAULT_FAULTS: Final = tuple(name for name in FAULT_SIDES if name not in DISK_FAULTS)
 PROCESS_FAULTS: Final = frozenset({"kill", "pause"})
 """The faults that strike the caller's process."""
-STORAGE_FAULTS: Final = frozenset({"callee-kill"})
+STORAGE_FAULTS: Final = frozenset({"callee-kill", *DISK_FAULTS})
 """The faults that strike only programs with data in files."""
 UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
@@ -59,7 +64,7 @@ class FaultStep(NamedTuple):
             point = CallPoint.parse(at)
         except RequestError:
             point = None
-        if point is None or not (fault == "kill" or FAULT_SIDES.get(fault) == point.side):
+        if point is None or not (fault in CRASHES or FAULT_SIDES.get(fault) == point.side):
             raise RequestError(
                 f"invalid attempt {text!r}: expected a value from the command that a failing sweep "
                 "prints, such as 'kill at after-request(web->db COMMIT[INSERT t] => data)#1' or "
@@ -182,6 +187,12 @@ class Observed:
     def is_notice(self) -> bool:
         """Whether it only stands for a file whose changes are not calls."""
         return self.is_file and self.protocol not in (FILE, SQLITE_STEP)
+
+    @property
+    def change(self) -> str:
+        """The kind of a change to a file, such as ``sync`` or ``commit``, or else ""."""
+        is_change = self.is_file and not self.is_notice
+        return self.name.signature.partition(" ")[0] if is_change else ""
 
     @property
     def shows_storage(self) -> bool:

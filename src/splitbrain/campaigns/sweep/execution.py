@@ -131,7 +131,7 @@ class Sweeper:
         self._meter = Meter(settings)
         self._jobs = Jobs(trials, self._records, self._meter, copy_command, neighbors)
         self._search = SweepSearch(trials)
-        self._executor = Executor(application, settings)
+        self._executor = Executor(application, settings, only or NO_FAULTS)
         self._steps = self._all_steps()
         self._next: NextAttempt | None = None
         self._job: Job | None = None

@@ -9,7 +9,7 @@ from typing import Any, Final, Literal
 
 import msgspec
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES
+from splitbrain.campaigns.sweep.calls import DEFAULT_FAULTS, FAULT_SIDES
 from splitbrain.contracts.durations import Unit, duration_as_number
 from splitbrain.errors import RequestError, UnknownName
 from splitbrain.nemesis.triggers.call_patterns import split_call
@@ -34,7 +34,7 @@ _DURATION_UNITS: Final[Mapping[str, Unit]] = {
 class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     """See docs/reference/sweeps.md."""
 
-    faults: tuple[str, ...] = tuple(FAULT_SIDES)
+    faults: tuple[str, ...] = DEFAULT_FAULTS
     exclude: tuple[str, ...] = ()
     depth: Depth = "full"
     jobs: int | Literal["auto"] = 1
@@ -55,6 +55,8 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
 
         >>> SweepSettings.of({"faults": "kill, pause"}).faults
         ('kill', 'pause')
+        >>> set(SweepSettings.of({"faults": "all,power"}).faults) - set(SweepSettings().faults)
+        {'power'}
         """
         if "nemesis" in given and "faults" in given:
             raise RequestError(
@@ -92,12 +94,12 @@ def _duration(name: str, value: object) -> float:
 
 
 def _faults(setting: str, value: object) -> tuple[str, ...]:
-    if value == "all":
-        return tuple(FAULT_SIDES)
     if isinstance(value, str):
         value = [] if value == "none" else [name.strip() for name in value.split(",")]
     if not isinstance(value, list | tuple | set | frozenset):
         raise RequestError(f"invalid value {value!r} for {setting}: expected a list of names")
+    if "all" in value:
+        value = [*DEFAULT_FAULTS, *(name for name in value if name != "all")]
     for name in value:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)

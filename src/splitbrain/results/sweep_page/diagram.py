@@ -38,6 +38,10 @@ _FAULT_NOTES: Final = {
     "stop-kill": "{node} was restarted",
     "start-callee-kill": "{node} was killed",
     "stop-callee-kill": "{node} was restarted",
+    "start-power": "the power failed",
+    "stop-power": "the programs were restarted",
+    "stop-disk-full": "the disk had space again",
+    "stop-disk-error": "the disk worked again",
     "start-pause": "{node} was paused",
     "stop-pause": "{node} was resumed",
     "stop-late-request": "the late request was delivered",
@@ -209,7 +213,7 @@ def _arrows(call: StoredCall, mark: str, *, is_related: bool) -> Iterator[Diagra
         style += " related"
     prefix = f"{call.actor}: " if call.actor else ""
     noun = FAULT_NOUNS[call.fault][0] if call.fault else ""
-    is_early_kill = call.fault == "kill" and call.replied_ns is None
+    is_early_kill = call.fault in ("kill", "power") and call.replied_ns is None
     is_reply_lost = call.fault in _LOST_REPLIES and not is_early_kill
     yield DiagramRow(
         kind="request",

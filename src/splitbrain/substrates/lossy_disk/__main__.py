@@ -9,7 +9,8 @@ It reads one command per line from the socket, and writes one line in response::
     {"op": "keep"}               {}
     {"op": "forget", "seed": 7}  {"files": ["/log"], "bytes": 12, "torn": []}
     {"op": "slow", "extra_ms": 50}
-    {"op": "fail", "error": "EIO"}       or ENOSPC, or null
+    {"op": "fail", "error": "EIO"}       or ENOSPC, or null; optionally with "kinds": ["write"]
+    {"op": "disable-writeback"}
     {"op": "seen"}               {"syncs": 3, "sync_ns": 4711, "errors": 0, "error": ""}
     {"op": "set-traps", "name": "k1", "traps": [{"kind": "rename", "hold_s": 5}]}
     {"op": "hit", "name": "k1"}  {"hit": {"call": {"kind": "rename", ...}, "side": "before", ...}}
@@ -57,6 +58,7 @@ class Command(msgspec.Struct):
     seed: int = 0
     extra_ms: float = 0.0
     error: Literal["EIO", "ENOSPC"] | None = None
+    kinds: tuple[str, ...] = ()
     name: str = ""
     traps: tuple[Trap, ...] = ()
     used: bool = False
@@ -162,7 +164,9 @@ class _Server:
         elif command.op == "slow":
             self._faults.slow(command.extra_ms)
         elif command.op == "fail":
-            self._faults.fail(command.error)
+            self._faults.fail(command.error, command.kinds)
+        elif command.op == "disable-writeback":
+            self._disk.disable_writeback()
         else:
             raise ValueError(f"unknown command {command.op!r}")
         return {}

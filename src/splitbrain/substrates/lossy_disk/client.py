@@ -17,7 +17,7 @@ import importlib.util
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
@@ -90,9 +90,16 @@ class DiskClient:
         """Add a delay to each sync, or remove it with 0. See ``disk.Faults``."""
         await self._request({"op": "slow", "extra_ms": extra_ms})
 
-    async def fail(self, error: str | None) -> None:
-        """Make syncs fail (EIO) or the disk full (ENOSPC). None heals the fault."""
-        await self._request({"op": "fail", "error": error})
+    async def fail(self, error: str | None, kinds: Collection[str] = ()) -> None:
+        """Make syncs fail (EIO) or the disk full (ENOSPC). None heals the fault.
+
+        All calls of the ``kinds``, which ``calls`` defines, also fail with that error.
+        """
+        await self._request({"op": "fail", "error": error, "kinds": list(kinds)})
+
+    async def disable_writeback(self) -> None:
+        """Let a power loss discard everything that is unsynced, regardless of its age."""
+        await self._request({"op": "disable-writeback"})
 
     async def sync_counts(self) -> Mapping[str, Any]:
         """Return the counters since the disk was mounted. See ``disk.SyncCounts``."""

@@ -25,7 +25,7 @@ import os
 import stat
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -59,8 +59,16 @@ class LossyDisk:
 
     def __init__(self, backing: str, now_ns: Callable[[], int] = time.monotonic_ns) -> None:
         self.backing = backing
-        self._now_ns = now_ns
+        self._clock = now_ns
+        self._stopped_ns: int | None = None
         self._load()
+
+    def disable_writeback(self) -> None:
+        """From now on, only a sync makes a change durable, and a power loss tears no file."""
+        self._stopped_ns = self._clock()
+
+    def _now_ns(self) -> int:
+        return self._clock() if self._stopped_ns is None else self._stopped_ns
 
     def _load(self) -> None:
         self._last_number = 1
@@ -300,7 +308,8 @@ class LossyDisk:
                 lost.add(path)
                 written += inode.content.unsynced_bytes
                 stream = random.stream("power", path)
-                file = self._real.fd(inode) if stream.random() < 0.5 else None
+                may_tear = self._stopped_ns is None and stream.random() < 0.5
+                file = self._real.fd(inode) if may_tear else None
                 if file is not None and inode.content.tear(file, stream):
                     torn.append(self._real.path(inode.real_entries[0])[len(self.backing) :])
                 self._real.release(inode)
@@ -397,12 +406,16 @@ class Faults:
       succeeds, but that data is never written unless the program writes it again.
     - ``ENOSPC``: Files cannot be created or extended. Space that is already allocated can still be
       written and synced.
+
+    Either error can also fail all calls of certain kinds, for a fault that strikes a chosen call.
     """
 
     def __init__(self) -> None:
         self.counts = SyncCounts()
         self._extra_ms = 0.0
         self._error: str | None = None
+        self._failing_kinds: Collection[str] = ()
+        self._failed_syncs: set[Inode] = set()
         self._delay_changed = threading.Condition()
 
     def slow(self, extra_ms: float) -> None:
@@ -411,19 +424,30 @@ class Faults:
             self._extra_ms = extra_ms
             self._delay_changed.notify_all()
 
-    def fail(self, error: str | None) -> None:
+    def fail(self, error: str | None, kinds: Collection[str] = ()) -> None:
         """Make operations fail with EIO or ENOSPC. None heals the fault.
 
         An overlapping fault keeps the last error, which may be why the program is about to exit.
         """
         if error is not None and self._error is None:
             self.counts.error = ""
+        self._failing_kinds = kinds
+        self._failed_syncs = set()
         self._error = error
+
+    def check_call(self, kind: str) -> None:
+        """Raise the active error if all calls of this kind fail."""
+        if (error := self._error) and kind in self._failing_kinds:
+            raise self._failure(errno.EIO if error == "EIO" else errno.ENOSPC)
 
     def sync(
         self, disk: LossyDisk, inode: Inode, *, data_only: bool, span: range | None = None
     ) -> None:
         """Call :meth:`LossyDisk.sync` with the active faults applied."""
+        if "fsync" in self._failing_kinds and inode not in self._failed_syncs:
+            self._failed_syncs.add(inode)
+            inode.content.mark_clean()
+            raise self._failure(errno.EIO)
         if not inode.content.is_dirty:
             disk.sync(inode, data_only=data_only)  # only metadata needs syncing
             return

@@ -128,6 +128,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         self._create(target, stat.S_IFLNK | 0o777, source)
 
     def link(self, target: str, source: str) -> None:
+        self._faults.check_call("create")
         with self._lock:
             self._disk.link(source, target)
 
@@ -150,6 +151,8 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         """
         self._paths.clear()
         if new.rpartition("/")[2].startswith(_HIDDEN_PREFIX):
+            self._faults.check_call("rename")
+            self._faults.check_call("unlink")
             self._calls.discard_if_crashing(_calling_thread())
             with self._lock:
                 inode = self._disk.inode(old)
@@ -223,6 +226,7 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
     def fallocate(self, path: str | None, mode: int, offset: int, size: int, fh: int) -> None:
         if mode & ~(_KEEP_SIZE | _PUNCH_HOLE | _ZERO_RANGE):
             raise OSError(errno.EOPNOTSUPP, "unsupported fallocate mode")
+        self._faults.check_call("write")
         with self._lock:
             inode = self._handles[fh].inode
             if mode & (_PUNCH_HOLE | _ZERO_RANGE):
@@ -247,6 +251,8 @@ class FileSystem(mfusepy.Operations):  # type: ignore[misc]
         self, kind: str, file: str | Inode, source: str = "", *, has_begun: bool = False
     ) -> contextlib.AbstractContextManager[Any]:
         """Lock the disk for a call before or after which the program can be held."""
+        if kind != "fsync" and not has_begun:  # a failed sync also affects the data
+            self._faults.check_call(kind)
         if not self._calls.is_enabled:
             return self._lock
         if isinstance(file, Inode) and file not in self._paths:

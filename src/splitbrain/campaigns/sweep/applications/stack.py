@@ -29,8 +29,10 @@ from splitbrain.runner.specify import make_spec
 from splitbrain.substrates.addresses import split_address
 from splitbrain.substrates.local.links import proxy_name
 from splitbrain.substrates.local.testbed import LocalSubstrate, LocalTestbed
+from splitbrain.substrates.lossy_disk.client import DiskClient
 from splitbrain.substrates.proxy import LinkSpec
 from splitbrain.substrates.proxy.client import Proxies
+from splitbrain.substrates.real.disk import LocalDisk
 from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
@@ -61,7 +63,7 @@ _Restorer = Callable[[], Awaitable[None]]
 
 
 def _without_fsync(stack: Stack) -> Stack:
-    """Make PostgreSQL's data faster to restore. A sweep never cuts the power."""
+    """Make PostgreSQL's data faster to restore. A server never loses power."""
     services = dict(stack.services)
     for name, service in stack.services.items():
         if service.system == "postgres" and "postgres.fsync" not in service.options:
@@ -165,6 +167,20 @@ class StackApplication:
         async with self._time_limit(READY_S):
             await self._running.bring_up(self._servers)
         self._restorers = await self._save_servers()
+
+    async def mount_disks(self) -> Mapping[str, DiskClient]:
+        disks = {}
+        for service in self._commands:
+            if service in self.protected:
+                continue
+            for node in map(self._bed.node, self.services[service]):
+                node.host.disk = await LocalDisk.mount(node.data_dir, self._bed.run)
+                directory = await asyncio.to_thread(os.path.realpath, node.data_dir)
+                disks[directory] = node.host.disk.client
+        return disks
+
+    def pids(self, node: str) -> Collection[int]:
+        return self._bed.node(node).host.pids()
 
     async def _save_servers(self) -> list[_Restorer]:
         return await gather_all(
@@ -319,7 +335,7 @@ class StackApplication:
         return None
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
-        return await are_busy(pid for name in nodes for pid in self._bed.node(name).host.pids())
+        return await are_busy(pid for name in nodes for pid in self.pids(name))
 
     async def bypasses(self) -> Collection[Bypass]:
         assert self._finder is not None

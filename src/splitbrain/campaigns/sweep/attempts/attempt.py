@@ -11,6 +11,8 @@ from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
+from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
 from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.attempts.quiet import Quiet
@@ -126,8 +128,10 @@ class SweepAttempt:
         request: NextAttempt,
         *,
         recorded: Mapping[CallPoint, Observed],
+        disks: ProgramDisks | None,
     ) -> None:
         self._request = request
+        self._disks = disks
         self._recorded = recorded
         self.application = application
         self.settings = settings
@@ -153,11 +157,15 @@ class SweepAttempt:
         self._triggers = Triggers(
             schedule.steps, application, self.traffic, habits.idle, stall_s=settings.stall_s
         )
+        disks = None
+        if self._disks is not None:
+            disks = DiskFaults(self._disks, application, settings, self.programs, self.traffic)
         self.faults = AttemptFaults(
             schedule.steps,
             application,
             self.programs,
             self._triggers,
+            disks,
             stall_s=settings.stall_s,
             record=partial(self.record, NEMESIS, "info"),
         )
@@ -368,6 +376,8 @@ class SweepAttempt:
         """The triggers must be in place before any call counts."""
         traffic, proxies = self.traffic, self.application.proxies
         self._end_gap()
+        if self._disks is not None and not traffic.is_armed:
+            await self._disks.sync_all()  # the test's preparations are never lost
         await self._collect_bypasses("test" if traffic.is_armed else "startup")
         self._update_triggers(may_act=bool(traffic.actions))
         await proxies.catch_up()

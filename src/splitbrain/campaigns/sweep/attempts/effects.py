@@ -8,12 +8,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import CRASHES, FAULT_SIDES, UNPARSED, Observed
 from splitbrain.nemesis.triggers.call_points import BEFORE
 from splitbrain.results.call_effects import CallEffect
 from splitbrain.substrates.proxy.files import FILE
 
-_CRASHES: Final = ("kill", "power")
 _DELAYS: Final = ("late-request", "pause", "silent-partition")
 
 
@@ -31,7 +30,7 @@ def effect_of(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
 
 
 def _is_withheld(call: Observed) -> bool:
-    if call.fault in _CRASHES:
+    if call.fault in CRASHES:
         return not call.outcome
     is_forwarded = call.is_file or call.fault in _DELAYS
     return FAULT_SIDES.get(call.fault) == BEFORE and not is_forwarded

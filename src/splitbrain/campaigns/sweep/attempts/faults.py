@@ -11,9 +11,11 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults, Prove
 from splitbrain.campaigns.sweep.attempts.programs import Programs
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    DISK_FAULTS,
     PROCESS_FAULTS,
     STORAGE_FAULTS,
     FaultStep,
@@ -60,6 +62,7 @@ class AttemptFaults:
         application: SweptApplication,
         programs: Programs,
         triggers: Triggers,
+        disks: DiskFaults | None,
         *,
         stall_s: float,
         record: Record,
@@ -71,6 +74,7 @@ class AttemptFaults:
         self._application = application
         self._programs = programs
         self._triggers = triggers
+        self._disks = disks
         self._stall_s = stall_s
         self._record = record
         self._tasks: list[asyncio.Task[None]] = []
@@ -103,7 +107,8 @@ class AttemptFaults:
     ) -> None:
         fault, proxies = step.fault, self._application.proxies
         link = f"{call.name.caller}/{call.name.callee}"
-        node = call.target if fault == "callee-kill" else call.node
+        is_for_callee = fault == "callee-kill" or (fault == "power" and call.node == CLIENT)
+        node = call.target if is_for_callee else call.node
         target = node if fault in PROCESS_FAULTS | STORAGE_FAULTS else link
         value = {
             "id": fault_id,
@@ -125,6 +130,8 @@ class AttemptFaults:
             elif fault == "callee-kill":
                 await self._let_continue(node, _REST_OF_REPLY_S)
                 await self._kill(node, prove, then=partial(proxies.release, held))
+            elif fault in DISK_FAULTS:
+                await self._strike_disks(held, call, prove)
             elif fault == "pause":
                 await self._pause(held, call.node, prove)
             else:
@@ -135,6 +142,18 @@ class AttemptFaults:
             self._record(f"stop-{fault}", {**value, "proof": []})
             self.healed_s = time.monotonic()
 
+    async def _strike_disks(self, held: HeldCall, call: Observed, prove: Prove) -> None:
+        disks, proxies = self._disks, self._application.proxies
+        assert disks is not None
+        if call.fault != "power":
+            await disks.fail(held, call, prove)
+        elif held.side == "reply" and not call.is_file:
+            await self._let_continue(call.target, _REST_OF_REPLY_S)
+            await disks.lose_power(prove, then=partial(proxies.release, held))
+        else:
+            await self._let_continue(call.node, _HEAD_START_S)
+            await disks.lose_power(prove, then=partial(proxies.drop, held))
+
     async def _let_continue(self, name: str, interval_s: float) -> None:
         """Let a program send all of an acknowledgment that does not wait for the held call."""
         for _ in range(_HEAD_STARTS_MAX):
@@ -142,9 +161,7 @@ class AttemptFaults:
             if name == CLIENT or not await self._application.is_busy([name]):
                 return
 
-    async def _kill(
-        self, name: str, prove: Callable[[bool, str], None], *, then: Callable[[], None]
-    ) -> None:
+    async def _kill(self, name: str, prove: Prove, *, then: Callable[[], None]) -> None:
         """``then`` ends the hold. Any earlier, an error handler or a further request could run."""
         if name == CLIENT:
             is_killed = self.client is not None and await self.client.kill()
@@ -156,9 +173,7 @@ class AttemptFaults:
         then()
         await self._programs.restart(name)
 
-    async def _pause(
-        self, held: HeldCall, name: str, prove: Callable[[bool, str], None]
-    ) -> None:
+    async def _pause(self, held: HeldCall, name: str, prove: Prove) -> None:
         """The request stays held, as if the caller had stopped just before sending it."""
         process = self.client if name == CLIENT else self._application.node(name)
         if process is None:
@@ -175,9 +190,7 @@ class AttemptFaults:
         self._application.proxies.release(held)
         await asyncio.sleep(_LATE_REPLY_S)
 
-    async def _act(
-        self, held: HeldCall, step: FaultStep, prove: Callable[[bool, str], None]
-    ) -> None:
+    async def _act(self, held: HeldCall, step: FaultStep, prove: Prove) -> None:
         action = self._triggers.action(step)
         proxies = self._application.proxies
         began_s = held.time_ns / 1e9

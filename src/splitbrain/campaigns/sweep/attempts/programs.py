@@ -7,10 +7,11 @@ therefore waits until no new calls appear. Later ones wait for the calls that it
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
@@ -64,6 +65,7 @@ class Programs:
         self._launches: dict[str, asyncio.Task[None]] = {}
         self._failed_s: dict[str, float] = {}
         self._slow: set[str] = set()
+        self._is_supervising = True
         self._exits = 0
         self.failure: NodeFailed | None = None
         self.recovered_s = 0.0
@@ -172,8 +174,19 @@ class Programs:
                 )
         return min(max(began_s, progress_s) + ready_s, began_s + LONG_START * ready_s)
 
+    @contextlib.contextmanager
+    def unsupervised(self) -> Iterator[None]:
+        """Postpone the restart of programs that exit, while their disk is unusable."""
+        self._is_supervising = False
+        try:
+            yield
+        finally:
+            self._is_supervising = True
+
     def supervise(self) -> None:
         """Restart the programs that have exited since the last call."""
+        if not self._is_supervising:
+            return
         for node, task in self._tasks.items():
             if task.done() and self._application.node(node).state().status == "exited":
                 self._tasks[node] = asyncio.create_task(self._keep_starting(node))
@@ -186,7 +199,11 @@ class Programs:
 
     async def restart(self, node: str) -> None:
         """Restart a killed program, and wait until it is ready or is in a crash loop."""
-        task = self._tasks[node] = asyncio.create_task(self._keep_starting(node))
+        if self._tasks[
+            node
+        ].done():  # ``supervise`` restarts one that had exited before the kill
+            self._tasks[node] = asyncio.create_task(self._keep_starting(node))
+        task = self._tasks[node]
         while not task.done() and self._exits <= _EXCUSED_EXITS:
             await asyncio.wait([task], timeout=POLL_S)
         if task.done() and not task.cancelled():

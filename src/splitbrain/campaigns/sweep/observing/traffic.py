@@ -54,6 +54,7 @@ class Habits:
         first_start: a start from the data after the servers' setup.
         later_start: a start from the snapshot.
         failed_preparations: the test's calls that fail before its first action.
+        storing: the unprotected programs that keep data in files.
         writes: the calls of the test that have, or may have, an effect.
     """
 
@@ -67,6 +68,7 @@ class Habits:
     later_start: UsualStart = field(default_factory=UsualStart)
     snapshot: SnapshotPolicy = field(default_factory=SnapshotPolicy)
     failed_preparations: set[Name] = field(default_factory=set)
+    storing: frozenset[str] = frozenset()
     writes: list[Observed] = field(default_factory=list)
 
 

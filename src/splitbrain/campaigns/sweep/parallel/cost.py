@@ -18,7 +18,14 @@ from splitbrain.results.sweeps import DEPTHS
 from splitbrain.results.text import and_list, count, plural
 from splitbrain.runner.pool import cpu_usage, free_memory
 
-_STALLS: Final = ("late-request", "pause", "partition", "silent-partition")
+_STALLS: Final = (
+    "late-request",
+    "pause",
+    "partition",
+    "silent-partition",
+    "disk-full",
+    "disk-error",
+)
 _PROCESS_START_S: Final = 3.0
 """How long a copy's process takes to reach its test."""
 _SAVING_MIN: Final = 0.1
@@ -95,7 +102,7 @@ class Meter:
     def _fault_s(self, step: FaultStep) -> float:
         seconds = self._settings.stall_s if step.fault in _STALLS else 0.0
         kills_caller = step.fault == "kill" and step.point.name.caller != CLIENT
-        if kills_caller or step.fault == "callee-kill":
+        if kills_caller or step.fault in ("callee-kill", "power"):
             seconds += self.phases.start
         if step.point.is_startup:
             seconds += self._settings.recovery_s + self.first_start_s

@@ -24,6 +24,7 @@ from splitbrain.substrates.proxy.files import LOG_FILE, MAPPED_FILE, OUTSIDE_FIL
 
 EARLY_OCCURRENCES: Final = 2
 """Later occurrences of a call count as repetitions."""
+_WITHOUT_SPACE: Final = ("sync", "delete", "truncate")
 _NOTICES: Final = {
     LOG_FILE: Treatment.LOG,
     OUTSIDE_FILE: Treatment.OUTSIDE_DATA,
@@ -65,6 +66,33 @@ def is_acknowledgment(call: Observed, storing: Collection[str]) -> bool:
     A program without files, such as a mock, is not expected to remember anything after a crash.
     """
     return not call.is_file and call.is_possible_write and call.name.callee in storing
+
+
+def disk_fault_sides(
+    fault: str,
+    call: Observed,
+    storing: Collection[str],
+    *,
+    is_near_one_way_write: bool,
+    equals_next_kill: bool,
+) -> list[str]:
+    """Return on which sides of a call a fault of the disks strikes.
+
+    A missing sync does harm only once the data has been acknowledged. A program does that with a
+    reply, or with a write of its own, as when it removes a job from a queue.
+    """
+    if call.is_file:
+        if call.outcome == "error" or (fault == "disk-full" and call.change in _WITHOUT_SPACE):
+            return []
+        has_own_end = not (equals_next_kill or call.protocol == SQLITE_STEP)
+        return [BEFORE, AFTER] if fault == "power" and has_own_end else [BEFORE]
+    if fault != "power":
+        return []
+    is_storing = call.name.caller in storing
+    sides = [BEFORE] if is_storing and is_near_one_way_write else []
+    if is_acknowledgment(call, storing) or (is_storing and call.is_possible_write):
+        sides.append(AFTER)
+    return sides
 
 
 def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: bool) -> list[str]:

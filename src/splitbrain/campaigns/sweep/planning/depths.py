@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import UNPARSED, FaultStep, Observed
+from splitbrain.campaigns.sweep.calls import DISK_FAULTS, UNPARSED, FaultStep, Observed
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import SQLITE_STEP
 
@@ -38,6 +38,7 @@ def depths_of(
         damaging = [step for step in steps if step.fault in _DAMAGING]
         shallow = damaging or list(steps[:_SUBSTITUTES])
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]
+    shallow += [step for step in steps if step.fault in DISK_FAULTS]
     return [WRITES if step in shallow else CALLS for step in steps]
 
 

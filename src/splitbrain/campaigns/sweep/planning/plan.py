@@ -21,6 +21,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    DISK_FAULTS,
     FAULT_SIDES,
     PROCESS_FAULTS,
     UNPARSED,
@@ -39,7 +40,7 @@ from splitbrain.campaigns.sweep.planning.selection import (
 from splitbrain.campaigns.sweep.planning.treatments import CallOrigin, Treatment
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
-from splitbrain.nemesis.triggers.call_points import AFTER, CallPoint, Name
+from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.results.sweeps import DEPTHS, PlannedFault
 
 _WRITES, _DROPS, _RECOVERY, _RETRIED, _STARTUP, _OTHER_WRITES, _READS, _REPETITIONS, _IDLE = (
@@ -469,6 +470,14 @@ class SweepPlan:
         return preferred or steps[: len(_SAMPLE_FAULTS)]
 
     def _sides(self, fault: str, entry: CallEntry) -> list[str]:
+        if fault in DISK_FAULTS:
+            return decisions.disk_fault_sides(
+                fault,
+                entry.call,
+                self.storing,
+                is_near_one_way_write=entry.points.get(BEFORE) in self._early_kills,
+                equals_next_kill=entry.call.after in self._redundant_kills,
+            )
         if fault != "kill":
             return [FAULT_SIDES[fault]]
         call = entry.call
@@ -481,7 +490,7 @@ class SweepPlan:
     def _faults_for(self, call: Observed) -> Iterator[str]:
         writes_in_startup = (call.writes or call.may_write) and not call.is_idle
         for fault in self._settings.faults:
-            if call.is_file and fault != "kill":
+            if call.is_file and fault not in ("kill", *DISK_FAULTS):
                 continue
             if fault in ERROR_FAULTS and not call.accepts_error:
                 continue

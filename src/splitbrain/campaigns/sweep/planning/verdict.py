@@ -13,7 +13,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import FAULT_SIDES, UNPARSED, AttemptSchedule, Observed
+from splitbrain.campaigns.sweep.calls import (
+    DEFAULT_FAULTS,
+    DISK_FAULTS,
+    FAULT_SIDES,
+    UNPARSED,
+    AttemptSchedule,
+    Observed,
+)
 from splitbrain.campaigns.sweep.planning.depths import FULL
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
@@ -286,6 +293,7 @@ def _limits(
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
     yield from _spared_programs(findings, plan)
+    yield from _disk_limits(findings, settings)
     if findings.has_active_programs:
         quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
         yield "assumed", f"the application has finished when it has made {quiet},"
@@ -293,10 +301,29 @@ def _limits(
         yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
 
 
+def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
+    injected = {step.fault for schedule in findings.passed for step in schedule.steps}
+    for fault in settings.faults:
+        if fault in DISK_FAULTS and fault not in injected:
+            yield (
+                "warning",
+                f"{fault} was never injected; it needs changes to files in {{data}}",
+            )
+    if "power" in injected:
+        yield (
+            "assumed",
+            "a power loss tears no write, and spares servers and protected programs",
+        )
+    elif "disk-error" in injected:
+        yield "assumed", "no failed sync is ignored; add power to nemesis to test that"
+
+
 def _spared_programs(findings: SweepFindings, plan: SweepPlan) -> Iterator[tuple[str, str]]:
     steps = [step for schedule in findings.passed for step in schedule.steps]
     killed = {step.point.name.caller for step in steps if step.fault == "kill"}
     killed |= {step.point.name.callee for step in steps if step.fault == "callee-kill"}
+    if any(step.fault == "power" for step in steps):
+        killed |= plan.storing
     if spared := findings.killable - killed:
         text = f"{and_list(sorted(spared))} {'were' if len(spared) > 1 else 'was'} never killed"
         if spared - plan.storing:
@@ -325,10 +352,13 @@ def _omissions(
     if not settings.faults:
         yield "all faults"
     else:
-        omitted = [name for name in FAULT_SIDES if name not in settings.faults]
+        omitted = [name for name in DEFAULT_FAULTS if name not in settings.faults]
         if omitted:
             noun = "faults" if len(omitted) > 1 else "fault"
             yield f"the {noun} {and_list(omitted)}"
+        unrequested = [name for name in DISK_FAULTS if name not in settings.faults]
+        if unrequested and plan.storing:
+            yield f"{and_list(unrequested)}, which a stack's files get only on request (nemesis)"
         yield from _skipped_calls(plan)
     if findings.unrepeated:
         yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"

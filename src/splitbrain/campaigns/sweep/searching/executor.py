@@ -11,12 +11,13 @@ from pathlib import Path
 from typing import NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
 from splitbrain.campaigns.sweep.attempts.handle import Sweep, failure_of
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
-from splitbrain.campaigns.sweep.calls import FaultStep, Observed
+from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultStep, Observed
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.searching.trials import Tried
@@ -58,7 +59,14 @@ class Executor:
         can_preload: false once a program with preloaded libraries has failed to start.
     """
 
-    def __init__(self, application: SweptApplication, settings: SweepSettings) -> None:
+    def __init__(
+        self,
+        application: SweptApplication,
+        settings: SweepSettings,
+        only: AttemptSchedule = NO_FAULTS,
+    ) -> None:
+        faults = [*settings.faults, *(step.fault for step in only.steps)]
+        self._disks = ProgramDisks.for_faults(application, faults)
         self._application = application
         self._settings = settings
         self._resources = ExitStack()
@@ -83,6 +91,8 @@ class Executor:
         resources.callback(lambda: self._loop.run(self._close()))
         resources.callback(self._loop.cancel)
         self._loop.run(self._application.open(directory.absolute(), self.label, journal))
+        if self._disks is not None:
+            self._loop.run(self._disks.mount())
 
     def close(self) -> None:
         self._resources.close()
@@ -105,6 +115,7 @@ class Executor:
             assignment.habits,
             request,
             recorded=assignment.recorded,
+            disks=self._disks,
         )
         sweep = Sweep(attempt, self._loop)
         self._current = _Current(attempt, request, sweep, log_sizes(self._directory))

@@ -326,6 +326,7 @@ class HabitRecorder:
         seen = chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
         storing = frozenset(call.name.caller for call in seen if call.shows_storage)
         plan.storing = storing - application.protected - self._trials.unkillable
+        self._habits.storing = plan.storing
         plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])
         self._mark_idle(start.calls)
         plan.add_startups(

@@ -51,6 +51,8 @@ class FileLink:
         self._calls = FileCalls(names)
         self._pending: dict[int | str, HeldCall] = {}
         """The unfinished calls by thread, and the commits that await an unlock by database."""
+        self._committing: dict[int, str] = {}
+        """The database of each thread that is writing the last frame of such a commit."""
         self._noticed: set[tuple[str, str]] = set()
 
     async def listen(self, path: str) -> asyncio.Server:
@@ -58,6 +60,7 @@ class FileLink:
 
     def begin_attempt(self) -> None:
         self._pending.clear()
+        self._committing.clear()
         self._noticed.clear()
         self._calls.forget_transactions()
 
@@ -74,7 +77,9 @@ class FileLink:
     def _call_at(self, report: FileReport) -> HeldCall | None:
         """Return the side of a call at which the thread can be held, if there is one."""
         if report.result is not None:
-            return self._end(report.thread, report.result)
+            database = self._committing.pop(report.thread, "")
+            has_commit_failed = database and report.result < 0
+            return self._end(database if has_commit_failed else report.thread, report.result)
         if report.change is None:
             self._abandon_all()
             return None
@@ -107,6 +112,8 @@ class FileLink:
         key = change.database if call.ends_at_unlock else thread
         if key in self._pending:  # SQLite can repeat the last frame, to fill a sector
             return None
+        if call.ends_at_unlock:
+            self._committing[thread] = change.database
         self._pending[key] = held
         return held
 
