@@ -64,6 +64,23 @@ def test_diagram_shows_each_fault_where_it_struck(tmp_path: Path) -> None:
     ]
 
 
+def test_changes_to_files_have_no_replies_and_sqlite_steps_are_folded(tmp_path: Path) -> None:
+    file = {"callee": "files", "protocol": "file", "status": ""}
+    step = {**file, "protocol": "sqlite", "writes": False}
+    commit = call(10, "commit a.db", **file)
+    recovery = [call(time_ns, "write a.db", **step) for time_ns in (30, 40, 50)]
+    calls = [commit, call(20, "commit a.db", fault="kill", **file), *recovery]
+    struck = write_attempt(tmp_path / "2", calls, "lost")
+    assert lines(struck, write_attempt(tmp_path / "1", [commit]))[4:6] == [
+        "files -x worker: end of commit a.db done (kill)",
+        "+ 3 calls within SQLite",
+    ]
+    assert read_run(struck).result.details[:2] == (
+        "  worker -> files  commit a.db   done",
+        "  worker -> files  commit a.db   worker-1 was killed just after it",
+    )
+
+
 def reads(start_ns: int, count: int, **fields: Any) -> list[dict[str, Any]]:
     times = range(start_ns, start_ns + 10 * count, 10)
     return [call(time_ns, "GET /rates", writes=False, **fields) for time_ns in times]
@@ -130,7 +147,7 @@ def write_compared_sweep(directory: Path, struck: list[dict[str, Any]]) -> Sweep
 
 STRUCK = [
     call(10, "PUT /order", caller="client"),
-    call(20, fault="lost-reply"),
+    call(20, fault="lost-reply", effect="succeeded"),
     call(30),
     *(call(40 + n, f"POST /refunds/{n}") for n in range(100)),
     call(400, "UPDATE stock", status="UPDATE 0"),
@@ -168,7 +185,8 @@ def test_overview_shows_every_kind_of_difference_from_the_last_recording(
 def test_differences_fit_the_first_screen_and_labels_avoid_lifelines(
     tmp_path: Path, chromium: Any
 ) -> None:
-    write_compared_sweep(tmp_path, [*STRUCK, call(21, "INSERT INTO " + "t" * 300)])
+    statement = f"INSERT INTO t ({'a_column, ' * 40}last) VALUES (?)"
+    write_compared_sweep(tmp_path, [*STRUCK, call(21, "INSERT #1", statement=statement)])
     page = chromium.new_page(viewport={"width": 1280, "height": 800})
     assert Visit(page, write_sweep_page(tmp_path).as_uri()).errors == []
     overview = page.locator(".overview").first.bounding_box()
@@ -176,6 +194,10 @@ def test_differences_fit_the_first_screen_and_labels_avoid_lifelines(
     lifelines = page.locator("#fault .tracks").bounding_box()
     label = page.locator(".label code", has_text="INSERT INTO").first.bounding_box()
     assert lifelines["x"] + lifelines["width"] <= label["x"] < 1280 - label["width"]
+    assert statement in page.inner_text("#sequence")
+    assert "This call took effect: bank reported success (200)." in page.inner_text("#attempt")
+    page.locator(".statement summary").first.click()
+    assert statement in page.inner_text("#attempt")
     page.set_viewport_size({"width": 380, "height": 800})
     assert page.evaluate("document.documentElement.scrollWidth") == 380
 

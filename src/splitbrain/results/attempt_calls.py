@@ -58,6 +58,10 @@ class StoredCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
         return self.protocol in FILE_PROTOCOLS
 
     @property
+    def is_sqlite_step(self) -> bool:
+        return self.protocol == "sqlite"
+
+    @property
     def name(self) -> CallName:
         return self.caller, self.callee, self.shape
 
@@ -143,7 +147,9 @@ def compare(calls: Sequence[StoredCall], usual: Sequence[StoredCall]) -> Attempt
         for name, group in made.items():
             marks.update(_marks(group, expected.get(name, [])))
             counterparts.update(zip(expected.get(name, []), group, strict=False))
-    missing = _missing(usual, counterparts)
+    # SQLite's own recovery repeats its steps, which reveals nothing about the application.
+    marks = {call: mark for call, mark in marks.items() if not call.is_sqlite_step}
+    missing = _missing([call for call in usual if not call.is_sqlite_step], counterparts)
     marks.update(dict.fromkeys(missing, MISSING))
     return AttemptComparison(usual=usual, marks=marks, missing=missing)
 

@@ -22,35 +22,41 @@ class CallEffect(StrEnum):
     UNCLEAR_DISK = "unclear-disk"
 
 
+_YES: Final = "took effect"
+_NO: Final = "did not take effect"
+_UNKNOWN: Final = "may or may not have taken effect"
 _TEXTS: Final[dict[str, tuple[str, str]]] = {
-    CallEffect.SUCCEEDED: ("yes", "{callee} reported success{status}"),
+    CallEffect.SUCCEEDED: (_YES, "{callee} reported success{status}"),
     CallEffect.COMMITTED: (
-        "yes",
+        _YES,
         "{callee} executed it{status}, and committed its transaction",
     ),
-    CallEffect.NOT_EXECUTED: ("no", "{callee} never executed it"),
-    CallEffect.FAILED: ("no", "{callee} reported an error{status}"),
-    CallEffect.UNCHANGED: ("no", "it completed{status}, but changed no data"),
+    CallEffect.NOT_EXECUTED: (_NO, "it was never executed"),
+    CallEffect.FAILED: (_NO, "{callee} reported an error{status}"),
+    CallEffect.UNCHANGED: (_NO, "it completed{status}, but changed no data"),
     CallEffect.ROLLED_BACK: (
-        "rolled back",
+        "was rolled back",
         "{callee} executed it{status}, but its transaction was never committed",
     ),
-    CallEffect.NO_RESULT: ("unknown", "{callee} may have executed it, but no result was seen"),
-    CallEffect.UNCLEAR_RESULT: ("unknown", "its result{status} does not show whether it wrote"),
+    CallEffect.NO_RESULT: (_UNKNOWN, "{callee} may have executed it, but no result was seen"),
+    CallEffect.UNCLEAR_RESULT: (_UNKNOWN, "its result{status} does not show whether it wrote"),
     CallEffect.UNCLEAR_COMMIT: (
-        "unknown",
+        _UNKNOWN,
         "{callee} executed it{status}, but its transaction may have discarded it",
     ),
-    CallEffect.UNPARSED: ("unknown", "the reply was encrypted or could not be parsed"),
-    CallEffect.UNCLEAR_DISK: ("unknown", "it completed, but the disk may not have kept it"),
+    CallEffect.UNPARSED: (_UNKNOWN, "the reply was encrypted or could not be parsed"),
+    CallEffect.UNCLEAR_DISK: (
+        _UNKNOWN,
+        "it completed{status}, but the fault may have destroyed its data",
+    ),
 }
 
 
 def effect_text(effect: str, callee: str, status: str) -> tuple[str, str] | None:
-    """Return the answer and its evidence. The attempts of older versions have none.
+    """Return what follows "This call", and the evidence. Older attempts have no effects.
 
     >>> effect_text("succeeded", "bank", "200")
-    ('yes', 'bank reported success (200)')
+    ('took effect', 'bank reported success (200)')
     """
     if effect not in _TEXTS:
         return None

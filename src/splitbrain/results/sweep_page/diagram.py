@@ -147,7 +147,7 @@ def _open_calls(rows: Sequence[DiagramRow]) -> set[StoredCall]:
     rank, the calls nearest to a fault are preferred.
     """
     marks = {row.call: row.mark for row in rows if row.call and row.kind == "request"}
-    calls = list(marks)
+    calls = [call for call in marks if call.fault or not call.is_sqlite_step]
     faults = [n for n, call in enumerate(calls) if call.fault][:_OPEN_CALLS_MAX]
     struck = {calls[n].key for n in faults}
     repetitions = [n for n, call in enumerate(calls) if call.key in struck and n > faults[0]]
@@ -192,6 +192,8 @@ def _summary(rows: Sequence[DiagramRow]) -> str:
     text = plural(len(calls), "call")
     if marks[MISSING] == len(calls):
         text = plural(marks.pop(MISSING), "missing call")
+    if all(call.is_sqlite_step for call in calls):
+        text += " within SQLite"
     if all(call.startup for call in calls):
         text += " during startup"
     remarks = [f"{count:,} {mark}" for mark, count in marks.items()]

@@ -23,7 +23,7 @@ from splitbrain.results.attempt_calls import (
 from splitbrain.results.attempts import FAULT_NOUNS, call_result
 from splitbrain.results.call_effects import effect_text
 
-_FIRST_SCREEN_ROWS: Final = 13
+_FIRST_SCREEN_ROWS: Final = 12
 _REQUEST_ROWS: Final = 4
 _REQUESTS: Final = "test's request"
 _FAULTS: Final = "fault"
@@ -36,13 +36,14 @@ _REPLIES_MAX: Final = 6
 class Line(msgspec.Struct, frozen=True, kw_only=True):
     """All calls with one name. ``usual`` and ``actual`` list their replies in both attempts.
 
-    The line of a fault has an ``effect``: whether its call took effect, and the evidence.
+    The line of a fault stands for one ``occurrence``. Its ``effect`` is from ``effect_text``.
     """
 
     call: StoredCall
     writes: bool
     usual: str
     actual: str
+    occurrence: int = 1
     effect: tuple[str, str] | None = None
 
 
@@ -69,6 +70,7 @@ def overview_of(calls: Sequence[StoredCall], comparison: AttemptComparison) -> l
     faults = [
         msgspec.structs.replace(
             lines[call.key],
+            occurrence=[other for other in made if other.key == call.key].index(call) + 1,
             actual=call_result(msgspec.structs.asdict(call)),
             effect=effect_text(
                 call.effect, "the kernel" if call.is_file else call.callee, call.status

@@ -57,6 +57,11 @@ class TablePart(msgspec.Struct, frozen=True, kw_only=True):
     total: int
     is_open: bool
 
+    @property
+    def faults(self) -> set[str]:
+        """The faults that need a column, because they were planned for one of the rows."""
+        return {fault for row in self.rows for fault, cell in row.cells.items() if cell}
+
 
 class SweepTable(msgspec.Struct, frozen=True, kw_only=True):
     """What a sweep has tried.

@@ -8,7 +8,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from splitbrain.campaigns.sweep.calls import CRASHES, FAULT_SIDES, UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import (
+    CRASHES,
+    FAULT_SIDES,
+    STORAGE_FAULTS,
+    UNPARSED,
+    Observed,
+)
 from splitbrain.nemesis.triggers.call_points import BEFORE
 from splitbrain.results.call_effects import CallEffect
 from splitbrain.substrates.proxy.files import FILE
@@ -43,6 +49,8 @@ def _file_effect(call: Observed) -> CallEffect:
 
 
 def _executed_effect(call: Observed, all_calls: Sequence[Observed]) -> CallEffect:
+    if call.fault in STORAGE_FAULTS:
+        return CallEffect.UNCLEAR_DISK
     if call.details.role == "change":
         return _transaction_effect(call, all_calls)
     if not call.is_possible_write:
