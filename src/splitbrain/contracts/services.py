@@ -10,6 +10,7 @@ import msgspec
 from splitbrain.contracts.capabilities import SelfManaged
 from splitbrain.contracts.fault import Fault, Limit
 from splitbrain.contracts.running import RunningSystem
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Testbed
@@ -97,6 +98,12 @@ class HasUrl(Protocol):
 def services_of(system: SystemUnderTest, spec: TestSpec) -> Sequence[ServiceView]:
     """Return the services of a stack, or nothing for any other system."""
     return system.services(spec) if isinstance(system, Composite) else ()
+
+
+def ready_seconds_of(system: SystemUnderTest, spec: TestSpec) -> float:
+    """Return how long a system may take to start. Its services can have their own option."""
+    specs = [service.spec for service in services_of(system, spec)] or [spec]
+    return max(RunOptions.of(each).ready_seconds for each in specs)
 
 
 def service_of(target: str, services: Sequence[ServiceView]) -> ServiceView | None:

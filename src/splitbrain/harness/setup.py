@@ -15,7 +15,7 @@ from splitbrain.checkers.runs.failovers import LeaderChange
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import RELAY, ClientProxy
 from splitbrain.contracts.running import RunningSystem
-from splitbrain.contracts.services import services_of
+from splitbrain.contracts.services import ready_seconds_of, services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.substrate_capabilities import (
     DiagnosesLinks,
@@ -188,7 +188,7 @@ class Setup:
             test.system, spec, self.testbed, random, LoopPacer(self.testbed)
         )
         self._system_started = True
-        ready_s = RunOptions.of(spec).ready_seconds
+        ready_s = ready_seconds_of(test.system, spec)
         try:
             async with asyncio.timeout(ready_s):
                 await _until_stop(self.running.ready(), stop)

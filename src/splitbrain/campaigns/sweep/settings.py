@@ -21,13 +21,17 @@ ENDLESS: Final = 12
 """Writes that recur for this many times ``recovery_s`` are assumed to be heartbeats."""
 AUTO: Final = "auto"
 READY_S: Final = 60.0
-"""How long a program may take to start."""
+"""The default of ``ready_s``."""
+LONG_START: Final = 10
+"""A start that involves work, such as a migration, may take this many times ``ready_s``."""
+MORE_TIME: Final = "If it is only slow, raise the sweep's setting ready_s (--ready-s)"
 _JOBS_MAX: Final = 256
 _DURATION_UNITS: Final[Mapping[str, Unit]] = {
     "minutes": "m",
     "recovery_s": "s",
     "quiet_s": "s",
     "stall_s": "s",
+    "ready_s": "s",
 }
 
 
@@ -42,6 +46,7 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     recovery_s: float = 5.0
     quiet_s: float = 1.5
     stall_s: float = 3.0
+    ready_s: float | None = None
     preemptions: int = 2
     max_faults: int = 2
     occurrences: int = 5

@@ -243,6 +243,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             are reported from now on.
         connections: for ``watch``, whether new connections are also reported.
         old_signatures: for ``watch``, the links on which HTTP/2, AMQP and MongoDB are not parsed.
+        views: for ``watch``, the lowercase names of the SQL views that may write.
         triggers: all calls that are held from now on, for ``triggers``.
         call: the number of a held call, for ``keep`` and ``act``.
         side: the side of that call.
@@ -259,6 +260,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     names: tuple[str, ...] = ()
     connections: bool = False
     old_signatures: tuple[str, ...] = ()
+    views: frozenset[str] = frozenset()
     triggers: tuple[Trigger, ...] = ()
     call: int = 0
     side: str = ""

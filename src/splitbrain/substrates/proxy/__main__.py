@@ -92,6 +92,7 @@ class _Server:
             self._watch.links = frozenset(request.names)
             self._watch.connections = request.connections
             self._watch.old_signatures = request.old_signatures
+            self._watch.views = request.views
             self._watch.plumbing = 0
         elif request.op == "triggers":
             self._watch.set_triggers(request.triggers)

@@ -85,12 +85,13 @@ class Proxies:
         *,
         connections: bool = False,
         old_signatures: Sequence[str] = (),
+        views: frozenset[str] = frozenset(),
     ) -> None:
         """Report the calls of these links, and of no others. The links must have ``parses``.
 
         ``listener`` gets each call, and must answer a held one with ``keep``, ``act``, ``release``
         or ``drop``. With ``connections``, each new connection is also reported. ``Request``
-        describes ``old_signatures``.
+        describes ``old_signatures`` and ``views``.
         """
         self._listener = listener
         await self._request(
@@ -100,6 +101,7 @@ class Proxies:
                 names=tuple(names),
                 connections=connections,
                 old_signatures=tuple(old_signatures),
+                views=views,
             )
         )
 

@@ -45,6 +45,7 @@ class CallWatch:
         links: the names of the links whose calls are reported.
         connections: whether their new connections are also reported, at the client's first bytes.
         old_signatures: the links whose new connections are parsed as in version 0.1.0.
+        views: the SQL views that may write, for the parsers of new connections.
         plumbing: how many exchanges on these links were not calls, such as logins.
     """
 
@@ -54,6 +55,7 @@ class CallWatch:
         self.links: frozenset[str] = frozenset()
         self.connections = False
         self.old_signatures: tuple[str, ...] = ()
+        self.views: frozenset[str] = frozenset()
         self.plumbing = 0
         self.numbers = itertools.count(1)
         self._report = report

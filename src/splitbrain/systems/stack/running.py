@@ -191,7 +191,8 @@ class RunningStack(RunningComposite):
         if not self._stack.services[name].command:
             await self._write_files(name, node)
         result = await self._testbed.node(node).exec(
-            self._commands.setup(name, node), timeout_s=RunOptions.of(self._spec).ready_seconds
+            self._commands.setup(name, node),
+            timeout_s=RunOptions.of(self._services[name].spec).ready_seconds,
         )
         if result.code:
             lines = (result.out + result.err).decode(errors="replace").splitlines()

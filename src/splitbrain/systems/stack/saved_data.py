@@ -64,7 +64,7 @@ async def save_data(running: RunningSystem, testbed: Testbed) -> Callable[[], Aw
     has_real_nodes = provides(testbed, HasRunFiles)
     if run is None or not has_real_nodes:
         raise Unsupported("cannot save the data of simulated nodes. Use --on local")
-    service = _Service(running, testbed, RunOptions.of(run.spec).ready_seconds)
+    service = _Service(running, testbed, RunOptions.of(specs[0]).ready_seconds)
     with service.explaining("save"):
         await service.select_probes()
         if isinstance(running, DeployedCluster) and (restore := await _save_running(running)):
@@ -163,7 +163,7 @@ class _Service:
                 if asyncio.get_running_loop().time() > deadline_s:
                     raise HostError(
                         f"{problem} {self._ready_s:g} s after a restart. Check the logs, or "
-                        "increase the option ready-seconds"
+                        "raise the sweep's setting ready_s (--ready-s)"
                     )
                 await asyncio.sleep(_POLL_S)
 

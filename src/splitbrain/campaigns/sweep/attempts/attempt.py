@@ -29,7 +29,8 @@ from splitbrain.campaigns.sweep.observing.passivity import Passivity
 from splitbrain.campaigns.sweep.observing.snapshot import Start, objection_to_start, saves_work
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, Habits, UsualStart
 from splitbrain.campaigns.sweep.observing.triggers import Triggers
-from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.observing.views import find_writing_views
+from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
@@ -61,12 +62,14 @@ class NextAttempt(NamedTuple):
     Attributes:
         origin: ``first-start`` forbids the snapshot. ``cheapest`` is for the very first attempt: if
             its start is costly, it saves the snapshot at once, and runs the test from that.
+        extended: the services whose startup continues for some seconds after they are ready.
     """
 
     schedule: AttemptSchedule
     purpose: Purpose
     study: Study | None = None
     origin: Literal["usual", "first-start", "cheapest"] = "usual"
+    extended: frozenset[str] = frozenset()
 
     @property
     def allows_snapshot(self) -> bool:
@@ -171,7 +174,14 @@ class SweepAttempt:
         )
         recovery_s = settings.recovery_s * (PATIENCE if request.is_repetition else 1)
         self._startup = AttemptStartup(
-            application, self.programs, self.faults, self.traffic, usual, recovery_s=recovery_s
+            application,
+            self.programs,
+            self.faults,
+            self.traffic,
+            usual,
+            recovery_s=recovery_s,
+            ready_s=settings.ready_s or READY_S,
+            extended=request.extended,
         )
         self.passivity = Passivity(application, self.traffic)
         self.quiet = Quiet(
@@ -301,7 +311,11 @@ class SweepAttempt:
             link for ends in self._habits.old_signatures for link in self._triggers.links(*ends)
         ]
         await application.proxies.watch(
-            links, self._on_call, connections=has_programs, old_signatures=unparsed_links
+            links,
+            self._on_call,
+            connections=has_programs,
+            old_signatures=unparsed_links,
+            views=self._habits.views.names if self._habits.views else frozenset(),
         )
         await self._startup.run(
             may_preload=self._may_preload,
@@ -485,6 +499,10 @@ class SweepAttempt:
                 self.record(NEMESIS, "info", MISSED, {"text": text})
         finally:
             await self._disarm()  # the programs keep running for the teardown of fixtures
+        if self._study and self._habits.views is None and failure is None:
+            self._habits.views = await asyncio.to_thread(
+                find_writing_views, self.application, self.traffic.all_calls
+            )
 
     def _misses(self) -> Iterator[str]:
         has_kept_lock = self._was_blocked and (self.faults.waiting or self.schedule.order)

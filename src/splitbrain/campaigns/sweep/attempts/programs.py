@@ -16,6 +16,7 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, UsualStart
+from splitbrain.campaigns.sweep.settings import LONG_START, MORE_TIME
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import NodeFailed
 from splitbrain.systems.stack.running import Launch
@@ -23,8 +24,6 @@ from splitbrain.systems.stack.running import Launch
 POLL_S: Final = 0.05
 GAP_S: Final = 1.5
 """A program has started when it has made no new kind of call for this long."""
-LONG_START: Final = 10
-"""A program that keeps working may take this many times as long to start as a silent one."""
 _MIGRATING_S: Final = 30.0
 """A program counts as migrating for this long after a new kind of write to a database."""
 _FIRST_CALL_S: Final = 10.0
@@ -230,7 +229,8 @@ class Programs:
                 waited_s = time.monotonic() - launched_s
                 await self._fail(
                     name,
-                    f"it did not listen at its port, or pass its health check, in {waited_s:.0f} s",
+                    "it did not listen at its port, or pass its health check, "
+                    f"in {waited_s:.0f} s. {MORE_TIME}",
                 )
                 self._failed_s[name] = math.inf  # it has had enough time
         if self._exits <= _EXCUSED_EXITS:

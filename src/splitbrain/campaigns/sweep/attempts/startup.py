@@ -2,6 +2,9 @@
 
 A program's *startup* lasts from its launch until it is ready. Its ``setup`` and the services that
 depend on it come afterward, so that a fault never reaches them.
+
+A timer may write just after that. The startup is therefore *extended* while a fault waits for its
+call, and in the one recording that looks for such writes.
 """
 
 from __future__ import annotations
@@ -13,14 +16,15 @@ from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
-from splitbrain.campaigns.sweep.attempts.programs import GAP_S, LONG_START, POLL_S, Programs
+from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.observing.snapshot import Start, is_write
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic, UsualStart
-from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S
+from splitbrain.campaigns.sweep.settings import LONG_START, PATIENCE
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.systems.stack.running import Launch
 
-_LONGEST_S: Final = LONG_START * READY_S
+_LINGER_S: Final = 6.0
+"""The least time by which a startup is extended. The first attempt watches almost that long."""
 
 
 class AttemptStartup:
@@ -28,6 +32,8 @@ class AttemptStartup:
 
     Args:
         recovery_s: how long the programs may take to continue their startup after a fault.
+        ready_s: how long they may take to start without making progress.
+        extended: the services whose startup is extended although no fault is waiting.
     """
 
     def __init__(
@@ -39,6 +45,8 @@ class AttemptStartup:
         usual: UsualStart,
         *,
         recovery_s: float,
+        ready_s: float,
+        extended: Collection[str],
     ) -> None:
         self._application = application
         self._programs = programs
@@ -46,6 +54,8 @@ class AttemptStartup:
         self._traffic = traffic
         self._usual = usual
         self._recovery_s = recovery_s
+        self._ready_s = ready_s
+        self._extended = extended
         self.launched_ns = 0
         self._has_fault = any(step.point.is_startup for step in faults.waiting)
 
@@ -111,7 +121,9 @@ class AttemptStartup:
             if not (is_writing or await self._application.is_busy(programs.launched)):
                 return
             progress_s = max(began_s, *traffic.migrated_s.values(), 0)
-            limit_s = min(progress_s + PATIENCE * self._recovery_s, began_s + _LONGEST_S)
+            limit_s = min(
+                progress_s + PATIENCE * self._recovery_s, began_s + LONG_START * self._ready_s
+            )
             if now_s > limit_s:
                 return
             await asyncio.sleep(4 * POLL_S)
@@ -128,7 +140,7 @@ class AttemptStartup:
         return is_ready
 
     def _learn(self, nodes: Collection[str], usual: dict[str, set[Name]]) -> None:
-        if self._has_fault:
+        if self._has_fault or self._extended:
             return
         for node in nodes:
             names = self._traffic.first_requests[node].keys()
@@ -147,7 +159,7 @@ class AttemptStartup:
         began_s = time.monotonic()
         while True:
             are_ready = await programs.are_ready(nodes)
-            if programs.failure and not faults.struck:
+            if programs.failure and not (faults.struck or self._extended):
                 raise programs.failure
             now_s = time.monotonic()
             calm_s = max(began_s, faults.healed_s)
@@ -160,7 +172,7 @@ class AttemptStartup:
                     node in usual and usual[node] <= requests[node].keys() for node in active
                 )
                 progress_s = max([calm_s, *(self._traffic.migrated_s[node] for node in active)])
-                limit_s = min(progress_s + READY_S, calm_s + _LONGEST_S)
+                limit_s = min(progress_s + self._ready_s, calm_s + LONG_START * self._ready_s)
                 has_gap = now_s >= min(last_s, limit_s) + gap_s
                 if (is_usual or has_gap) and now_s >= self._recovered_s(nodes):
                     return True
@@ -176,9 +188,12 @@ class AttemptStartup:
         traffic, faults = self._traffic, self._faults
         callers = {traffic.service_of[node] for node in nodes}
         callers |= {call.name.callee for call in traffic.pending.values() if call.node in nodes}
-        awaited = (step.point for step in faults.waiting)
-        if any(point.is_startup and point.name.caller in callers for point in awaited):
-            return max(faults.healed_s, self._programs.recovered_s) + self._recovery_s
+        awaited = {step.point.name.caller for step in faults.waiting if step.point.is_startup}
+        if traffic.starting:
+            awaited.update(self._extended)
+        if awaited & callers:
+            since_s = max(faults.healed_s, self._programs.recovered_s)
+            return since_s + max(self._recovery_s, _LINGER_S)
         if faults.healed_s:
             return faults.healed_s + self._recovery_s
         return 0.0

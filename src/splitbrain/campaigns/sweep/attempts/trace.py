@@ -20,6 +20,7 @@ class AttemptTrace:
 
     Attributes:
         swept_calls: the calls of the startup if a fault was to strike it, or else those of the test.
+        prelude: the calls between the startup and the first action.
         passive_calls: the calls that passive services have made by themselves.
         test_s: the time from the end of the startup to the end of the attempt.
         has_swallowed_assertion: whether an assertion has failed inside an action.
@@ -28,6 +29,7 @@ class AttemptTrace:
     finished: Finished
     all_calls: Sequence[Observed]
     swept_calls: Sequence[Observed]
+    prelude: Sequence[Observed]
     choices: Sequence[RaceChoice]
     bypasses: Mapping[str, set[Bypass]]
     plumbing: int
@@ -44,6 +46,7 @@ class AttemptTrace:
             finished=finished,
             all_calls=traffic.all_calls,
             swept_calls=traffic.startup_calls if attempt.schedule.is_startup else traffic.calls,
+            prelude=[call for call in traffic.early_calls if not (call.before or call.after)],
             choices=attempt.choices,
             bypasses=attempt.bypasses,
             plumbing=attempt.plumbing,

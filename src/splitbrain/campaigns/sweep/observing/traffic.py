@@ -19,6 +19,7 @@ from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, FILES, UNPARSE
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.snapshot import SnapshotPolicy
+from splitbrain.campaigns.sweep.observing.views import WritingViews
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 
@@ -56,6 +57,7 @@ class Habits:
         failed_preparations: the test's calls that fail before its first action.
         storing: the unprotected programs that keep data in files.
         writes: the calls of the test that have, or may have, an effect.
+        views: the SQL views that may write, once the first attempt has looked them up.
     """
 
     exclusions: Exclusions
@@ -70,6 +72,7 @@ class Habits:
     failed_preparations: set[Name] = field(default_factory=set)
     storing: frozenset[str] = frozenset()
     writes: list[Observed] = field(default_factory=list)
+    views: WritingViews | None = None
 
 
 class AttemptTraffic:
@@ -138,6 +141,12 @@ class AttemptTraffic:
     @property
     def is_armed(self) -> bool:
         return bool(self.armed_s)
+
+    @property
+    def early_calls(self) -> list[Observed]:
+        """The calls that were sent before the first action, including those of the startup."""
+        armed_ns = self.armed_s * 1e9 - self._began_ns
+        return [call for call in self.all_calls if call.sent_ns < armed_ns]
 
     def observe(self, held: HeldCall) -> tuple[Observed, list[CallPoint]]:
         """Record a side of a call. Return the call, and the points at which it is now."""

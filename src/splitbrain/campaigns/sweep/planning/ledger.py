@@ -106,9 +106,16 @@ class CallLedger:
         A count is the maximum over all attempts, because a sum would grow with their number.
         """
         counts = Counter[tuple[Name, str, Treatment]]()
+        for entry in self.entries:
+            if (
+                entry.origin is CallOrigin.LATE_STARTUP
+            ):  # other attempts make it in their prelude
+                counts[*entry.call.kind, Treatment.PRELUDE] -= 1
         for call, reason in calls:
             key = (*call.kind, reason)
             counts[key] += 1
+            if counts[key] <= 0:
+                continue
             if key not in self._tallies:
                 self._tallies[key] = CallEntry(call, reason)
                 self.entries.append(self._tallies[key])
@@ -132,6 +139,8 @@ class CallLedger:
         """Record that the test has passed with the faults of a schedule."""
         for entry in self.targets_of(schedule):
             entry.has_fault = True
+            if entry.treatment is Treatment.DEFERRED:
+                entry.treatment = Treatment.SWEPT
 
     @property
     def open_entries(self) -> list[CallEntry]:

@@ -224,6 +224,14 @@ class SweepPlan:
             self._startup_kinds.add(entry.call.kind)
             self._add_entry(entry)
 
+    def add_late_writes(self, calls: Recording) -> None:
+        """Plan the faults of a startup at the writes that only an extended one includes."""
+        for entry in select_startup_calls([calls], self._settings.occurrences):
+            entry.origin = CallOrigin.LATE_STARTUP
+            entry.is_optional = True
+            self._startup_kinds.add(entry.call.kind)
+            self._add_entry(entry)
+
     def account(
         self, schedule: AttemptSchedule, calls: Sequence[Observed], *, is_parallel: bool = False
     ) -> None:
@@ -291,6 +299,19 @@ class SweepPlan:
             if decisions.is_abandoned(entry):
                 self._withdraw(entry)
         return bool(entries) and all(entry.is_optional for entry in entries)
+
+    def record_deferral(self, schedule: AttemptSchedule, *, has_namesakes: bool) -> None:
+        """Record that a fault has missed its call, because that preceded the first action.
+
+        Args:
+            has_namesakes: whether the test still made calls with that name. Each other fault must
+                then show for itself that it has struck those.
+        """
+        for entry in self.ledger.targets_of(schedule):
+            if entry.is_open:
+                entry.treatment = Treatment.DEFERRED
+            if not has_namesakes:
+                self._withdraw(entry)
 
     def _withdraw(self, entry: CallEntry) -> None:
         for schedule in self.remaining:

@@ -40,6 +40,7 @@ class Treatment(Enum):
     # Outside the test's actions
     OBSERVER = Extent.NONE, "made for the test's checks and fixtures"
     PRELUDE = Extent.NONE, "made between the startup and the first action"
+    DEFERRED = Extent.NONE, "that preceded the first action in other attempts"
     AFTER_TEST = Extent.NONE, "made after the test had ended"
     IDLE = Extent.NONE, "resembling those of the idle application"
 
@@ -116,6 +117,8 @@ class CallOrigin(Enum):
 
     TEST = Treatment.UNSTABLE, Treatment.MISSED_WRITE
     """The test or the startup makes it without any fault."""
+    LATE_STARTUP = Treatment.VARYING_STARTUP, None
+    """A program has made it just after it was ready, in the one extended startup."""
     RECOVERY = Treatment.AFTER_FAULT, Treatment.MISSED_RECOVERY
     """Only a fault causes it, and no attempt without faults has made one like it."""
     RETRY = Treatment.AFTER_FAULT, None

@@ -81,6 +81,9 @@ class AttemptBatch:
             trials.record_pass(trace, had_error=False)
             trials.finish(schedule, trace)
             return
+        if trials.excuse_deferred(trace):
+            trials.finish(schedule, None)
+            return
         targets = self._plan.ledger.targets_of(schedule)
         needs_load = bool(targets) and all(entry.is_parallel for entry in targets)
         tries_max = trials.retries("missed", request)

@@ -4,6 +4,7 @@
 2. If it leaves a doubt about which calls the test causes, a *control* attempt follows. That watches
    the idle application for longer, and may delay the checks until background work has ended.
 3. Two or three recordings provide the calls for the plan.
+4. If a program has written just after it was ready, one more recording extends its startup.
 
 If the first start is worth saving, steps 2 and 3 begin from a snapshot. They are repeated without it
 if the test does not pass from it, or makes other calls.
@@ -15,6 +16,7 @@ import copy
 import math
 from collections import Counter
 from collections.abc import Sequence
+from dataclasses import replace
 from itertools import chain
 from typing import Final
 
@@ -22,7 +24,7 @@ from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, Swee
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
-from splitbrain.campaigns.sweep.planning import decisions, gaps
+from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
@@ -51,6 +53,7 @@ class _Checkpoint:
     def restore(self) -> None:
         trials, habits = self._trials, self._trials.habits
         habits.idle = self._habits.idle
+        habits.views = self._habits.views
         habits.work_s = self._habits.work_s
         habits.late_polls = self._habits.late_polls
         habits.unprompted = self._habits.unprompted
@@ -88,6 +91,8 @@ class HabitRecorder:
             self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
             self._findings.remarks.append(("assumed", passivity.assumption(passive)))
+        if self._habits.views is not None:
+            self._findings.remarks += [("assumed", text) for text in self._habits.views.doubts]
         return is_planned
 
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
@@ -144,8 +149,37 @@ class HabitRecorder:
             first_starts = yield from self._compare_starts(first, recordings)
         if first_starts is None:
             return False
-        self._make_plan(first, recordings, first_starts)
+        late_writes = yield from self._find_late_writes(first, first_starts)
+        self._make_plan(first, recordings, first_starts, late_writes)
         return True
+
+    def _find_late_writes(
+        self, first: SweepAttempt, first_starts: Sequence[SweepAttempt]
+    ) -> Attempts[list[Observed]]:
+        """Return the writes that programs make by themselves, just after they are ready.
+
+        An extended startup separates them from those that a setup or a fixture causes.
+        """
+        settings, idle = self._settings, self._habits.idle
+        if not (first_starts and settings.startup and settings.depth == "full"):
+            return []
+        usual = {call.point for start in first_starts for call in start.traffic.startup_calls}
+        suspects = timers.late_writes(first.traffic.early_calls, usual, idle)
+        services = (
+            frozenset(call.name.caller for call in suspects) - self._application.protected
+        )
+        if not (services and settings.faults):
+            return []
+        request = NextAttempt(NO_FAULTS, "recording", origin="first-start", extended=services)
+        tried = yield from self._trials.make(request)
+        if tried.result != "passed":
+            text = (
+                "the writes just after the startup, because waiting for them made the test fail"
+            )
+            self._findings.remarks.append(("skipped", text))
+            return []
+        writes = timers.late_writes(tried.attempt.traffic.startup_calls, usual, idle)
+        return [replace(call, is_idle=False, is_poll=False) for call in writes]
 
     def _reject_trailing_writes(self, first: SweepAttempt) -> None:
         if first.is_from_snapshot:
@@ -240,6 +274,7 @@ class HabitRecorder:
     def _needs_control(self, first: SweepAttempt) -> bool:
         return bool(
             self._habits.idle.writing
+            or (self._habits.views and self._habits.views.names)  # a poll may query one
             or self._trailing_writes(first)
             or self._observed_writes(first)
         )
@@ -309,6 +344,7 @@ class HabitRecorder:
         first: SweepAttempt,
         recordings: Sequence[SweepAttempt],
         first_starts: Sequence[SweepAttempt],
+        late_writes: Sequence[Observed],
     ) -> None:
         """``first_starts`` are the recordings that have not begun from the snapshot."""
         application, plan, findings = self._application, self._trials.plan, self._findings
@@ -332,6 +368,7 @@ class HabitRecorder:
         plan.add_startups(
             [start.startup_calls, *(attempt.traffic.startup_calls for attempt in first_starts)]
         )
+        plan.add_late_writes(late_writes)
         plan.add_orders("", last.choices)
         for recording in dict.fromkeys((*recordings, *first_starts)):
             plan.account(NO_FAULTS, recording.traffic.all_calls)

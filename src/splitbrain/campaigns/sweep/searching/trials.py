@@ -17,7 +17,7 @@ from typing import Final, NamedTuple, TypeVar
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
-from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule
+from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.snapshot import objection_remark
@@ -25,6 +25,7 @@ from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.timers import DeferredCalls
 from splitbrain.campaigns.sweep.planning.verdict import Finished, SweepFindings
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.checkers.runs.attempts import TEST_ERROR
@@ -97,6 +98,7 @@ class SweepTrials:
         self.undecided: set[AttemptSchedule] = set()
         self.longest_s = 0.0
         self.is_passivity_refuted = False
+        self._deferred = DeferredCalls()
         self._deadline_s = time.monotonic() + 60 * settings.minutes
 
     @property
@@ -142,6 +144,8 @@ class SweepTrials:
         ledger.plumbing = max(ledger.plumbing, trace.plumbing)
         if self.first_calls is not None:
             self.first_calls.compare(trace.all_calls)
+        if not trace.schedule.is_startup:
+            self._deferred.observe(*self._around_action(trace))
         if trace.passive_calls and not self.is_passivity_refuted:
             self.is_passivity_refuted = True
             self.findings.gaps.append(passivity.violation_gap(trace.passive_calls))
@@ -173,8 +177,15 @@ class SweepTrials:
         if tried.result == "missed" and is_optional:
             retries -= earlier_misses
         for _ in range(retries):
-            if tried.result not in ("passed", "failed"):
-                tried = yield from self.make(request._replace(purpose="retry"))
+            if tried.result in ("passed", "failed") or self._substitutes(tried.trace) == []:
+                break
+            tried = yield from self.make(request._replace(purpose="retry"))
+        for substitute in self._substitutes(tried.trace) or ():
+            yield from self.decide(NextAttempt(substitute, "retry"))
+            if findings.failure is not None:
+                return None
+        if self.excuse_deferred(tried.trace):
+            return None
         if tried.result == "passed":
             self.record_pass(tried.trace, had_error=had_error)
             return tried
@@ -188,6 +199,46 @@ class SweepTrials:
         else:
             self.record_miss(tried.trace.finished)
         return None
+
+    def _around_action(self, trace: AttemptTrace) -> tuple[list[Observed], list[Observed]]:
+        """Return the calls before and since the first action, unless idle or after a fault."""
+        early, test = (
+            [
+                call
+                for call in calls
+                if not (call.follows_fault or self.habits.idle.includes(call))
+            ]
+            for calls in (trace.prelude, trace.swept_calls)
+        )
+        return early, test
+
+    def _substitutes(self, trace: AttemptTrace) -> list[AttemptSchedule] | None:
+        """If a fault has missed a deferred call, return what must still pass in its place."""
+        if trace.result != "missed" or self.only is not None:
+            return None
+        targets = self.plan.ledger.targets_of(trace.schedule)
+        has_struck = any(call.fault for call in trace.all_calls)
+        if has_struck or any(self.habits.idle.includes(entry.call) for entry in targets):
+            return None
+        early, test = self._around_action(trace)
+        substitutes = self._deferred.substitutes(trace.schedule, early, test)
+        if substitutes is None:
+            return None
+        return [
+            schedule
+            for schedule in substitutes
+            if schedule in self.plan and not self._deferred.has_passed(schedule, early)
+        ]
+
+    def excuse_deferred(self, trace: AttemptTrace) -> bool:
+        """Give up a fault if a deferred call fully explains its miss. Return whether one does."""
+        if self._substitutes(trace) != []:
+            return False
+        namesakes = self._deferred.substitutes(trace.schedule, *self._around_action(trace))
+        self.plan.record_deferral(trace.schedule, has_namesakes=bool(namesakes))
+        if any(entry.has_fault for entry in self.plan.ledger.targets_of(trace.schedule)):
+            self.findings.unrepeated += 1
+        return True
 
     def reexamine(self, request: NextAttempt, failure: Finished) -> Attempts[Tried | None]:
         """Decide a schedule that has failed in a batch, even if the time has run out.
@@ -245,7 +296,9 @@ class SweepTrials:
 
     def record_pass(self, trace: AttemptTrace, *, had_error: bool) -> None:
         findings = self.findings
-        if trace.schedule != NO_FAULTS:
+        early, _ = self._around_action(trace)
+        self._deferred.record_pass(trace.schedule, early)
+        if trace.schedule != NO_FAULTS and trace.schedule not in findings.passed:
             findings.passed.append(trace.schedule)
         if trace.has_swallowed_assertion:
             findings.swallowed += 1
