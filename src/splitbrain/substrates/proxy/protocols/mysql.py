@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.mysql_errors import MySQLErrors, packet
 from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, SqlStatement, analyze, bind
 from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
 from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
@@ -95,11 +96,13 @@ class _PreparedStatement:
     Attributes:
         types: the types of its parameters, which a client need not send again.
         has_long_data: whether a parameter of the next execution was sent in advance.
+        lost_types: the encoded types, if they were in a request that an error has replaced.
     """
 
     statements: Sequence[SqlStatement] = UNKNOWN
     types: list[int] = field(default_factory=list)
     has_long_data: bool = False
+    lost_types: bytes = b""
 
 
 class _Request(NamedTuple):
@@ -113,13 +116,13 @@ class _Fields:
 
     def __init__(self, payload: bytes, position: int = 0) -> None:
         self._payload = payload
-        self._position = position
+        self.position = position
 
     def take(self, size: int) -> bytes:
-        self._position += size
-        if self._position > len(self._payload):
+        self.position += size
+        if self.position > len(self._payload):
             raise Unreadable
-        return self._payload[self._position - size : self._position]
+        return self._payload[self.position - size : self.position]
 
     def integer(self, size: int) -> int:
         return int.from_bytes(self.take(size), "little")
@@ -142,7 +145,7 @@ class _Fields:
         return data
 
     def rest(self) -> bytes:
-        return self._payload[self._position :]
+        return self._payload[self.position :]
 
 
 class MySQL:
@@ -153,6 +156,7 @@ class MySQL:
         self._statements: PreparedStatements[_PreparedStatement] = PreparedStatements()
         self._pending: deque[_Request] = deque()
         self._file_requested = False
+        self._errors = MySQLErrors()
 
     def unanswered(self) -> Iterable[ParsedCall]:
         return (request.execution.call for request in self._pending if request.execution)
@@ -168,8 +172,11 @@ class MySQL:
         self._capabilities &= capabilities
         if self._capabilities & _COMPRESSION or not capabilities & _PROTOCOL_41:
             raise Unreadable
+        if self._capabilities & _QUERY_ATTRIBUTES:
+            self._errors.query_head += b"\0\1"  # no attributes, in one set
         while True:
             client.release()
+            client.hold(HELD_BYTES_MAX)  # an injected error replaces the whole packet
             header = yield from client.peek(4)
             sequence_number = header[3]
             is_command = sequence_number == 0 and not self._file_requested
@@ -177,12 +184,12 @@ class MySQL:
             if not is_command:  # a part of a login or of a file
                 if not payload:  # an empty packet ends a file
                     self._file_requested = False
-            elif request := self._request(payload):
+            elif request := self._request(payload, 4 + int.from_bytes(header[:3], "little")):
                 self._pending.append(request)
                 if request.execution:
                     client.mark(request.execution.call)
 
-    def _request(self, payload: bytes) -> _Request | None:
+    def _request(self, payload: bytes, size: int) -> _Request | None:
         fields = _Fields(payload)
         is_cut = len(payload) >= TEXT_BYTES_MAX
         command = fields.integer(1)
@@ -195,6 +202,7 @@ class MySQL:
         if command not in _WITH_REPLY:
             raise Unreadable
         statements: Sequence[SqlStatement] = ()
+        prepared = _PreparedStatement()
         if command == _PREPARE:
             prepared = _PreparedStatement(analyze(fields.rest(), self._dialect, is_cut=is_cut))
             self._statements.put(_LAST_PREPARED, prepared)
@@ -207,10 +215,46 @@ class MySQL:
             prepared = self._statements.get(fields.take(4), _PreparedStatement())
             parameters = self._parameters(fields, prepared) if command == _EXECUTE else None
             statements = bind(prepared.statements, parameters)
-            prepared.has_long_data = False
         elif command in _COMMAND_STATEMENTS:
             statements = [_COMMAND_STATEMENTS[command]]
-        return _Request(command, self._session.execute(statements))
+        execution = self._session.execute(statements)
+        is_replaceable = command in (_QUERY, _EXECUTE) and not prepared.has_long_data
+        if execution and size <= HELD_BYTES_MAX:
+            errors = self._errors.possible(statements, execution)
+            execution.call.errors = errors if is_replaceable else ()
+            self._allow_substitution(execution.call, statements[0], prepared, size)
+        prepared.has_long_data = False
+        return _Request(command, execution)
+
+    def _allow_substitution(
+        self, call: ParsedCall, statement: SqlStatement, prepared: _PreparedStatement, size: int
+    ) -> None:
+        def substitute(data: bytes, error: str) -> bytes:
+            if not (error or prepared.lost_types):
+                return data
+            request = data[:size]
+            if request[4] == _EXECUTE and statement.placeholders:
+                with contextlib.suppress(Unreadable):
+                    request, types = self._with_types(request[4:], prepared)
+                    prepared.lost_types = types if error else b""
+            if error:
+                request = self._errors.requests(call, error, statement)
+            return request + data[size:]
+
+        call.substitute = substitute
+
+    def _with_types(self, payload: bytes, prepared: _PreparedStatement) -> tuple[bytes, bytes]:
+        """Return the packet of an execution with any lost types, and the types that it has."""
+        has_names = bool(self._capabilities & _QUERY_ATTRIBUTES)
+        fields = _Fields(payload, 10)  # after the ID, the flags and the iteration count
+        count = fields.length() if has_names else len(prepared.types)
+        fields.take((count + 7) // 8)
+        start = fields.position
+        if fields.integer(1):
+            _read_types(fields, count, has_names=has_names)
+            return packet(payload), payload[start : fields.position]
+        types = prepared.lost_types
+        return packet(payload[:start] + (types or b"\0") + fields.rest()), types
 
     def _parameters(self, fields: _Fields, prepared: _PreparedStatement) -> bytes | None:
         """Return the values of an execution, or None if they cannot be read."""
@@ -233,6 +277,8 @@ class MySQL:
 
     def replies(self, server: ByteStream) -> Reading[None]:
         self._capabilities = _offered_capabilities((yield from _read_packet(server, 1024)))
+        if not self._capabilities & _LONG_PASSWORD:
+            self._errors.product = "MariaDB"
         yield from self._read_login(server)
         while True:
             server.release()
@@ -241,6 +287,8 @@ class MySQL:
                 yield from _read_packet(server, 0)
                 continue
             request = self._pending[0]
+            if request.execution:
+                yield from self._errors.edit_reply(server, request.execution.call)
             status = yield from self._read_reply(server, request)
             self._pending.popleft()
             if execution := request.execution:

@@ -23,6 +23,7 @@ from dataclasses import dataclass
 
 from splitbrain.substrates.proxy.protocols import values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
+from splitbrain.substrates.proxy.protocols.postgres_errors import PostgresErrors
 from splitbrain.substrates.proxy.protocols.signatures import NAME_BYTES_MAX, mask_key, shorten
 from splitbrain.substrates.proxy.protocols.sql import UNKNOWN, SqlStatement, analyze, bind
 from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
@@ -94,6 +95,7 @@ class Postgres:
         self._session = TransactionTracker("postgres")
         self._statements: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
         self._portals: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
+        self._errors = PostgresErrors()
         self._encryption_requests: deque[int] = deque()
         self._pending: deque[_Request] = deque()
         self._unsynced: deque[_Request] = deque()  # Executes since the last Sync or Flush
@@ -112,19 +114,21 @@ class Postgres:
             start = yield from client.peek(8)
             if not is_startup(start):
                 raise Unreadable
-            yield from client.skip(int.from_bytes(start[:4]))
+            self._errors.configure((yield from client.read(int.from_bytes(start[:4]))))
             code = int.from_bytes(start[4:])
             if code not in (_SSL_REQUEST, _GSS_REQUEST):
                 break
             self._encryption_requests.append(code)
         while True:
             client.release()
+            if (yield from client.peek(1)) in b"QE":
+                client.hold(HELD_BYTES_MAX)  # an injected error replaces the whole message
             kind, size = yield from _peek_header(client, _CLIENT_MESSAGES)
             yield from client.skip(5)
             body = yield from client.read(size, TEXT_BYTES_MAX if kind in b"QPBEC" else 0)
             if kind in b"PBC":
                 self._define(kind, body)
-            elif (request := self._request(kind, body)) is not None:
+            elif (request := self._request(kind, body, 5 + size)) is not None:
                 self._pending.append(request)
                 if request.execution:
                     client.mark(request.execution.call)
@@ -143,11 +147,21 @@ class Postgres:
             definitions = self._statements if name.startswith(b"S") else self._portals
             definitions.forget(name[1 : 1 + _IDENTIFIER_BYTES])
 
-    def _request(self, kind: bytes, body: bytes) -> _Request | None:
+    def _execute(self, statements: Sequence[SqlStatement], size: int) -> Execution | None:
+        transaction = self._session.transaction
+        execution = self._session.execute(statements)
+        self._errors.observe(
+            statements, transaction, execution.call if execution else None, size
+        )
+        return execution
+
+    def _request(self, kind: bytes, body: bytes, size: int) -> _Request | None:
         session = self._session
         text = body.partition(b"\0")[0]
         if kind == b"E":
-            execution = session.execute(self._portals.get(text[:_IDENTIFIER_BYTES], UNKNOWN))
+            execution = self._execute(
+                self._portals.get(text[:_IDENTIFIER_BYTES], UNKNOWN), size
+            )
             self._unsynced.append(_Request(kind, execution, may_hold=False))
             return self._unsynced[-1]
         if kind == b"H":
@@ -160,7 +174,7 @@ class Postgres:
             return None
         execution = None
         if kind == b"Q":
-            execution = session.execute(analyze(text, self._dialect))
+            execution = self._execute(analyze(text, self._dialect), size)
         elif kind == b"F":
             execution = session.execute(_FUNCTION_CALL)
         elif self._reply_precedes_commit and not session.is_open:
@@ -184,6 +198,8 @@ class Postgres:
                 if first != b"N":
                     raise Unreadable("tls" if first == b"S" else "bytes")
                 continue
+            if self._pending and (execution := self._pending[0].execution):
+                yield from self._errors.edit_reply(server, execution.call)
             kind, size = yield from _peek_header(server, _SERVER_MESSAGES)
             is_held = self._hold_or_release(server, kind)
             yield from server.skip(5)
@@ -264,6 +280,7 @@ class Postgres:
 
     def _ready(self, server: ByteStream, status: bytes) -> None:
         is_idle = status == b"I"
+        self._errors.is_aborted = status == b"E"
         while self._pending:
             request = self._pending.popleft()
             if execution := request.execution:

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from splitbrain.substrates.proxy.protocols import redis_commands as commands
-from splitbrain.substrates.proxy.protocols import values
+from splitbrain.substrates.proxy.protocols import redis_errors, values
 from splitbrain.substrates.proxy.protocols.base import ParsedCall
 from splitbrain.substrates.proxy.protocols.signatures import (
     NAME_BYTES_MAX,
@@ -17,7 +17,12 @@ from splitbrain.substrates.proxy.protocols.signatures import (
     shorten,
     vocabulary,
 )
-from splitbrain.substrates.proxy.protocols.stream import ByteStream, Reading, Unreadable
+from splitbrain.substrates.proxy.protocols.stream import (
+    HELD_BYTES_MAX,
+    ByteStream,
+    Reading,
+    Unreadable,
+)
 
 # The first bytes of RESP's types
 _ERRORS = b"-!"
@@ -49,12 +54,14 @@ class _Request:
     Attributes:
         is_conditional: whether an empty reply means that nothing was written.
         confirmations: how many more replies a change of subscriptions will get.
+        needs_primary: whether a replica may reject it.
     """
 
     name: str
     call: ParsedCall | None = None
     is_conditional: bool = False
     confirmations: int = 0
+    needs_primary: bool = False
 
 
 @dataclass(slots=True)
@@ -92,6 +99,7 @@ class _Transaction:
     may_write: bool = False
     is_conditional: bool = True
     content: bytes | None = b"MULTI"
+    needs_primary: bool = False
 
     def add(self, command: _Command, signature: str) -> None:
         if (
@@ -103,6 +111,8 @@ class _Transaction:
             self.may_write = True
             if not command.is_conditional():
                 self.is_conditional = False
+        if command.name in redis_errors.WRITES:
+            self.needs_primary = True
         self.content = values.join([self.content, command.content])
 
 
@@ -133,6 +143,7 @@ class Redis:
         self._queued: _Transaction | None = None
         self._reply_mode = b"ON"
         self._is_monitor = False
+        self._errors = redis_errors.RedisErrors()
         self._subscribed: dict[bool, bool] = {}
         """Whether a RESP2 client has subscriptions to shard channels (True) and to others (False)."""
 
@@ -142,6 +153,12 @@ class Redis:
     def requests(self, client: ByteStream) -> Reading[None]:
         while True:
             client.release()
+            start = client.position
+            is_array = (yield from client.peek(1)) == b"*"
+            if is_array:
+                client.hold(HELD_BYTES_MAX)  # an injected error replaces the whole command
+            if not self._pending:
+                self._errors.begin_pipeline()
             command = yield from _read_command(client)
             if not command:
                 continue
@@ -153,6 +170,9 @@ class Redis:
                 self._pending.append(request)
             if request.call:
                 request.call.has_reply = has_reply
+                size = client.position - start
+                if request.needs_primary and has_reply and is_array and size <= HELD_BYTES_MAX:
+                    self._errors.offer(request.call, command.name, size)
                 client.mark(request.call)
 
     def _gets_reply(self, name: str, arguments: list[bytes]) -> bool:
@@ -182,7 +202,8 @@ class Redis:
             return _Request(_QUEUED)
         writes = commands.may_write(name, arguments)
         call = ParsedCall("redis", signature, writes, may_write=writes, content=command.content)
-        return _Request(name, call, command.is_conditional())
+        needs_primary = name in redis_errors.WRITES or name in redis_errors.SCRIPTS
+        return _Request(name, call, command.is_conditional(), needs_primary=needs_primary)
 
     def _delimit_transaction(self, name: str) -> _Request:
         queued = self._queued
@@ -195,11 +216,14 @@ class Redis:
         signature = group("MULTI", queued.signatures)
         writes = queued.may_write
         call = ParsedCall("redis", signature, writes, may_write=writes, content=queued.content)
-        return _Request(name, call, queued.is_conditional)
+        return _Request(name, call, queued.is_conditional, needs_primary=queued.needs_primary)
 
     def replies(self, server: ByteStream) -> Reading[None]:
         while True:
             server.release()
+            yield from server.peek(1)
+            if self._pending and (call := self._pending[0].call):
+                yield from self._errors.edit_reply(server, call)
             reply = yield from _read_reply(server)
             if self._is_push(reply):
                 if message := _message(reply):

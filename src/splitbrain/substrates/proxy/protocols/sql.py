@@ -59,6 +59,7 @@ _CATALOG = re.compile(
 _ENABLES_AUTOCOMMIT = re.compile(
     rb"\s*SET\s+(@@)?(session[. ])?autocommit\s*=\s*(1|ON|TRUE)[\s;]*", re.IGNORECASE
 )
+_TEMPORARY = re.compile(r"CREATE (OR REPLACE |LOCAL |GLOBAL )?TEMP", re.IGNORECASE)
 _USER_VARIABLE = re.compile(r"@(?!@)")
 _ABBREVIATIONS = (
     (re.compile(r"(?<=\()[^()]{24,}(?=\) (?:VALUES|SELECT))"), "..."),
@@ -96,8 +97,14 @@ class SqlStatement:
     counts_changes: bool = False
     content: bytes | None = None
     placeholders: int = 0
+    row_locks: sql_effects.RowLocks | None = None
     whole_text: str = ""
     is_partial_rollback: bool = False
+
+    @property
+    def creates_temporary_table(self) -> bool:
+        """Such a table is always writable, and has no conflicts with other sessions."""
+        return bool(_TEMPORARY.match(self.signature))
 
 
 UNKNOWN = (SqlStatement("call", "EXECUTE ?", ("EXECUTE",), may_commit=True),)
@@ -151,6 +158,7 @@ def _statement(parsed: Parsed, dialect: LexicalRules) -> SqlStatement:
         effect=sql_effects.effect(parsed.words, dialect.protocol),
         may_commit=sql_effects.may_commit(parsed.words, dialect.protocol),
         counts_changes=sql_effects.counts_changes(parsed.words),
+        row_locks=sql_effects.row_locks(parsed.words),
         content=_content(parsed, dialect),
         placeholders=parsed.source.count("?"),
     )

@@ -10,6 +10,7 @@ import enum
 import itertools
 import re
 from collections.abc import Iterator, Sequence
+from typing import NamedTuple
 
 from splitbrain.substrates.proxy.protocols.signatures import vocabulary
 from splitbrain.substrates.proxy.protocols.sql_functions import HARMLESS_FUNCTIONS
@@ -23,6 +24,18 @@ class SqlEffect(enum.IntEnum):
     TRANSACTIONAL = 2
     """Makes changes that last only if their transaction commits."""
     ANY = 3
+
+
+class RowLocks(NamedTuple):
+    """Describes a statement that locks rows in order to write them.
+
+    Attributes:
+        command: its name in error messages, such as ``INSERT`` or ``SELECT FOR UPDATE``.
+        may_wait: whether it waits for the locks of other transactions.
+    """
+
+    command: str
+    may_wait: bool
 
 
 ROW_WRITES = vocabulary("INSERT UPDATE DELETE MERGE REPLACE")
@@ -112,6 +125,22 @@ def counts_changes(words: Sequence[str]) -> bool:
     # A plain INSERT reports no row only if a trigger or a rule has redirected it.
     is_conditional = not {"CONFLICT", "DUPLICATE", "IGNORE", "SELECT"}.isdisjoint(words)
     return words[writes[0]] != "INSERT" or is_conditional
+
+
+def row_locks(words: Sequence[str]) -> RowLocks | None:
+    """Describe a statement that certainly locks rows for writing, or return None."""
+    if words[0] not in _QUERIES and words[0] not in ROW_WRITES:
+        return None
+    pairs = set(itertools.pairwise(words))
+    may_wait = "NOWAIT" not in words and ("SKIP", "LOCKED") not in pairs
+    for index in _row_writes(words):
+        if index == 0 or (words[0] == "WITH" and words[index - 1] in ("(", ")")):
+            return RowLocks(words[index], may_wait)
+    if ("FOR", "UPDATE") in pairs:
+        return RowLocks("SELECT FOR UPDATE", may_wait)
+    return (
+        RowLocks("SELECT FOR NO KEY UPDATE", may_wait) if ("KEY", "UPDATE") in pairs else None
+    )
 
 
 def _postgres_effect(words: Sequence[str]) -> SqlEffect:

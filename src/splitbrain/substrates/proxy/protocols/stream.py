@@ -76,6 +76,7 @@ class ByteStream:
         # Where the next call is marked, unless later bytes have been forwarded.
         self._anchor = 0
         self._hold_bytes = 0
+        self._withholds_unread = False
         self._output: list[Part] = []
         self._new_waits: list[PostponedDecision] = []
         self._timed_waits: dict[PostponedDecision, None] = {}
@@ -92,7 +93,8 @@ class ByteStream:
     def drain(self) -> list[Part]:
         """Return the marked calls, and all bytes that are not withheld."""
         is_held = self._end - self._anchor <= self._hold_bytes
-        self._forward(self._anchor if is_held else self._end)
+        end = self._read if self._withholds_unread else self._end
+        self._forward(self._anchor if is_held else end)
         done = min(self._read, self._forwarded)
         del self._buffer[: done - self._base]
         self._base = done
@@ -174,6 +176,19 @@ class ByteStream:
         while self._end - self._read < offset + size:
             yield
         return self.available(size, offset)
+
+    def peek_withheld(self, size: int) -> Reading[bytes]:
+        """Like ``peek``, but the bytes are not forwarded in the meantime."""
+        self._withholds_unread = True
+        data = yield from self.peek(size)
+        self._withholds_unread = False
+        return data
+
+    def replace(self, size: int, data: bytes) -> None:
+        """Replace the bytes that ``peek_withheld`` has returned, to inject an error."""
+        start = self._read - self._base
+        self._buffer[start : start + size] = data
+        self._end += len(data) - size
 
     def skip(self, size: int) -> Reading[None]:
         self._read += size
