@@ -44,6 +44,7 @@ class Programs:
 
     Attributes:
         starting: the nodes that are down, or not ready yet.
+        killed: the services that a fault has killed.
         recovered_s: the monotonic time at which a program last became ready.
         took_s: how long each node has worked before it was first ready.
         failure: describes the first program that exited or did not become ready.
@@ -67,6 +68,7 @@ class Programs:
         self._is_supervising = True
         self._exits = 0
         self.failure: NodeFailed | None = None
+        self.killed: set[str] = set()
         self.recovered_s = 0.0
         self.took_s: dict[str, float] = {}
 
@@ -195,6 +197,7 @@ class Programs:
         await end_tasks([self._tasks[node]])
         await asyncio.shield(self._launches[node])
         await self._application.node(node).kill()
+        self.killed.add(self._traffic.service_of[node])
 
     async def restart(self, node: str) -> None:
         """Restart a killed program, and wait until it is ready or is in a crash loop."""

@@ -22,6 +22,7 @@ class AttemptTrace:
         swept_calls: the calls of the startup if a fault was to strike it, or else those of the test.
         prelude: the calls between the startup and the first action.
         passive_calls: the calls that passive services have made by themselves.
+        killed: the programs that its faults have killed.
         test_s: the time from the end of the startup to the end of the attempt.
         has_swallowed_assertion: whether an assertion has failed inside an action.
     """
@@ -34,6 +35,7 @@ class AttemptTrace:
     bypasses: Mapping[str, set[Bypass]]
     plumbing: int
     passive_calls: Collection[Name]
+    killed: Collection[str]
     test_s: float
     has_swallowed_assertion: bool
     is_settled: bool
@@ -51,6 +53,7 @@ class AttemptTrace:
             bypasses=attempt.bypasses,
             plumbing=attempt.plumbing,
             passive_calls=attempt.passivity.violations,
+            killed=attempt.programs.killed,
             test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
             has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
             is_settled=attempt.quiet.is_settled,

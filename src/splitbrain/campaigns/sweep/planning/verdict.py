@@ -64,7 +64,7 @@ class SweepFindings:
         shared_logs: describes the logs to which all copies append.
         missing: describes the usual writes that the attempt ``shown`` has not made.
         remarks: the label and text of further lines.
-        killable: the programs that are not protected.
+        killable: the programs that are not protected. Faults have killed those in ``killed``.
         has_active_programs: whether any program is not declared passive.
         unrepeated: how many faults were dropped, because their call varies and did not recur.
         unsettled: in how many attempts the application never became quiet.
@@ -88,6 +88,7 @@ class SweepFindings:
     missing: str = ""
     has_race: bool = False
     killable: set[str] = field(default_factory=set)
+    killed: set[str] = field(default_factory=set)
     has_programs: bool = False
     has_active_programs: bool = False
     uses_snapshot: bool = False
@@ -304,7 +305,7 @@ def _limits(
 def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
     injected = {step.fault for schedule in findings.passed for step in schedule.steps}
     for fault in settings.faults:
-        if fault in DISK_FAULTS and fault not in injected:
+        if fault in DISK_FAULTS and fault not in injected and not findings.obstacle:
             yield (
                 "warning",
                 f"{fault} was never injected; it needs changes to files in {{data}}",
@@ -319,12 +320,7 @@ def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[t
 
 
 def _spared_programs(findings: SweepFindings, plan: SweepPlan) -> Iterator[tuple[str, str]]:
-    steps = [step for schedule in findings.passed for step in schedule.steps]
-    killed = {step.point.name.caller for step in steps if step.fault == "kill"}
-    killed |= {step.point.name.callee for step in steps if step.fault == "callee-kill"}
-    if any(step.fault == "power" for step in steps):
-        killed |= plan.storing
-    if spared := findings.killable - killed:
+    if spared := findings.killable - findings.killed:
         text = f"{and_list(sorted(spared))} {'were' if len(spared) > 1 else 'was'} never killed"
         if spared - plan.storing:
             text += "; a program is killed after its replies only if it has changed a data file"

@@ -141,6 +141,7 @@ class SweepTrials:
         """Collect what every attempt shows."""
         ledger = self.plan.ledger
         self.bypasses.add(trace.bypasses)
+        self.findings.killed.update(trace.killed)
         ledger.plumbing = max(ledger.plumbing, trace.plumbing)
         if self.first_calls is not None:
             self.first_calls.compare(trace.all_calls)
