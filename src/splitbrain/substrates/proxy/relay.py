@@ -358,7 +358,8 @@ class Link:
         from splitbrain.substrates.proxy.protocols.detection import ConnectionParser  # is slow
 
         parser = ConnectionParser(
-            has_old_signatures=self.spec.name in self._watch.old_signatures
+            has_old_signatures=self.spec.name in self._watch.old_signatures,
+            views=self._watch.views,
         )
         return ParsedConnection(self.spec.name, parser, self._watch, reset)
 

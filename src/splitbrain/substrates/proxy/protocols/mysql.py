@@ -149,7 +149,8 @@ class _Fields:
 
 
 class MySQL:
-    def __init__(self) -> None:
+    def __init__(self, views: frozenset[str] = frozenset()) -> None:
+        self._views = views
         self._capabilities = 0
         self._dialect = LexicalRules("mysql", backslashes=True)
         self._session = TransactionTracker("mysql")
@@ -204,13 +205,15 @@ class MySQL:
         statements: Sequence[SqlStatement] = ()
         prepared = _PreparedStatement()
         if command == _PREPARE:
-            prepared = _PreparedStatement(analyze(fields.rest(), self._dialect, is_cut=is_cut))
+            prepared = _PreparedStatement(
+                analyze(fields.rest(), self._dialect, views=self._views, is_cut=is_cut)
+            )
             self._statements.put(_LAST_PREPARED, prepared)
             return _Request(command, prepares=prepared)
         if command == _QUERY:
             if self._capabilities & _QUERY_ATTRIBUTES:
                 _skip_attributes(fields)
-            statements = analyze(fields.rest(), self._dialect, is_cut=is_cut)
+            statements = analyze(fields.rest(), self._dialect, views=self._views, is_cut=is_cut)
         elif command in (_EXECUTE, _BULK_EXECUTE):
             prepared = self._statements.get(fields.take(4), _PreparedStatement())
             parameters = self._parameters(fields, prepared) if command == _EXECUTE else None

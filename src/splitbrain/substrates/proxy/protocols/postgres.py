@@ -90,7 +90,8 @@ class _Request:
 
 
 class Postgres:
-    def __init__(self) -> None:
+    def __init__(self, views: frozenset[str] = frozenset()) -> None:
+        self._views = views
         self._dialect = LexicalRules("postgres", backslashes=False)
         self._session = TransactionTracker("postgres")
         self._statements: PreparedStatements[Sequence[SqlStatement]] = PreparedStatements()
@@ -137,7 +138,7 @@ class Postgres:
         name, _, rest = body.partition(b"\0")
         text, terminator, rest = rest.partition(b"\0")
         if kind == b"P":
-            statements = analyze(text, self._dialect, is_cut=not terminator)
+            statements = analyze(text, self._dialect, views=self._views, is_cut=not terminator)
             self._statements.put(name[:_IDENTIFIER_BYTES], statements)
         elif kind == b"B":
             parameters = _parameters(rest) if len(body) < TEXT_BYTES_MAX else None
@@ -174,7 +175,7 @@ class Postgres:
             return None
         execution = None
         if kind == b"Q":
-            execution = self._execute(analyze(text, self._dialect), size)
+            execution = self._execute(analyze(text, self._dialect, views=self._views), size)
         elif kind == b"F":
             execution = session.execute(_FUNCTION_CALL)
         elif self._reply_precedes_commit and not session.is_open:

@@ -7,7 +7,7 @@ that resembles housekeeping is still a call, unless ``sql_effects`` shows that i
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Literal
 
@@ -114,12 +114,13 @@ _UNEXAMINED = SqlStatement("housekeeping", "...", may_commit=True)
 
 
 def analyze(
-    text: bytes, dialect: LexicalRules, *, is_cut: bool = False
+    text: bytes, dialect: LexicalRules, *, is_cut: bool = False, views: Collection[str] = ()
 ) -> tuple[SqlStatement, ...]:
     """Describe the statements in the first ``TEXT_BYTES_MAX`` bytes of a text.
 
     Args:
         is_cut: whether the text is only the beginning of what the server receives.
+        views: the lowercase names of the views that may write when they are queried.
 
     >>> analyze(b"insert into t values (1, 'a'), (2, NULL)", LexicalRules("mysql", True))[0].signature
     'INSERT INTO t VALUES (?)'
@@ -130,7 +131,7 @@ def analyze(
         # Where a long text is cut depends on its values, so only its beginning is stable.
         tokens = parsed[-1].tokens
         del tokens[tokens.index("?") + 1 :]
-    result = [_statement(statement, dialect) for statement in parsed]
+    result = [_statement(statement, dialect, views) for statement in parsed]
     if any(UNREADABLE in statement.words for statement in parsed):  # masking may have failed
         result = [replace(statement, whole_text="") for statement in result]
     if _ENABLES_AUTOCOMMIT.fullmatch(text):
@@ -150,12 +151,15 @@ def bind(prepared: Sequence[SqlStatement], parameters: bytes | None) -> Sequence
     ]
 
 
-def _statement(parsed: Parsed, dialect: LexicalRules) -> SqlStatement:
+def _statement(parsed: Parsed, dialect: LexicalRules, views: Collection[str]) -> SqlStatement:
+    effect = sql_effects.effect(parsed.words, dialect.protocol)
+    if effect > SqlEffect.NONE and sql_effects.mentions(parsed.words, views):
+        effect = SqlEffect.ANY
     guess = _guess(parsed.tokens) if parsed.tokens else _name_comment(parsed.source[0], dialect)
     return replace(
         guess,
         is_partial_rollback=parsed.words[0] == "ROLLBACK" and "TO" in parsed.words,
-        effect=sql_effects.effect(parsed.words, dialect.protocol),
+        effect=effect,
         may_commit=sql_effects.may_commit(parsed.words, dialect.protocol),
         counts_changes=sql_effects.counts_changes(parsed.words),
         row_locks=sql_effects.row_locks(parsed.words),

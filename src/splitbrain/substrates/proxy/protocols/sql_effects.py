@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 import itertools
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
 from splitbrain.substrates.proxy.protocols.signatures import vocabulary
@@ -97,6 +97,13 @@ def effect(words: Sequence[str], protocol: str) -> SqlEffect:
         executes = "ANALYZE" in words or "ANALYSE" in words or '"analyze' in words
         return SqlEffect.ANY if executes else _query_effect(words[1:], protocol)
     return _postgres_effect(words) if protocol == "postgres" else _mysql_effect(words)
+
+
+def mentions(words: Sequence[str], names: Collection[str]) -> bool:
+    """Return whether a statement has one of these lowercase names, in any schema."""
+    return bool(names) and any(
+        word.rpartition(".")[2].removeprefix('"').lower() in names for word in words
+    )
 
 
 def may_commit(words: Sequence[str], protocol: str) -> bool:
