@@ -56,8 +56,9 @@ _SETTINGS = (
         "NAMES",
         (
             "Comma-separated faults to inject, all or none. Default: lost-reply, kill, callee-kill, "
-            "error-reply, dropped-request, rejected-request, late-request, pause, partition and "
-            "silent-partition."
+            "error-reply, dropped-request, rejected-request, late-request, pause, partition, "
+            "silent-partition, rate-limit, error-500, rejected-500, error-504, rejected-504, "
+            "deadlock, serialization-failure and read-only."
         ),
     ),
     (

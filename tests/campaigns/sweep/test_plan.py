@@ -31,7 +31,7 @@ from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import CallPoint, Name
 
-GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS - STORAGE_FAULTS
+GENERAL_FAULTS = FAULT_SIDES.keys() - ERROR_FAULTS.keys() - STORAGE_FAULTS
 
 
 def call(signature, occurrence=1, *, caller="web", callee="db", **fields):
@@ -75,6 +75,28 @@ def test_every_call_gets_every_fault_or_a_reason_and_writes_come_first():
         assert faults == (set() if row.skipped else GENERAL_FAULTS)
     skipped = [(row.caller, row.shape, row.count) for row in rows if row.skipped]
     assert skipped == [("web", "SELECT", 2), ("bank", "COMMIT", 1), ("web", "ONCE", 1)]
+
+
+def test_the_first_depth_has_a_rejection_and_a_lost_notification_but_no_other_errors():
+    statuses = ("429", "500", "503", "504")
+    calls = [
+        replace(call("POST /", may_write=True, errors=statuses), protocol="http"),
+        call("UPDATE", errors=("deadlock",)),
+        replace(call("INSERT", errors=("read-only",)), outcome="error"),
+        replace(call("notification jobs"), before=None),
+    ]
+    plan = SweepPlan(SweepSettings(), (), ())
+    plan.add_recordings([calls] * 2)
+    depths = {schedule.steps[0]: plan.depth_of(schedule) for schedule in plan.remaining}
+
+    assert depths["lost-reply", calls[-1].after] == 0
+    assert {
+        step.fault: depth for step, depth in depths.items() if step.fault in ERROR_FAULTS
+    } == {
+        **dict.fromkeys(ERROR_FAULTS.keys() - {"serialization-failure", "read-only"}, 1),
+        "error-reply": 0,
+        "rejected-request": 0,
+    }
 
 
 def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():

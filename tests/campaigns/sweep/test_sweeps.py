@@ -212,7 +212,8 @@ def test_the_command_sweeps_programs_in_any_language(project, action, verdict, c
     assert (json.loads(done.stdout)["verdict"], done.returncode) == (verdict, code)
     record = json.loads((project / "store/latest/sweep.json").read_text())
     struck = {fault["fault"] for each in record["attempts"] for fault in each.get("faults", ())}
-    assert struck == ({"lost-reply"} if code else set(record["faults"]) - ERROR_FAULTS)
+    applicable = set(record["faults"]) - {"callee-kill", *ERROR_FAULTS} | {"read-only"}
+    assert struck == ({"lost-reply"} if code else applicable)
 
 
 @pytest.fixture

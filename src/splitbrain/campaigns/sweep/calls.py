@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from splitbrain.errors import RequestError
-from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
+from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS, ERROR_FAULTS
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, CallPoint, Name
 from splitbrain.substrates.proxy.details import NO_DETAILS, CallDetails
 from splitbrain.substrates.proxy.digests import WORDS
@@ -33,6 +33,7 @@ FAULT_SIDES: Final = {
     "pause": BEFORE,
     "partition": BEFORE,
     "silent-partition": BEFORE,
+    **{fault: error.side for fault, error in ERROR_FAULTS.items()},
     **DISK_FAULTS,
 }
 """Whether each fault strikes before the callee receives the request, or after it has replied.
@@ -141,7 +142,7 @@ class Observed:
     sent_ns: int
     may_write: bool = False
     has_reply: bool = True
-    accepts_error: bool = False
+    errors: tuple[str, ...] = ()
     request_digests: tuple[str, ...] = ()
     reply_digests: tuple[str, ...] = ()
     details: CallDetails = NO_DETAILS

@@ -2,10 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from splitbrain.nemesis.triggers.call_points import AFTER, BEFORE, PROXY_SIDES
 from splitbrain.substrates.proxy import Action, Flow, LinkState
+from splitbrain.substrates.proxy.protocols.base import (
+    DEADLOCK,
+    READ_ONLY,
+    SERIALIZATION_FAILURE,
+)
+
+
+class InjectedError(NamedTuple):
+    """The side of the request on which an error strikes, and its name in ``HeldCall.errors``."""
+
+    side: str
+    name: str
+
 
 CALL_FAULTS: Final = {
     "lost-reply": AFTER,
@@ -15,7 +28,19 @@ CALL_FAULTS: Final = {
     "late-request": BEFORE,
 }
 """The faults that affect a single call, each with the side of the request on which it does so."""
-ERROR_FAULTS: Final = frozenset({"error-reply", "rejected-request"})
+ERROR_FAULTS: Final = {
+    "error-reply": InjectedError(AFTER, "503"),
+    "rejected-request": InjectedError(BEFORE, "503"),
+    "rate-limit": InjectedError(BEFORE, "429"),
+    "error-500": InjectedError(AFTER, "500"),
+    "rejected-500": InjectedError(BEFORE, "500"),
+    "error-504": InjectedError(AFTER, "504"),
+    "rejected-504": InjectedError(BEFORE, "504"),
+    "deadlock": InjectedError(BEFORE, DEADLOCK),
+    "serialization-failure": InjectedError(BEFORE, SERIALIZATION_FAILURE),
+    "read-only": InjectedError(BEFORE, READ_ONLY),
+}
+"""The faults that answer a call with an error. Ordinary runs have only those in ``CALL_FAULTS``."""
 FORWARD: Final = Action()
 
 _SILENT: Final = LinkState(forward=Flow(hold=True), backward=Flow(hold=True))
@@ -28,11 +53,11 @@ _ENDINGS: Final = {
 
 def action_of(fault: str, stall_s: float, links: tuple[str, ...] = ()) -> Action:
     """Return the action of a fault. ``links`` are the links that a partition cuts."""
+    if fault in ERROR_FAULTS:
+        return Action(ending="error", error=ERROR_FAULTS[fault].name)
     actions = {
         "lost-reply": Action(ending="reset"),
-        "error-reply": Action(ending="error"),
         "dropped-request": Action(ending="reset"),
-        "rejected-request": Action(ending="error"),
         "late-request": Action(hold_s=stall_s),
         "partition": Action(
             hold_s=stall_s, ending="reset", cuts=links, cut_state=LinkState(reset=True)

@@ -31,8 +31,19 @@ _REPETITIONS_MAX: Final = 5
 _NOTES_MAX: Final = 60
 _ACTOR_COLORS: Final = (1, 4, 0, 2, 5, 6, 7, 3)
 """The numbers of the CSS colors for the racing actions A, B and so on."""
-_LOST_REPLIES: Final = frozenset({"lost-reply", "kill", "error-reply"})
-_LOST_REQUESTS: Final = frozenset({"dropped-request", "rejected-request", "partition"})
+_LOST_REPLIES: Final = frozenset(
+    {"lost-reply", "kill", "error-reply", "error-500", "error-504"}
+)
+_LOST_REQUESTS: Final = frozenset(
+    {
+        "dropped-request",
+        "rejected-request",
+        "partition",
+        "rate-limit",
+        "rejected-500",
+        "rejected-504",
+    }
+)
 _FAULT_NOTES: Final = {
     "start-kill": "{node} was killed",
     "stop-kill": "{node} was restarted",

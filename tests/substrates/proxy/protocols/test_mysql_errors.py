@@ -17,7 +17,7 @@ port = test_mysql.port
 
 FIRST = "UPDATE orders SET note = 'a' WHERE id = 1"
 SECOND = "UPDATE orders SET note = 'b' WHERE id = 2"
-LATER = ["SHOW ERRORS", "ROLLBACK TO s", "INSERT INTO orders VALUES (3, '')"]
+LATER = ["SHOW ERRORS LIMIT 1", "ROLLBACK TO s", "INSERT INTO orders VALUES (3, '')"]
 LATER += ["SELECT * FROM orders", "ROLLBACK", "SELECT * FROM orders"]
 CASES = [
     ("deadlock", ["BEGIN", FIRST, "SAVEPOINT s"], SECOND),

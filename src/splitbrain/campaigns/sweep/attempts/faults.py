@@ -197,7 +197,10 @@ class AttemptFaults:
         if held.state != "struck":
             began_s = time.monotonic()
             proxies.act(held, action)
-        prove(True, describe(action, step.point.side))
+        if action.ending == "error" and action.error not in held.errors:
+            prove(False, "the call could not get this error, so the proxy forwarded it")
+        else:
+            prove(True, describe(action, step.point.side))
         duration_s = action.hold_s
         if action.ending == "forward":
             duration_s += _LATE_REPLY_S

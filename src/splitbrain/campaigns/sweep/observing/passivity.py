@@ -12,10 +12,15 @@ from typing import Final
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
-from splitbrain.nemesis.triggers.call_points import Name
+from splitbrain.nemesis.triggers.call_actions import ERROR_FAULTS
+from splitbrain.nemesis.triggers.call_points import BEFORE, Name
 from splitbrain.results.text import and_list
 
-_UNDELIVERED: Final = ("dropped-request", "rejected-request", "partition")
+_UNDELIVERED: Final = (
+    "dropped-request",
+    "partition",
+    *(fault for fault, error in ERROR_FAULTS.items() if error.side == BEFORE),
+)
 """The faults whose call never reaches its callee."""
 
 

@@ -177,7 +177,7 @@ class AttemptTraffic:
             writes=held.writes,
             may_write=held.may_write,
             has_reply=held.has_reply,
-            accepts_error=held.accepts_error,
+            errors=held.errors,
             request_digests=held.request_digests,
             details=held.details,
             sent_ns=held.time_ns - self._began_ns,

@@ -112,6 +112,23 @@ def kill_sides(call: Observed, *, is_caller_one_way: bool, equals_next_kill: boo
     return [AFTER]
 
 
+def can_fail_with(call: Observed, error: str) -> bool:
+    """A gateway can fail any call, but a database may report a statement's own error first."""
+    return error in call.errors and (
+        call.protocol in ("http", "grpc") or call.outcome != "error"
+    )
+
+
+def is_notification(call: Observed) -> bool:
+    """Whether a call is a message to a subscriber, which is lost together with its connection."""
+    verb = call.name.signature.partition(" ")[0]
+    return call.protocol in ("postgres", "redis") and verb in (
+        "notification",
+        "message",
+        "invalidate",
+    )
+
+
 # --- a call in a recording ----------------------------------------------------------------------
 
 

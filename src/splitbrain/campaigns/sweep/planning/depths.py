@@ -1,7 +1,7 @@
 """Assigns each attempt to a depth. It does no I/O.
 
-writes   the most damaging faults at each call of the test that may write, and each order of a race
-         with one preemption
+writes   the most damaging faults at each call of the test that may write, the loss of each
+         notification, and each order of a race with one preemption
 calls    every fault at every call of the test, and the other orders
 full     also second faults, and faults during the startup and within SQLite's commits
 """
@@ -12,6 +12,7 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import DISK_FAULTS, UNPARSED, FaultStep, Observed
+from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import SQLITE_STEP
 
@@ -37,6 +38,9 @@ def depths_of(
     if call.is_possible_write:
         damaging = [step for step in steps if step.fault in _DAMAGING]
         shallow = damaging or list(steps[:_SUBSTITUTES])
+        shallow += [step for step in steps if step.fault == "rejected-request"]
+    if decisions.is_notification(call):
+        shallow += [step for step in steps if step.fault == "lost-reply"]
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]
     shallow += [step for step in steps if step.fault in DISK_FAULTS]
     return [WRITES if step in shallow else CALLS for step in steps]

@@ -59,6 +59,7 @@ _STARTUP_RANKS: Final = {
     "rejected-request": _READS,
 }
 """The faults for a call during a startup that may write. Any other gets only the partition."""
+_UNAVAILABLE: Final = ("error-reply", "rejected-request")
 _SAMPLE_FAULTS: Final = ("lost-reply", "dropped-request")
 
 
@@ -89,8 +90,10 @@ def _rank(fault: str, call: Observed) -> int:
         return _REPETITIONS
     if call.name.caller == CLIENT and call.protocol == "http" and not is_after:
         return _READS  # the application sees no request, or an ordinary one
-    if fault == "dropped-request" or (fault in ERROR_FAULTS and call.has_effect):
+    if fault == "dropped-request" or (fault in _UNAVAILABLE and call.has_effect):
         return _DROPS if occurrence == 1 else _OTHER_WRITES
+    if fault in ERROR_FAULTS and (call.has_effect or call.details.role == "change"):
+        return _OTHER_WRITES
     if fault == "partition" and call.is_poll:  # the caller must reconnect by itself
         return _RETRIED
     if not call.has_effect:
@@ -513,7 +516,9 @@ class SweepPlan:
         for fault in self._settings.faults:
             if call.is_file and fault not in ("kill", *DISK_FAULTS):
                 continue
-            if fault in ERROR_FAULTS and not call.accepts_error:
+            if fault in ERROR_FAULTS and not decisions.can_fail_with(
+                call, ERROR_FAULTS[fault].name
+            ):
                 continue
             if fault == "callee-kill" and not decisions.is_acknowledgment(call, self.storing):
                 continue
@@ -536,7 +541,7 @@ def _further_faults(call: Observed, *, is_recovery_code: bool) -> list[str]:
     if call.has_effect or (is_recovery_code and call.needs_fault):
         faults += ["lost-reply", "kill"]
     if is_recovery_code and call.needs_fault:
-        faults += ERROR_FAULTS
+        faults += _UNAVAILABLE
     return faults
 
 
