@@ -119,16 +119,6 @@ def can_fail_with(call: Observed, error: str) -> bool:
     )
 
 
-def is_notification(call: Observed) -> bool:
-    """Whether a call is a message to a subscriber, which is lost together with its connection."""
-    verb = call.name.signature.partition(" ")[0]
-    return call.protocol in ("postgres", "redis") and verb in (
-        "notification",
-        "message",
-        "invalidate",
-    )
-
-
 # --- a call in a recording ----------------------------------------------------------------------
 
 

@@ -12,7 +12,6 @@ from collections.abc import Collection, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import DISK_FAULTS, UNPARSED, FaultStep, Observed
-from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 from splitbrain.substrates.proxy.files import SQLITE_STEP
 
@@ -39,11 +38,21 @@ def depths_of(
         damaging = [step for step in steps if step.fault in _DAMAGING]
         shallow = damaging or list(steps[:_SUBSTITUTES])
         shallow += [step for step in steps if step.fault == "rejected-request"]
-    if decisions.is_notification(call):
+    if _is_notification(call):
         shallow += [step for step in steps if step.fault == "lost-reply"]
     shallow += [step for step in steps if step.fault == "kill" and step.point in early_kills]
     shallow += [step for step in steps if step.fault in DISK_FAULTS]
     return [WRITES if step in shallow else CALLS for step in steps]
+
+
+def _is_notification(call: Observed) -> bool:
+    """Whether a call is a message to a subscriber, which is lost together with its connection."""
+    verb = call.name.signature.partition(" ")[0]
+    return call.protocol in ("postgres", "redis") and verb in (
+        "notification",
+        "message",
+        "invalidate",
+    )
 
 
 def is_one_way(call: Observed) -> bool:
