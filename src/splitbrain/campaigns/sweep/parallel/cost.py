@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.calls import CLIENT, UNPARSED, AttemptSchedule, FaultStep
 from splitbrain.campaigns.sweep.parallel.machine import BUSY_MAX, Neighbors, automatic_jobs
+from splitbrain.campaigns.sweep.planning.encryption import encryption_lines
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK
@@ -157,6 +158,7 @@ class Estimate:
         minutes = self._trials.settings.minutes
         if elapsed_s + time_s > 60 * minutes:
             yield "warning", f"that exceeds the limit of {duration(60 * minutes)} (minutes)"
+        yield from encryption_lines(plan.ledger, self._trials.settings.faults)
         # Excluding such a link is never suggested, because a write can resemble an idle call.
         for link, idle in self._at_idle_calls(self._within(plan.depth)).items():
             if len(idle) > _SAVING_MIN * plan.count(plan.depth):

@@ -22,6 +22,7 @@ from splitbrain.campaigns.sweep.calls import (
     Observed,
 )
 from splitbrain.campaigns.sweep.planning.depths import FULL
+from splitbrain.campaigns.sweep.planning.encryption import encryption_lines
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
@@ -114,7 +115,8 @@ def conclude(
     if failure := findings.failure:
         evidence = (*_evidence(findings), *_confirmation(findings))
         roles = [labeled(label, text) for label, text in findings.remarks if label == "roles"]
-        return INVALID, None, failure.sentence, [*evidence, *roles]
+        encrypted = [labeled(*line) for line in encryption_lines(plan.ledger, settings.faults)]
+        return INVALID, None, failure.sentence, [*evidence, *roles, *encrypted]
     lines = [labeled(label, text) for label, text in _coverage(findings, plan, settings)]
     reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
     if findings.obstacle:
@@ -279,13 +281,10 @@ def _limits(
     findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
 ) -> Iterator[tuple[str, str]]:
     covered = _covered(plan)
-    for protocol, name in UNPARSED.items():
-        links = _links([entry for entry in covered if entry.call.protocol == protocol])
-        if links:
-            yield (
-                "unparsed",
-                f"{links} used {name}, so each exchange of bytes counted as a call",
-            )
+    yield from encryption_lines(plan.ledger, settings.faults)
+    if links := _links([entry for entry in covered if entry.call.protocol == "bytes"]):
+        name = UNPARSED["bytes"]
+        yield "unparsed", f"{links} used {name}, so each exchange of bytes counted as a call"
     for treatment in Treatment:
         entries = [entry for entry in covered if entry.treatment is treatment]
         if entries and treatment.is_sampled:
