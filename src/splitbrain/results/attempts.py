@@ -150,7 +150,8 @@ def _circumstances(calls: Sequence[Event], *, is_invalid: bool) -> str:
 def _notable(calls: Sequence[Event]) -> list[Event]:
     """Return a race's calls, or else the first fault's call and the writes that follow it.
 
-    If there are many writes, the repetitions of the call are the likeliest cause.
+    If there are many writes, the repetitions of the call are the likeliest cause. Changes to
+    other files are the least likely one, because a restart can make many.
     """
     calls = sorted(calls, key=lambda call: call["time_ns"])
     struck = [call for call in calls if call["fault"]]
@@ -163,6 +164,12 @@ def _notable(calls: Sequence[Event]) -> list[Event]:
     signatures = {call["shape"] for call in struck if call["writes"] or not call["outcome"]}
     related = [call for call in later if call["fault"] or call["shape"] in signatures]
     writes = [call for call in later if call in related or call["writes"]]
+    if len(writes) > _CALLS_MAX:
+        writes = [
+            call
+            for call in writes
+            if call in related or call.get("protocol") not in FILE_PROTOCOLS
+        ]
     has_repetitions = len(related) > len(struck)
     notable = related if has_repetitions and len(writes) > _LINES_MAX else writes
     return [*_previous_change(calls[:first], calls[first]), *notable]

@@ -146,7 +146,7 @@ def in_startup(call: Observed, known: Recurrence) -> Treatment:
     if call.protocol == SQLITE_STEP:
         return Treatment.SQLITE_STEPS
     if call.is_file and not known.is_early:
-        return Treatment.FILE_REPEATED
+        return Treatment.STARTUP_FILE_REPEATED
     if call.needs_fault:
         return Treatment.LOOKALIKE if known.is_copy and not known.is_early else Treatment.SWEPT
     if not known.is_early:

@@ -58,16 +58,31 @@ class FirstCalls:
     def _has_recurred(self, call: Observed) -> bool:
         """The numbers in telemetry differ in every attempt, so only its words are compared."""
         if call.is_file:
-            return call.name in self._names
+            return call.name in self._names or self._has_masked_twin(call)
         if not call.request_digests:
             return False
         if self._idle.likeness(*call.kind) is not None:
             return call.fingerprint in self._fingerprints
         return _request(call) in self._requests
 
+    def _has_masked_twin(self, call: Observed) -> bool:
+        """Whether later attempts make such a change to a file with an ID instead.
+
+        In the first attempt, an ID that happens to look like a word is not masked.
+        """
+        first = Counter(each.kind for each in self._calls if self._is_work(each))
+        return any(
+            "?" in name.signature and _without_path(name) == _without_path(call.name)
+            for name, _ in self._most - first
+        )
+
     def _is_work(self, call: Observed) -> bool:
         is_swept = bool(call.before or call.after) and not call.is_startup
         return is_swept and not self._idle.includes(call)
+
+
+def _without_path(name: Name) -> tuple[str, str, str]:
+    return name.caller, name.callee, name.signature.partition(" ")[0]
 
 
 def _request(call: Observed) -> tuple[Name, str, tuple[str, ...]]:

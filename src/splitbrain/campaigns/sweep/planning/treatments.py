@@ -67,6 +67,11 @@ class Treatment(Enum):
         "in a long series of changes to files",
         "raise occurrences to include them",
     )
+    STARTUP_FILE_REPEATED = (
+        Extent.NONE,
+        "repeating a change to a file during startup",
+        "raise occurrences to include them at the depth full",
+    )
     LOG = (
         Extent.NONE,
         "assumed to hold only log messages",

@@ -48,6 +48,7 @@ class FileLink:
     def __init__(self, name: str, watch: CallWatch, names: FileNames) -> None:
         self._name = name
         self._watch = watch
+        self._names = names
         self._calls = FileCalls(names)
         self._pending: dict[int | str, HeldCall] = {}
         """The unfinished calls by thread, and the commits that await an unlock by database."""
@@ -62,6 +63,7 @@ class FileLink:
         self._pending.clear()
         self._committing.clear()
         self._noticed.clear()
+        self._names.begin_attempt()
         self._calls.forget_transactions()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
