@@ -20,7 +20,7 @@ from splitbrain.campaigns.sweep.applications.compose_bypasses import ComposeBypa
 from splitbrain.campaigns.sweep.applications.probing import probe, with_descendants
 from splitbrain.campaigns.sweep.applications.roles import SERVER, Roles, declared_roles
 from splitbrain.campaigns.sweep.applications.servers import ServerKind, at_port, login, suspect
-from splitbrain.campaigns.sweep.calls import CLIENT
+from splitbrain.campaigns.sweep.calls import CLIENT, FILES
 from splitbrain.campaigns.sweep.settings import READY_S
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, RunInfo
@@ -38,6 +38,7 @@ from splitbrain.systems.stack.running import Starter
 if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.container import Container
     from splitbrain.substrates.docker.compose.replica import ProjectReplica
+    from splitbrain.substrates.docker.compose.tracing import TracedContainer
 
 _POLL_S: Final = 0.05
 _SETUP_S: Final = 10 * READY_S
@@ -123,7 +124,7 @@ class ComposeApplication:
     def _containers(self, services: Collection[str]) -> list[Container]:
         return [self.node(name) for name in self._nodes_of(services)]
 
-    def node(self, name: str) -> Container:
+    def node(self, name: str) -> TracedContainer:
         return self._replica.containers[name]
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
@@ -183,6 +184,15 @@ class ComposeApplication:
         self.programs = self._nodes_of(roles.programs)
         self.setups = frozenset(_public(name) for name in roles.jobs if name in self._starting)
         self.volatile = frozenset(map(_public, filter(self._is_volatile, roles.servers)))
+        for node in self.programs:
+            if _public(self._nodes[node]) not in self.protected:
+                await self._open_file_link(node)
+
+    async def _open_file_link(self, node: str) -> None:
+        if path := self._replica.trace(node):
+            link = LinkSpec(name=f"{node}->{FILES}", port=0, files=path)
+            await self.proxies.open([link], 0)
+            self.links = {**self.links, link.name: (node, FILES)}
 
     async def _open_entrance(self, node: str, field: str, port: int) -> None:
         name = f"{CLIENT}->{node}:{field}"
@@ -433,12 +443,8 @@ class ComposeApplication:
                 await self._replica.close()
 
     async def is_busy(self, nodes: Collection[str]) -> bool:
-        running = (
-            container
-            for container in map(self.node, nodes)
-            if container.state().status == "running"
-        )
-        return await are_busy(with_descendants(container.pid for container in running))
+        pids = (pid for node in nodes for pid in self.node(node).pids)
+        return await are_busy(with_descendants(pids))
 
     async def bypasses(self) -> Collection[Bypass]:
         return await self._bypasses.take()
@@ -450,7 +456,19 @@ class ComposeApplication:
         if not hasattr(self, "_bypasses"):
             return ()
         ports = {self._nodes[node]: port for node, port in self._main_ports.items()}
-        return [*self._roles.remarks(ports), *self._bypasses.remarks()]
+        gaps = {
+            _public(self._nodes[node]): container.gap
+            for node, container in self._replica.containers.items()
+            if container.gap
+        }
+        assumptions = [
+            (
+                "assumed",
+                f"{name} made no unrecorded change to its files, which would get no kill ({gap})",
+            )
+            for name, gap in gaps.items()
+        ]
+        return [*self._roles.remarks(ports), *self._bypasses.remarks(), *assumptions]
 
     def value(self, placeholder: str) -> str:
         name = placeholder

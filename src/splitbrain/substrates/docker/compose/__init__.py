@@ -6,6 +6,7 @@ uses these as templates for the containers that do run (``container``), with the
 (``volumes``). In their network, the names of other services lead to the proxy (``router``), and a
 ``firewall`` for each node logs (``packet_log``) or rejects all other traffic. The router and the
 firewalls are containers of the same kind (``namespace``). ``sockets`` observes the ports.
+``tracing`` reports a program's changes to files, and starts it through a ``launcher``.
 
-``container``, ``replica`` and ``volumes`` require the Python package ``docker``.
+``container``, ``replica``, ``tracing`` and ``volumes`` require the Python package ``docker``.
 """

@@ -47,7 +47,7 @@ class Container:
         self._health: Mapping[str, Any] = config.get("Healthcheck") or {}
         self.config = {**config, "Healthcheck": {"Test": ["NONE"]}}
         self._status = "new"
-        self._exists = False
+        self.exists = False
         self.pid = 0
         self._started = 0
         self._incarnation = 0
@@ -62,7 +62,7 @@ class Container:
     async def create(self, image: str = "") -> None:
         """Create the container, optionally from a result of ``commit``."""
         self._status = "new"
-        self._exists = True
+        self.exists = True
         config = {**self.config, "Image": image} if image else self.config
         await self._engine.call("create_container_from_config", config, self._docker_name)
 
@@ -196,14 +196,14 @@ class Container:
 
     async def remove(self) -> None:
         """Kill the container, save its output, and discard its writable layer."""
-        if self._exists:
+        if self.exists:
             with contextlib.suppress(FileNotFoundError):
                 await self.kill()
                 output = await self._call("logs")
                 with self._log.open("ab") as file:
                     file.write(output)
                 await self._call("remove_container", force=True, v=True)
-            self._exists = False
+            self.exists = False
 
     async def _call(self, method: str, /, *args: Any, **kwargs: Any) -> Any:
         return await self._engine.call(method, self._docker_name, *args, **kwargs)

@@ -22,6 +22,7 @@ from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.compose.firewall import ServiceFirewall, joining
 from splitbrain.substrates.docker.compose.packet_log import PacketLog
 from splitbrain.substrates.docker.compose.router import Router
+from splitbrain.substrates.docker.compose.tracing import TracedContainer
 from splitbrain.substrates.docker.compose.volumes import Volumes
 from splitbrain.substrates.docker.engine import Engine, labels, object_name
 from splitbrain.substrates.docker.heal import remove_labelled
@@ -64,7 +65,7 @@ class ProjectReplica:
         self._acts: list[int] = []
         self._image = ""
         self.templates: dict[str, Any] = {}
-        self.containers: dict[str, Container] = {}
+        self.containers: dict[str, TracedContainer] = {}
         self.firewalls: dict[str, ServiceFirewall] = {}
         self.packet_logs: dict[str, PacketLog] = {}
         self.volumes = Volumes(self._engine, run.label)
@@ -114,8 +115,16 @@ class ProjectReplica:
             ]
         )
         for node in self._nodes:
-            self.containers[node] = self._container(node, self._config(node, mounts[node]))
+            config, log = self._config(node, mounts[node]), self._logs / f"{node}.log"
+            self.containers[node] = TracedContainer(
+                self._engine, node, f"{self._name}.{node}", config, log
+            )
             self.containers[node].before_start = partial(volumes.check_sources, node)
+
+    def trace(self, node: str) -> str:
+        """Report a node's changes to files. Return the socket for them, or "" if that is impossible."""
+        directory = Path(self._directory) / f"files{self.router.nodes.index(node)}"
+        return self.containers[node].trace(directory, self._image)
 
     async def _make_network(self) -> str:
         """Create a network from which no other network can be reached, and return its subnet."""
