@@ -89,6 +89,15 @@ _SETTINGS = (
         "Duration of a late request, a pause or a partition. Default: 3.",
     ),
     (
+        "--ready-s",
+        SECONDS,
+        "SECONDS",
+        (
+            "Time that a service or a setup may take to start. The setups and servers of a Compose "
+            "project get ten times as long. Default: 60."
+        ),
+    ),
+    (
         "--preemptions",
         _COUNT,
         "N",
@@ -317,7 +326,12 @@ def command(
     argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]
     copy_command = CopyCommand(argv, Path.cwd(), dict(os.environ))  # before plugins change them
     test = CommandTest(actions, check)
-    application = _application(load, system, compose, protect, setup, roles, passive)
+    chosen = SweepSettings.of(
+        {key: value for key, value in settings.items() if value is not None}
+    )
+    application = _application(
+        load, system, compose, protect, setup, roles, passive, chosen.ready_s
+    )
     if connection is not None:
         with (
             suppress(KeyboardInterrupt, EOFError),
@@ -329,7 +343,7 @@ def command(
         sweeper = Sweeper(
             " | ".join(actions),
             application,
-            SweepSettings.of({k: v for k, v in settings.items() if v is not None}),
+            chosen,
             store=store,
             only=AttemptSchedule.parse(attempt) if attempt else None,
             repeat=lambda texts: _repeat_command(ctx, texts),
@@ -357,13 +371,14 @@ def _application(
     setup: Sequence[str],
     roles: Sequence[str],
     passive: Sequence[str],
+    ready_s: float | None,
 ) -> SweptApplication:
     if not compose:
         flags = {"--protect": protect, "--setup": setup, "--role": roles, "--passive": passive}
         for flag, values in flags.items():
             if values:
                 raise RequestError(f"{flag} requires --compose")
-        return _stack_application(load, system)
+        return _stack_application(load, system, ready_s)
     if load or system:
         raise RequestError("--compose cannot be combined with --load or --system")
     from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
@@ -380,11 +395,13 @@ def _application(
                 f"--role gives {service} two roles: {declared[service]} and {role}"
             )
     return ComposeApplication(
-        compose, protect=protect, setup=setup, roles=declared, passive=passive
+        compose, protect=protect, setup=setup, roles=declared, passive=passive, ready_s=ready_s
     )
 
 
-def _stack_application(load: Sequence[str], system: str | None) -> SweptApplication:
+def _stack_application(
+    load: Sequence[str], system: str | None, ready_s: float | None
+) -> SweptApplication:
     from splitbrain.campaigns.sweep.applications.stack import StackApplication
     from splitbrain.runner import catalog as catalogs
     from splitbrain.systems.stack.definition import Stack
@@ -402,7 +419,7 @@ def _stack_application(load: Sequence[str], system: str | None) -> SweptApplicat
     name = system or next(iter(stacks))
     if name not in stacks:
         raise UnknownName("stack", name, stacks)
-    return StackApplication(stacks[name], catalog, name)
+    return StackApplication(stacks[name], catalog, name, ready_s=ready_s)
 
 
 def _run(driven: Driven, test: CommandTest) -> None:

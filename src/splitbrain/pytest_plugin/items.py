@@ -13,6 +13,7 @@ import pytest
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.attempts.handle import Sweep
 from splitbrain.campaigns.sweep.execution import Driven
+from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.errors import CannotError, RequestError, SplitbrainError, Unsupported
 from splitbrain.pytest_plugin.attempts import ItemRun, SharedTimeLimit, decisive
 from splitbrain.runner.catalog import builtin
@@ -43,7 +44,13 @@ def marker_arguments(item: pytest.Item) -> tuple[SweptApplication, dict[str, Any
         raise Unsupported(f"a sweep of a stack runs on local, and not on {substrate}")
     from splitbrain.campaigns.sweep.applications.stack import StackApplication  # requires Linux
 
-    return StackApplication(arguments[0], builtin()), settings
+    return StackApplication(arguments[0], builtin(), ready_s=_ready_s(settings)), settings
+
+
+def _ready_s(settings: dict[str, Any]) -> float | None:
+    if "ready_s" not in settings:
+        return None
+    return SweepSettings.of({"ready_s": settings["ready_s"]}).ready_s
 
 
 def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> SweptApplication:
@@ -64,6 +71,7 @@ def _compose_application(item: pytest.Item, settings: dict[str, Any]) -> SweptAp
         setup=take("setup"),
         roles=roles,
         passive=take("passive"),
+        ready_s=_ready_s(settings),
     )
 
 

@@ -21,7 +21,7 @@ from splitbrain.campaigns.sweep.applications.probing import probe, with_descenda
 from splitbrain.campaigns.sweep.applications.roles import SERVER, Roles, declared_roles
 from splitbrain.campaigns.sweep.applications.servers import ServerKind, at_port, login, suspect
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
-from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.campaigns.sweep.settings import LONG_START, MORE_TIME, READY_S
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Journal, RunInfo
 from splitbrain.env.random import Random
@@ -41,8 +41,6 @@ if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.tracing import TracedContainer
 
 _POLL_S: Final = 0.05
-_SETUP_S: Final = 10 * READY_S
-"""How long a job or a server may take, which includes initializing a database."""
 _SHUTDOWN_S: Final = 5
 """A program that runs as process 1 often ignores its stop signal."""
 _AFTER_SETUP, _SNAPSHOT = range(2)
@@ -61,6 +59,7 @@ class ComposeApplication:
         passive: the services that work only while they handle a request.
         setup: the services that run once, besides those whose completion others depend on.
         roles: the services that are certainly a ``program``, a ``server`` or a ``setup``.
+        ready_s: the sweep's setting. Jobs and servers get ``LONG_START`` times as long.
 
     Raises:
         RequestError: the project is invalid, or cannot be copied.
@@ -80,7 +79,9 @@ class ComposeApplication:
         passive: Collection[str] = (),
         setup: Collection[str] = (),
         roles: Mapping[str, str] | None = None,
+        ready_s: float | None = None,
     ) -> None:
+        self._ready_s = ready_s or READY_S
         project = Project(files)
         self._project = project
         for name in (*protect, *passive):
@@ -242,7 +243,9 @@ class ComposeApplication:
         image = self._project.services[name].image
         containers = self._containers([name])
         expected = roles.servers[name]
-        probes = [await probe(container, image, expected, _SETUP_S) for container in containers]
+        probes = [
+            await probe(container, image, expected, self._ready_s) for container in containers
+        ]
         for container, (kind, ports) in zip(containers, probes, strict=True):
             if kind is None:
                 roles.make_program(name, ports)
@@ -339,7 +342,7 @@ class ComposeApplication:
     async def _await_ready(self, node: str) -> None:
         container = self.node(node)
         is_job = self._nodes[node] in self._roles.jobs
-        limit_s = max(_SETUP_S, self.ready_s(node))
+        limit_s = max(LONG_START * self._ready_s, self.ready_s(node))
         deadline_s = time.monotonic() + limit_s
         problem = ""
         while not problem:
@@ -352,13 +355,16 @@ class ComposeApplication:
                 return
             elif time.monotonic() > deadline_s:
                 goal = "finish" if is_job else "listen at a port and pass its health check"
-                problem = f"it did not {goal} within {limit_s:g} s"
+                problem = (
+                    f"it did not {goal} within {limit_s:g} s. {MORE_TIME}. "
+                    f"Setups and servers get {LONG_START} times that value"
+                )
             else:
                 await asyncio.sleep(_POLL_S)
         raise NodeFailed(node, problem, await container.log_tail())
 
     def ready_s(self, node: str) -> float:
-        return max(READY_S, self.node(node).health_limit_s)
+        return max(self._ready_s, self.node(node).health_limit_s)
 
     async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
         """Also run the health check. Any port may be unused, as in a worker."""
@@ -379,8 +385,8 @@ class ComposeApplication:
                 return False
             self._portless.add(node)
             self._note(
-                f"{service} did not listen at its port {declared[0]} within {READY_S:g} s. "
-                "Remove unused ports from the service to avoid this wait"
+                f"{service} did not listen at its port {declared[0]} within {self._ready_s:g} s. "
+                f"{MORE_TIME}. Otherwise, remove its unused ports to avoid this wait"
             )
             return await self.is_listening(node)
         if container.has_health_check:
@@ -392,7 +398,7 @@ class ComposeApplication:
 
     async def _has_unused_ports(self, container: Container) -> bool:
         """Whether a program that does not listen at a declared port has finished starting."""
-        if time.monotonic() < container.started_s + READY_S:
+        if time.monotonic() < container.started_s + self._ready_s:
             return False
         if container.has_health_check and not await self._bypasses.check_health(container.name):
             return False
@@ -484,7 +490,7 @@ class ComposeApplication:
         if node not in self._main_ports:
             raise RequestError(
                 f"{name} has no address, because it does not listen at a port. If it starts "
-                "slowly, add its port to expose, and give it a health check"
+                "slowly, add its port to expose, and give it a health check or raise ready_s"
             )
         kind = self._roles.servers.get(service) or at_port([self._main_ports[node]])
         environment = {}

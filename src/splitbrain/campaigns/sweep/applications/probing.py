@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import are_busy
 from splitbrain.campaigns.sweep.applications.servers import Running, ServerKind, identify
-from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.campaigns.sweep.settings import LONG_START
 from splitbrain.substrates.docker.compose import sockets
 from splitbrain.substrates.tools import procfs
 
@@ -33,7 +33,7 @@ class ContainerProbe(NamedTuple):
 
 
 async def probe(
-    container: Container, image: str, expected: ServerKind, limit_s: float
+    container: Container, image: str, expected: ServerKind, ready_s: float
 ) -> ContainerProbe:
     """Wait until a running container has shown what it is. One that exits is not a server."""
     active_s = time.monotonic()
@@ -48,9 +48,10 @@ async def probe(
         if ports != previous or await are_busy(with_descendants([container.pid])):
             active_s = now_s
         may_be_initializing = kind is not None or process.includes(expected)
-        silent_s = READY_S if may_be_initializing else _SILENT_S
+        silent_s = ready_s if may_be_initializing else _SILENT_S
         is_settled = now_s > active_s + (_SETTLED_S if ports else silent_s)
-        is_late = now_s > container.started_s + (limit_s if may_be_initializing else READY_S)
+        limit_s = LONG_START * ready_s if may_be_initializing else ready_s
+        is_late = now_s > container.started_s + limit_s
         if is_settled or is_late:
             return ContainerProbe(kind if ports else None, ports)
         await asyncio.sleep(_POLL_S)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import dataclasses
 import os
+import time
 from collections import ChainMap
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping, Sequence
 from functools import partial
@@ -18,8 +19,9 @@ from splitbrain.campaigns.sweep.applications.application import Bypass, LocalPro
 from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.applications.destinations import NodePorts
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
-from splitbrain.campaigns.sweep.settings import READY_S
+from splitbrain.campaigns.sweep.settings import MORE_TIME, READY_S
 from splitbrain.contracts.deployment import accepts_connections
+from splitbrain.contracts.services import ready_seconds_of
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
 from splitbrain.errors import CannotError, HostError, RequestError
@@ -80,6 +82,9 @@ def _ports_of(node: Node) -> list[int]:
 class StackApplication:
     """Implements ``SweptApplication``. The stack's commands are its programs.
 
+    Args:
+        ready_s: the sweep's setting. It overrides the option ``ready-seconds`` of the services.
+
     Raises:
         RequestError: the stack is invalid.
         NotInstalled: a server or its driver is missing.
@@ -92,7 +97,14 @@ class StackApplication:
     _running: RunningStack
     _view: OutsideView
 
-    def __init__(self, stack: Stack, catalog: Catalog, name: str = "stack") -> None:
+    def __init__(
+        self,
+        stack: Stack,
+        catalog: Catalog,
+        name: str = "stack",
+        *,
+        ready_s: float | None = None,
+    ) -> None:
         stack = _without_fsync(without_clients(stack))
         self._stack = stack
         self.services = {name: nodes_of(stack, name) for name in stack.services}
@@ -122,7 +134,11 @@ class StackApplication:
         catalog = with_system_options(catalog, [stack])
         catalog = replace(catalog, systems=ChainMap({name: stack}, catalog.systems))  # type: ignore[arg-type]
         settings = {"workload": "register", "system": name, "on": "local", "seed": 0}
-        settings |= {"options": {"op-timeout": str(_SERVER_TIMEOUT_S)}, "load": catalog.loaded}
+        options = {"op-timeout": str(_SERVER_TIMEOUT_S)}
+        if ready_s is not None:
+            options["ready-seconds"] = str(ready_s)
+        self._ready_s = ready_s or READY_S
+        settings |= {"options": options, "load": catalog.loaded}
         self.spec = make_spec(settings, catalog)
         self._system = cast("StackSystem", make_system(self.spec, catalog))
         self._system.validate(self.spec)
@@ -164,7 +180,7 @@ class StackApplication:
             random=run.random,
             pacer=LoopPacer(testbed),
         )
-        async with self._time_limit(READY_S):
+        async with self._time_limit(ready_seconds_of(self._system, spec)):
             await self._running.bring_up(self._servers)
         self._restorers = await self._save_servers()
 
@@ -241,13 +257,15 @@ class StackApplication:
     @contextlib.asynccontextmanager
     async def _time_limit(self, limit_s: float | None) -> AsyncIterator[None]:
         """A starter and a setup have their own time limits."""
+        began_s = time.monotonic()
         try:
             async with asyncio.timeout(limit_s):
                 yield
         except TimeoutError:
             raise CannotError(
-                f"the stack was not ready in time ({self._running.describe_wait()}). "
-                f"Check the logs in {self._bed.files.directory}/logs"
+                f"the stack was not ready after {time.monotonic() - began_s:.0f} s "
+                f"({self._running.describe_wait()}). "
+                f"Check the logs in {self._bed.files.directory}/logs. {MORE_TIME}"
             ) from None
 
     async def start(
@@ -327,7 +345,7 @@ class StackApplication:
         return self._bed.node(name)
 
     def ready_s(self, node: str) -> float:
-        return READY_S
+        return self._ready_s
 
     async def is_listening(self, node: str, *, is_migrating: bool = False) -> bool | None:
         if listens(self._stack, node.rpartition("-")[0]):
