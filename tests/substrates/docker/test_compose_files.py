@@ -113,7 +113,6 @@ def test_only_an_atomic_change_survives_all_kills(tool, service, change, atomic)
         *("--quiet-s", "0.3", "--recovery-s", "0.5", "--stall-s", "0.5"),
         timeout_s=800,
     )
-    print(result.stdout, result.stderr)
     assert result.returncode == (0 if atomic else 1), result
     assert ("web -> files" if atomic else change) in result.stdout
     assert "unrecorded" not in result.stdout

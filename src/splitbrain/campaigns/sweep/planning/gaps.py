@@ -89,7 +89,7 @@ def bypass_gap(bypass: Bypass) -> Gap:
 def leak_gap(calls: Sequence[Observed]) -> Gap:
     return LEAKED_STATE, (
         f"only the first attempt made {_calls(calls)}, so state has leaked between attempts; keep "
-        "files in a program's {data}, and the test's own objects in the test or its fixtures. "
+        "a stack's files in {data}, and the test's own objects in the test or its fixtures. "
         "If the caller is only slow to start, make the check wait for its work"
     )
 

@@ -177,6 +177,8 @@ class TracedContainer(Container):
         if self._sidecar is None or not self._sidecar.exists:
             await super().remove()
             return
+        if self.pids == [self.pid] and (self._shared / launcher.MARKER).exists():
+            self._note_failure("it was killed, after which the program's writes failed")
         with contextlib.suppress(FileNotFoundError):
             await self.kill()  # without its tracer, the program's writes would fail
         self._read_records()
