@@ -55,6 +55,6 @@ def test_verdict_names_the_link_its_lost_faults_and_the_remedy(start, offered, l
     plan.add_recordings([calls, calls])
     plan.account(NO_FAULTS, calls)
     text = "\n".join(conclude(SweepFindings(), plan, settings)[3])
-    assert "encrypted web -> db used" in text
+    assert "warning   web -> db used" in text
     assert f"so {lost} cannot be injected" in text
     assert remedy in text

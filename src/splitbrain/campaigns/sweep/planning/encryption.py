@@ -64,7 +64,7 @@ def encryption_lines(ledger: CallLedger, faults: Sequence[str]) -> Iterator[tupl
         text = f"{and_list(links)} used {kind.name}"
         if lost := [fault for fault, error in errors.items() if error in kind.errors]:
             text += f", so {and_list(lost)} cannot be injected there"
-        yield "encrypted", text
+        yield "warning", text
         yield (
             "",
             "each exchange of bytes counts as a possible write, and a write can pass for a poll",
