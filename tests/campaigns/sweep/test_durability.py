@@ -97,6 +97,25 @@ def test_a_durable_note_survives_all_disk_faults(tmp_path, design, settings):
 
 
 @needs_fuse
+@pytest.mark.parametrize("fault", ["power", "disk-full"])
+def test_a_disk_that_ignores_its_fault_makes_the_verdict_unknown(tmp_path, fault):
+    (tmp_path / "conftest.py").write_text(
+        "from unittest.mock import AsyncMock\n"
+        "from splitbrain.substrates.lossy_disk.client import DiskClient\n"
+        "DiskClient.fail = DiskClient.lose_power = AsyncMock()\n"
+    )
+    option = f"--splitbrain-attempt={fault} at before-request(web->files write note)#1"
+    assert f"UNKNOWN: the fault {fault} had no effect" in verdict(tmp_path, "append", option)
+
+
+def test_a_disk_fault_is_rejected_without_fuse_before_the_sweep_starts(tmp_path):
+    (tmp_path / "conftest.py").write_text("import sys; sys.modules['mfusepy'] = None")
+    text = verdict(tmp_path, "append", nemesis="all,power")
+    assert re.search("power requires a FUSE file system: .*install", text), text
+    assert not (tmp_path / "store").exists()
+
+
+@needs_fuse
 def test_a_repeat_command_mounts_the_disks_that_its_fault_needs(tmp_path):
     option = "--splitbrain-attempt=power at after-request(client->web POST / => data)#1"
     assert verdict(tmp_path, "append unsynced", option).startswith("failure INVALID")

@@ -186,9 +186,9 @@ class StackApplication:
 
     async def mount_disks(self) -> Mapping[str, DiskClient]:
         disks = {}
-        for service in self._commands:
-            if service in self.protected:
-                continue
+        exposed = set(self._commands) - self.protected
+        shared = {owner for name in exposed for owner in shared_data_of(self._stack, name)}
+        for service in sorted(exposed | shared):
             for node in map(self._bed.node, self.services[service]):
                 node.host.disk = await LocalDisk.mount(node.data_dir, self._bed.run)
                 directory = await asyncio.to_thread(os.path.realpath, node.data_dir)
