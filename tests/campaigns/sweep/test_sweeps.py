@@ -118,7 +118,7 @@ def working_directory(pid):
 
 def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
     expected = {
-        "bug_at_a_read": "VALID: .* at the depth writes\n  depth +writes; calls would add 8 ",
+        "bug_at_a_read": "VALID: .* at the depth writes\n  depth +writes; calls would add 9 ",
         "only_reads": "VALID: the test passed with 5 faults at 1 call, at the depth calls",
     }
     require(project, expected, "--splitbrain-depth=writes", file="parallel.py")
@@ -238,7 +238,7 @@ def test_the_command_estimates_its_cost_and_starts_copies(project):
     done = execute(project, "splitbrain", *arguments, "--dry-run")
     assert done.returncode == 0
     assert re.search(
-        r"writes +3 attempts.*calls +7 attempts.*\n3 attempts", done.stdout, re.DOTALL
+        r"writes +4 attempts.*calls +9 attempts.*\n3 attempts", done.stdout, re.DOTALL
     )
 
     done = execute(project, "splitbrain", *arguments, "--jobs=2", "--depth=writes", "--json")
