@@ -7,6 +7,9 @@ import pytest
 
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
+from splitbrain.campaigns.sweep.planning.plan import SweepPlan
+from splitbrain.campaigns.sweep.planning.treatments import Treatment
+from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.results.attempts import call_evidence
 from splitbrain.substrates.proxy.files.names import FileNames
 from tests.campaigns.sweep.test_plan import call
@@ -46,3 +49,8 @@ def test_a_restart_with_many_changes_does_not_fill_the_verdict(changes, lines):
     events = [{**common, "time_ns": time, "shape": shape} for time, shape in enumerate(shapes)]
     events[1] |= {"fault": "kill", "outcome": ""}
     assert len(call_evidence(events)) == lines
+
+
+def test_a_heartbeat_during_startup_is_not_blamed_on_the_chosen_faults():
+    heartbeat = change("commit app.db", is_startup=True, is_idle=True)
+    assert SweepPlan(SweepSettings(), (), ()).scope_reason(heartbeat) is Treatment.IDLE

@@ -51,6 +51,8 @@ def out_of_scope(
         return Treatment.IDLE if call.is_idle else Treatment.PRELUDE
     if call.is_startup and not sweeps_startup:
         return Treatment.NO_STARTUP
+    if call.is_file and call.is_startup and call.is_idle:
+        return Treatment.IDLE
     if not has_applicable_fault:
         return Treatment.UNCHANGED if leaves_files_unchanged(call) else Treatment.NO_FAULT
     return None
