@@ -147,7 +147,8 @@ def in_startup(call: Observed, known: Recurrence) -> Treatment:
         return Treatment.IDLE
     if call.protocol == SQLITE_STEP:
         return Treatment.SQLITE_STEPS
-    if call.is_file and not known.is_early:
+    is_migration_step = call.change == "commit"
+    if call.is_file and not (known.is_early or is_migration_step):
         return Treatment.STARTUP_FILE_REPEATED
     if call.needs_fault:
         return Treatment.LOOKALIKE if known.is_copy and not known.is_early else Treatment.SWEPT
