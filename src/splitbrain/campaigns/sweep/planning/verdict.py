@@ -353,7 +353,7 @@ def _omissions(
             yield f"the {noun} {and_list(omitted)}"
         unrequested = [name for name in DISK_FAULTS if name not in settings.faults]
         if unrequested and plan.storing:
-            yield f"{and_list(unrequested)}, which a stack's files get only on request (nemesis)"
+            yield f"{and_list(unrequested)}, which need a stack and must be named in nemesis"
         yield from _skipped_calls(plan)
     if findings.unrepeated:
         yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"
