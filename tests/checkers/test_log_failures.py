@@ -124,6 +124,8 @@ def test_logged_failure_becomes_the_reason_of_the_exit_that_follows_it():
         "node n1 crashed at 6.000 s: exit code 2",
     ]
     assert explanations(PANIC, exits(60, 2))[0] == LOGGED
+    [late] = NodeCrashChecker().check(History([PANIC, exits(60, 2)]), {}, Budget()).anomalies
+    assert late.steps[0].text == "n1 logged: panic: gap"
     assert explanations(PANIC, strict=False) == []
 
 

@@ -175,10 +175,12 @@ def keeps_damaged_data(band: Band, node: str | None) -> bool:
 def _led_to(panic: Op, end: Op) -> bool:
     """Whether a node exited soon after it had logged a failure."""
     return (
-        panic.node == end.node
-        and value_of(panic).get("incarnation") == value_of(end).get("incarnation")
-        and end.time_ns - panic.time_ns <= _EXIT_DELAY_NS
+        _process_of(panic) == _process_of(end) and end.time_ns - panic.time_ns <= _EXIT_DELAY_NS
     )
+
+
+def _process_of(event: Op) -> tuple[str | None, object]:
+    return event.node, value_of(event).get("incarnation")
 
 
 def _excuses(band: Band, end: Op) -> bool:
@@ -221,7 +223,12 @@ def _anomalies(
                 yield _anomaly(op, panic, lost_power_ns=band.begin_ns)
                 break
         else:
-            yield _anomaly(op, panic)
+            anomaly = _anomaly(op, panic)
+            earlier = [each for each in panics if _process_of(each) == _process_of(op)]
+            if earlier and panic is None:  # a node with several processes can be slow to exit
+                logged = _logged_anomaly(earlier[-1])
+                anomaly = replace(anomaly, steps=(*logged.steps, *anomaly.steps))
+            yield anomaly
 
 
 def _logged_anomaly(op: Op) -> Anomaly:
