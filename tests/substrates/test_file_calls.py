@@ -28,6 +28,7 @@ fd, name = tempfile.mkstemp(dir="store")
 os.writev(fd, [b"a", b"b"])
 os.fsync(fd)
 os.rename(name, "state")
+os.chmod("state", 0o644)
 mmap.mmap(fd, 1)[0] = 1
 os.link("state", "backup", dst_dir_fd=os.open("store", os.O_RDONLY))
 os.system("echo x > state")
@@ -91,6 +92,7 @@ def test_each_change_is_a_call_or_a_notice(data):
         "write store/?",
         "sync store/?",
         "rename store/? to state",
+        "chmod state",
         "link store/backup",
         "truncate state",
         "write state",

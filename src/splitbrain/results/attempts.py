@@ -113,8 +113,11 @@ def attempt_text(
             lines.append(f"{name} raised {(op.error or '').splitlines()[0]}")
         elif op.f in ("start-power", "start-disk-error"):
             lines += [proof["observed"] for proof in op.value.get("proof", ())]
-        elif op.f == UNHEALTHY and result.verdict == INVALID:
-            lines.append(f"{op.value['node']} did not become ready again")
+        elif op.f == UNHEALTHY:
+            if result.verdict == INVALID:
+                lines.append(f"{op.value['node']} did not become ready again")
+            if op.error:
+                lines.append(f"{op.value['node']} logged: {op.error}")
     for anomaly in result.anomalies:
         failure = history[anomaly.ops[0]]
         lines += (failure.error or "").splitlines()[:_LINES_MAX]

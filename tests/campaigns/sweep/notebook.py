@@ -1,6 +1,7 @@
 """A server that keeps one note. Its arguments are its port, its directory and its design."""
 
 import contextlib
+import ctypes
 import os
 import sqlite3
 import sys
@@ -12,7 +13,9 @@ PATH = Path(DIRECTORY, "note")
 
 
 def sync(descriptor):
-    if "unsynced" not in FLAWS:
+    if "syncfs" in FLAWS:
+        ctypes.CDLL(None).syncfs(descriptor)
+    elif "unsynced" not in FLAWS:
         with ignoring("ignores-sync"):
             os.fsync(descriptor)
 
@@ -94,5 +97,9 @@ class Handler(BaseHTTPRequestHandler):
         self.wfile.write(body)
 
 
+if "pid-file" in FLAWS:
+    Path(DIRECTORY, "server.pid").write_text(str(os.getpid()))
+if "fragile" in FLAWS and PATH.with_suffix(".new").exists():
+    raise ValueError("unexpected draft")
 STORE = {"memory": Memory, "append": Append, "rename": Rename}.get(DESIGN, Sqlite)()
 HTTPServer(("127.0.0.1", int(PORT)), Handler).serve_forever()

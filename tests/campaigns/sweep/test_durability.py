@@ -50,7 +50,9 @@ def verdict(directory, design, *options, has_reader=False, **settings):
     [
         ("append buffered", "failure INVALID: .*web was killed just after it had replied"),
         ("append", "VALID: (?!.*never killed).*1 callee kill"),
-        ("memory", "VALID: .*web was never killed"),
+        ("rename fragile", "failure INVALID: .*web-1 logged: ValueError: unexpected draft"),
+        ("memory", "failure INVALID: .*after a callee kill"),
+        ("memory pid-file", "VALID: .*web was never killed"),
     ],
 )
 def test_only_a_program_with_files_is_killed_after_its_reply(tmp_path, design, expected):
@@ -69,9 +71,9 @@ def test_only_a_program_with_files_is_killed_after_its_reply(tmp_path, design, e
         ("append ignores-errors", "disk-error", "write note +it failed with EIO"),
         ("delete ignores-errors", "disk-full", "commit note +it failed with ENOSPC"),
         (
-            "append ignores-sync",
+            "rename ignores-sync",
             "disk-error,power",
-            "sync note +it failed.*a power loss killed",
+            "sync note.new +it failed.*a power loss killed",
         ),
     ],
 )
@@ -86,6 +88,7 @@ def test_a_disk_fault_finds_a_lost_note(tmp_path, design, nemesis, evidence):
     [
         ("append exits", {"has_reader": True}),
         ("rename", {"has_reader": True, "jobs": 2}),
+        ("append syncfs", {}),
         ("delete", {}),
         ("wal", {"depth": "full"}),
     ],

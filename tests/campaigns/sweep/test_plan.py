@@ -371,20 +371,22 @@ EVENTS = {
     "missed": (NEMESIS, "info", "missed", {"text": "t"}),
     "exit": (NEMESIS, "info", "program-exit", {"node": "n"}),
     "crash loop": (NEMESIS, "info", "program-unhealthy", {"node": "n"}),
+    "damage": (NEMESIS, "info", "program-unhealthy", {"node": "n", "damaged": True}),
 }
 
 
 @given(st.lists(st.sampled_from(list(EVENTS)), max_size=5))
 @example(["early fault", "unknown action"])
 @example(["early fault", "fault", "unknown action"])
-def test_only_a_failed_assertion_is_invalid_and_every_other_problem_is_unknown(names):
+@example(["raised", "damage"])
+def test_only_a_failed_check_is_invalid_and_every_other_problem_is_unknown(names):
     ops = []
     for process, kind, f, value in map(EVENTS.get, names):
         if process != NEMESIS:
             ops.append(Op(index=len(ops), process=process, type="invoke", f=f, value=value))
         ops.append(Op(index=len(ops), process=process, type=kind, f=f, value=value, error="e"))
     before_faults = itertools.takewhile(lambda name: "fault" not in name, names)
-    is_doubtful = {"raised", "idle fault", "missed", "crash loop"} & {*names} or (
+    is_doubtful = {"raised", "idle fault", "missed", "crash loop", "damage"} & {*names} or (
         "exit" in before_faults
     )
     if {it for it in names if it.endswith(("fault", "action"))} == {
@@ -392,6 +394,7 @@ def test_only_a_failed_assertion_is_invalid_and_every_other_problem_is_unknown(n
         "unknown action",
     }:
         is_doubtful = True
-    expected = "invalid" if "failed" in names else "unknown" if is_doubtful else "valid"
+    has_failed = "failed" in names or {"raised", "damage"} <= {*names}
+    expected = "invalid" if has_failed else "unknown" if is_doubtful else "valid"
     expected = "unknown" if "unprepared" in names else expected
     assert AttemptChecker().check(History(ops), {}, Budget()).verdict == expected

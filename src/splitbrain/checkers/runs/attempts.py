@@ -4,9 +4,10 @@ Each ``act`` and each ``check`` is an operation. A check ends with ``fail`` if i
 and with ``info`` if it raised any other exception. The nemesis records the faults, the schedule that
 was planned, and the programs that exited.
 
-Only a failed assertion makes an attempt invalid, and only if the test's preparation succeeded. Without
-one, an error in the test or a fault without an effect makes the verdict unknown, because the attempt
-has not shown that the application tolerates the fault.
+An attempt is invalid if an assertion failed, or if a check raised exceptions until its deadline while a
+program could not start from its files. The test's preparation must have succeeded. Otherwise, an error
+in the test or a fault without an effect makes the verdict unknown, because the attempt has not shown
+that the application tolerates the fault.
 """
 
 from __future__ import annotations
@@ -44,8 +45,10 @@ class AttemptChecker:
                 TEST_ERROR, f"the call {call} failed before the test's first action"
             )
         checks = [op for op in history if op.f == CHECK and op.type in ("fail", "info")]
+        is_damaged = any(op.f == UNHEALTHY and op.value.get("damaged") for op in history)
         for op in checks:
-            if op.type == "fail":
+            has_waited = bool(op.value.get("name"))
+            if op.type == "fail" or (is_damaged and has_waited):
                 summary = f"{name_of(op)} failed"
                 anomaly = Anomaly(
                     kind=FAILED_CHECK, explanation=f"{summary}: {op.error}", ops=(op.index,)

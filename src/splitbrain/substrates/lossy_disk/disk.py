@@ -415,7 +415,7 @@ class Faults:
         self._extra_ms = 0.0
         self._error: str | None = None
         self._failing_kinds: Collection[str] = ()
-        self._failed_syncs: set[Inode] = set()
+        self._fails_next_sync = False
         self._delay_changed = threading.Condition()
 
     def slow(self, extra_ms: float) -> None:
@@ -432,7 +432,7 @@ class Faults:
         if error is not None and self._error is None:
             self.counts.error = ""
         self._failing_kinds = kinds
-        self._failed_syncs = set()
+        self._fails_next_sync = "fsync" in kinds
         self._error = error
 
     def check_call(self, kind: str) -> None:
@@ -444,8 +444,10 @@ class Faults:
         self, disk: LossyDisk, inode: Inode, *, data_only: bool, span: range | None = None
     ) -> None:
         """Call :meth:`LossyDisk.sync` with the active faults applied."""
-        if "fsync" in self._failing_kinds and inode not in self._failed_syncs:
-            self._failed_syncs.add(inode)
+        if (
+            self._fails_next_sync
+        ):  # a failure of the directory's sync too would hide an ignored one
+            self._fails_next_sync = False
             inode.content.mark_clean()
             raise self._failure(errno.EIO)
         if not inode.content.is_dirty:

@@ -25,7 +25,8 @@ _ON_DESCRIPTORS = {
     "pwritev": ("write", 0), "pwritev2": ("write", 0), "sendfile": ("write", 0),
     "copy_file_range": ("write", 2), "splice": ("write", 2), "ftruncate": ("truncate", 0),
     "fallocate": ("allocate", 0), "fsync": ("sync", 0), "fdatasync": ("sync", 0),
-    "mmap": ("map", 4), "fcntl": ("unlock", 0),
+    "mmap": ("map", 4), "fcntl": ("unlock", 0), "fchmod": ("chmod", 0),
+    "fsetxattr": ("setxattr", 0),
 }  # fmt: skip
 """The kind of each call, and the position of its descriptor among the arguments."""
 _ON_PATHS = {
@@ -34,7 +35,9 @@ _ON_PATHS = {
     "mkdirat": ("mkdir", 1), "unlink": ("delete", 0), "unlinkat": ("delete", 1),
     "rmdir": ("delete", 0), "rename": ("rename", 1), "renameat": ("rename", 3),
     "renameat2": ("rename", 3), "link": ("link", 1), "linkat": ("link", 3),
-    "symlink": ("link", 1), "symlinkat": ("link", 2),
+    "symlink": ("link", 1), "symlinkat": ("link", 2), "chmod": ("chmod", 0),
+    "fchmodat": ("chmod", 1), "fchmodat2": ("chmod", 1), "setxattr": ("setxattr", 0),
+    "lsetxattr": ("setxattr", 0),
 }  # fmt: skip
 """The same for the path that a call changes. For a rename, that is the new one."""
 _NOT_STORAGE = ("/proc/", "/sys/")
@@ -64,7 +67,7 @@ class FileChanges:
         on_gap: called with the reason if a change may have been missed.
     """
 
-    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "io_submit")
+    calls = (*_ON_DESCRIPTORS, *_ON_PATHS, "io_submit", "sync", "syncfs")
 
     def __init__(
         self,
@@ -132,6 +135,10 @@ class FileChanges:
     def _describe(self, thread: int, name: str, arguments: Sequence[int]) -> Report | None:
         if name == "io_submit":
             self._on_gap("it uses asynchronous I/O")
+            return None
+        if name in ("sync", "syncfs"):
+            for root in self._roots:
+                _sync_lossy_disk(root)
             return None
         describe = _descriptor_change if name in _ON_DESCRIPTORS else _path_change
         change = describe(thread, name, arguments)
@@ -215,7 +222,7 @@ def _path_change(thread: int, name: str, arguments: Sequence[int]) -> Report | N
     exists = os.path.lexists(_seen_by(thread, path))
     if kind == "rename":
         return {"kind": kind, "path": path, "source": path_at(1 if has_directory else 0)}
-    must_exist = kind in ("delete", "truncate")
+    must_exist = kind not in ("mkdir", "link")
     if exists != must_exist:
         return None
     is_private = kind == "mkdir" and arguments[position + 1] == _TEMPORARY_DIRECTORY_MODE
@@ -275,6 +282,21 @@ def _sqlite_database(thread: int, path: str) -> str:
     with open(location, "rb", buffering=0) as file:
         start = file.read(len(_SQLITE_MAGIC))
     return database if start in (_SQLITE_MAGIC, b"") else ""
+
+
+def _sync_lossy_disk(root: str) -> None:
+    """Sync each file, because the kernel does not pass a sync of all files on to FUSE."""
+    if not os.path.ismount(root):
+        return
+    for directory, _, names in os.walk(root):
+        for name in (*names, "."):
+            with contextlib.suppress(OSError):
+                flags = os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW
+                file = os.open(os.path.join(directory, name), flags)
+                try:
+                    os.fsync(file)
+                finally:
+                    os.close(file)
 
 
 def _seen_by(thread: int, path: str) -> str:

@@ -28,7 +28,8 @@ _MACHINES = {
         "fcntl": 72, "openat": 257, "openat2": 437, "truncate": 76, "mkdirat": 258,
         "unlinkat": 263, "renameat": 264, "renameat2": 316, "linkat": 265, "symlinkat": 266,
         "open": 2, "creat": 85, "mkdir": 83, "unlink": 87, "rmdir": 84, "rename": 82, "link": 86,
-        "symlink": 88,
+        "symlink": 88, "chmod": 90, "fchmod": 91, "fchmodat": 268, "fchmodat2": 452, "setxattr": 188,
+        "lsetxattr": 189, "fsetxattr": 190, "sync": 162, "syncfs": 306,
     }),
     "aarch64": (0xC00000B7, {
         "seccomp": 277, "connect": 203, "bind": 200, "listen": 201, "sendto": 206, "sendmsg": 211,
@@ -37,6 +38,8 @@ _MACHINES = {
         "splice": 76, "ftruncate": 46, "fallocate": 47, "fsync": 82, "fdatasync": 83, "mmap": 222,
         "fcntl": 25, "openat": 56, "openat2": 437, "truncate": 45, "mkdirat": 34,
         "unlinkat": 35, "renameat": 38, "renameat2": 276, "linkat": 37, "symlinkat": 36,
+        "fchmod": 52, "fchmodat": 53, "fchmodat2": 452, "setxattr": 5, "lsetxattr": 6,
+        "fsetxattr": 7, "sync": 81, "syncfs": 267,
     }),
 }  # fmt: skip
 """The audit architecture and the numbers of the system calls."""

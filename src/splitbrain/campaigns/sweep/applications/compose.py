@@ -67,6 +67,7 @@ class ComposeApplication:
     """
 
     proxies: Proxies
+    given_data = frozenset[str]()
     _replica: ProjectReplica
     _roles: Roles
     _bypasses: ComposeBypasses

@@ -39,6 +39,7 @@ from splitbrain.substrates.real.preloading import Preloader
 from splitbrain.substrates.real.testbed import HOST, gather_all
 from splitbrain.systems.stack.commands import OutsideView
 from splitbrain.systems.stack.definition import (
+    Service,
     Stack,
     data_owner,
     listens,
@@ -73,6 +74,12 @@ def _without_fsync(stack: Stack) -> Stack:
             services[name] = dataclasses.replace(service, options=options)
     stack.services = services
     return stack
+
+
+def _is_given_data(service: Service) -> bool:
+    """The stack's variables do not count, because mocks also receive them."""
+    texts = (*words_of(service.command), *service.env.values())
+    return any("data" in placeholders(str(text)) for text in texts)
 
 
 def _ports_of(node: Node) -> list[int]:
@@ -116,6 +123,9 @@ class StackApplication:
         )
         self.passive = frozenset(
             name for name, service in stack.services.items() if service.passive
+        )
+        self.given_data = frozenset(
+            name for name in self._commands if _is_given_data(stack.services[name])
         )
         self.setups = frozenset(name for name in self._commands if stack.services[name].setup)
         self.has_snapshot = False

@@ -20,6 +20,7 @@ from splitbrain.campaigns.sweep.attempts.race import Race
 from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    STORAGE_FAULTS,
     AttemptSchedule,
     FaultStep,
     Observed,
@@ -32,6 +33,7 @@ from splitbrain.campaigns.sweep.observing.triggers import Triggers
 from splitbrain.campaigns.sweep.observing.views import find_writing_views
 from splitbrain.campaigns.sweep.settings import PATIENCE, READY_S, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, EXITED, HUNG, MISSED, UNHEALTHY, UNPREPARED
+from splitbrain.checkers.runs.node_crash import fatal_line
 from splitbrain.env.tasks import end_tasks, start_task
 from splitbrain.errors import CannotError
 from splitbrain.history.op import NEMESIS, Op, OpType
@@ -41,6 +43,7 @@ from splitbrain.substrates.proxy import CONNECT, HeldCall, LinkState
 
 _HUNG_S: Final = 30.0
 _PASSWORD: Final = re.compile(r"(://[^/:@\s]*:)[^/@\s]+@")
+_PORT_IN_USE: Final = re.compile(r"address (?:already )?in use|ADDRINUSE", re.IGNORECASE)
 _TEXT_MAX: Final = 2000
 
 
@@ -494,7 +497,7 @@ class SweepAttempt:
             await asyncio.sleep(0)  # records an exit that has just been noticed
             if not self.programs.is_recovering:
                 for node in self.programs.starting:
-                    self.record(NEMESIS, "info", UNHEALTHY, {"node": node})
+                    await self._record_failed_start(node)
             for text in self._misses():
                 self.record(NEMESIS, "info", MISSED, {"text": text})
         finally:
@@ -503,6 +506,20 @@ class SweepAttempt:
             self._habits.views = await asyncio.to_thread(
                 find_writing_views, self.application, self.traffic.all_calls
             )
+
+    async def _record_failed_start(self, node: str) -> None:
+        """A program is *damaged* if it keeps exiting after a fault at files, and its port is free."""
+        log = self.programs.exit_logs.get(node)
+        has_file_fault = any(
+            call.is_file or call.fault in STORAGE_FAULTS
+            for call in self.traffic.all_calls
+            if call.fault
+        )
+        is_damaged = (
+            has_file_fault and log is not None and not any(map(_PORT_IN_USE.search, log))
+        )
+        reason = fatal_line(list(reversed(log or ())))
+        self.record(NEMESIS, "info", UNHEALTHY, {"node": node, "damaged": is_damaged}, reason)
 
     def _misses(self) -> Iterator[str]:
         has_kept_lock = self._was_blocked and (self.faults.waiting or self.schedule.order)

@@ -72,6 +72,9 @@ class DiskFaults:
         result = f"the system call returned {call.status or 'no error'}"
         if has_failed and call.change == "sync" and "power" in self._settings.faults:
             # The data stays readable, so only a power loss shows that it is lost.
+            ends_s = time.monotonic() + _RESULT_S
+            while self._traffic.actions and time.monotonic() < ends_s:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)
             await self.lose_power(
                 lambda is_lost, loss: prove(is_lost, f"{result}; then {loss}")
             )

@@ -11,7 +11,7 @@ import contextlib
 import logging
 import math
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
@@ -47,6 +47,7 @@ class Programs:
         killed: the services that a fault has killed.
         recovered_s: the monotonic time at which a program last became ready.
         took_s: how long each node has worked before it was first ready.
+        exit_logs: the end of each node's log when it last exited by itself.
         failure: describes the first program that exited or did not become ready.
     """
 
@@ -69,6 +70,7 @@ class Programs:
         self._exits = 0
         self.failure: NodeFailed | None = None
         self.killed: set[str] = set()
+        self.exit_logs: dict[str, Sequence[str]] = {}
         self.recovered_s = 0.0
         self.took_s: dict[str, float] = {}
 
@@ -217,6 +219,7 @@ class Programs:
             if first_launch is None and node.state().status == "exited":
                 self._exits += 1
                 self._on_exit(name)
+                self.exit_logs[name] = await node.log_tail()
                 await self._fail(name, "it exited before the test began")
                 await asyncio.sleep(_RESTART_DELAY_S)
             self._traffic.first_requests[name].clear()

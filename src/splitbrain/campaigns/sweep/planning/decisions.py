@@ -62,6 +62,14 @@ def leaves_files_unchanged(call: Observed) -> bool:
     return call.is_file and (not call.writes or call.outcome == "error")
 
 
+def storing_programs(calls: Collection[Observed], given_data: frozenset[str]) -> frozenset[str]:
+    """A program that leaves its data directory unused may save its state later, or at exit."""
+    users = {
+        call.name.caller for call in calls if call.is_file and call.protocol != OUTSIDE_FILE
+    }
+    return (given_data - users) | {call.name.caller for call in calls if call.shows_storage}
+
+
 def is_acknowledgment(call: Observed, storing: Collection[str]) -> bool:
     """Whether the reply may promise data that a program keeps in files.
 
@@ -85,6 +93,11 @@ def disk_fault_sides(
     """
     if call.is_file:
         if call.outcome == "error" or (fault == "disk-full" and call.change in _WITHOUT_SPACE):
+            return []
+        if fault != "power" and call.change in (
+            "chmod",
+            "setxattr",
+        ):  # the disk cannot fail them
             return []
         has_own_end = not (equals_next_kill or call.protocol == SQLITE_STEP)
         return [BEFORE, AFTER] if fault == "power" and has_own_end else [BEFORE]

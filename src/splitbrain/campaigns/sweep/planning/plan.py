@@ -474,6 +474,8 @@ class SweepPlan:
         call = entry.call
         steps = self._steps(entry)
         step_depths = depths.depths_of(steps, call, early_kills=self._early_kills)
+        if entry.is_mid_run:
+            step_depths = [max(depth, depths.CALLS) for depth in step_depths]
         entry.depth = min(step_depths, default=depths.FULL)
         for step, depth in zip(steps, step_depths, strict=True):
             tie = int(call.has_effect) if call.is_startup else _urgency(step.fault, call)

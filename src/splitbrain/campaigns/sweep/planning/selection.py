@@ -20,6 +20,8 @@ from splitbrain.campaigns.sweep.planning.treatments import Extent
 from splitbrain.nemesis.triggers.call_points import BEFORE, CallPoint
 
 Recording = Sequence[Observed]
+_LONG_RUN: Final = 10
+"""This many times ``occurrences`` consecutive writes to one file get faults."""
 _FLUSHES_MAX: Final = 2
 """Which idle call follows a write varies between attempts, so more than one gets faults."""
 
@@ -29,7 +31,8 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
     counts = Counter(point for calls in recordings for point in {call.point for call in calls})
     entries: dict[CallPoint, CallEntry] = {}
     for calls in recordings:
-        in_long_runs = file_kills.inside_long_runs(calls, occurrences)
+        in_runs = file_kills.inside_long_runs(calls, occurrences)
+        in_long_runs = file_kills.inside_long_runs(calls, _LONG_RUN * occurrences)
         for call, is_copy in _with_copies(calls):
             point = call.point
             following = point._replace(occurrence=point.occurrence + 1)
@@ -43,6 +46,7 @@ def select_calls(recordings: Sequence[Recording], occurrences: int) -> list[Call
             )
             is_optional = decisions.may_be_absent(call, is_in_all_recordings=is_in_all)
             entry = CallEntry(call, decisions.in_test(call, known), is_optional=is_optional)
+            entry.is_mid_run = call in in_runs
             if point not in entries or _thrift(entry) <= _thrift(entries[point]):
                 entries[point] = entry
     return list(entries.values())

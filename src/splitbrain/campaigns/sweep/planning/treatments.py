@@ -60,7 +60,7 @@ class Treatment(Enum):
     MISSED_RECOVERY = Extent.GAP, "that followed a fault, and got no further one"
 
     # Files
-    UNCHANGED = Extent.NONE, "that only sync a file or fail, so a kill there equals another one"
+    UNCHANGED = Extent.NONE, "with no effect on what a kill leaves behind, such as syncs"
     SQLITE_STEPS = Extent.NONE, "within SQLite's commits that repeat, vary or precede the test"
     FILE_REPEATED = (
         Extent.NONE,

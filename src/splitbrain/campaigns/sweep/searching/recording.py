@@ -360,7 +360,7 @@ class HabitRecorder:
         start = first.saved_start if first.is_from_snapshot else first.own_start
         assert start is not None
         seen = chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
-        storing = frozenset(call.name.caller for call in seen if call.shows_storage)
+        storing = decisions.storing_programs(list(seen), application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
         plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])

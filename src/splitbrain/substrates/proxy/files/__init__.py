@@ -23,8 +23,8 @@ class FileChange(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         kind: ``create``, ``write``, ``truncate``, ``allocate``, ``sync``, ``rename``, ``link``,
-            ``mkdir`` or ``delete``. ``map`` is a shared mapping that can be written, and ``unlock``
-            ends a transaction in SQLite's write-ahead log.
+            ``mkdir``, ``chmod``, ``setxattr`` or ``delete``. ``map`` is a shared mapping that can be
+            written, and ``unlock`` ends a transaction in SQLite's write-ahead log.
         source: the old path, for a rename.
         excerpt: the first bytes of a write, in hexadecimal.
         offset: where they are written, if the call states that.
