@@ -33,6 +33,7 @@ mmap.mmap(fd, 1)[0] = 1
 os.link("state", "backup", dst_dir_fd=os.open("store", os.O_RDONLY))
 os.system("echo x > state")
 Path("server.log").write_text("INFO started")
+Path("server.log").rename("server.log.1").unlink()
 Path("orders.log").write_text("2027-01-01 12:00:00 paid")
 Path("../elsewhere").write_text("x")
 tempfile.TemporaryFile(dir=".", buffering=0).write(b"x")
@@ -107,6 +108,7 @@ def test_each_change_is_a_call_or_a_notice(data):
     assert notices == {
         "state": "mapped-file",
         "server.log": "log-file",
+        "server.log.?": "log-file",
         "elsewhere": "outside-file",
     }
 

@@ -98,7 +98,8 @@ class Handler(BaseHTTPRequestHandler):
 
 
 if "pid-file" in FLAWS:
-    Path(DIRECTORY, "server.pid").write_text(str(os.getpid()))
+    Path(DIRECTORY, "draft").write_text(str(os.getpid()))
+    Path(DIRECTORY, "draft").rename(Path(DIRECTORY, "server.pid"))
 if "fragile" in FLAWS and PATH.with_suffix(".new").exists():
     raise ValueError("unexpected draft")
 STORE = {"memory": Memory, "append": Append, "rename": Rename}.get(DESIGN, Sqlite)()

@@ -66,7 +66,7 @@ def require(directory, expected, *options, **keywords):
 def test_each_kind_of_verdict_under_xdist(project):
     expected = {
         "retried_increment": "failure INVALID: the test failed after a lost reply\n.*INCRBY visits",
-        "single_increment": "VALID: the test passed with 5 faults at 1 call\n",
+        "single_increment": "VALID: the test passed with 6 faults at 1 call\n",
         "wrong_without_faults": "failure INVALID: the test failed without any fault",
         "broken_action": "failure UNKNOWN: without any fault, the test raised ZeroDivisionError",
         "no_call": "failure UNKNOWN: the test's actions caused no call",
@@ -93,7 +93,7 @@ def test_each_kind_of_verdict_under_xdist(project):
 @pytest.mark.deep
 def test_load_and_shared_state_do_not_change_the_verdict_of_parallel_attempts(project):
     expected = {
-        "correct": "VALID: the test passed with 15 faults at 3 calls\n.*2 at once.*growing.log",
+        "correct": "VALID: the test passed with 17 faults at 3 calls\n.*2 at once.*growing.log",
         "bug_that_a_copy_finds": "failure INVALID: .*INCRBY b +the reply was lost.*",
         "reordered_parameters[a]": "VALID: .*2 at once",
         "copy_crashes": "VALID: the test passed with 2 faults .*a copy was stopped",
@@ -165,7 +165,7 @@ def test_a_double_charge_is_found_without_storing_values_and_can_be_repeated(pro
 @pytest.mark.deep
 def test_programs_are_killed_and_paused_at_their_calls(project):
     expected = {
-        "lost_order": "failure INVALID: charged_once failed after a kill\n.*LPOP orders +worker-1",
+        "lost_order": "failure INVALID: charged_once failed after a kill\n.*POST /orders/. +worker-1",
         "paused_shop": r"VALID: the test passed with \d faults at",
     }
     require(project, expected, "-n2")

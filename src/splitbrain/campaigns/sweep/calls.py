@@ -50,8 +50,6 @@ UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
 
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
-_RUNTIME_FILE: Final = re.compile(r"(?:^| )(?:/var)?/(?:tmp|run)/|\bpid$")
-"""Web servers and runtimes create such files even for a mock that stores nothing."""
 
 
 class FaultStep(NamedTuple):
@@ -199,9 +197,7 @@ class Observed:
 
     @property
     def shows_storage(self) -> bool:
-        """Whether it shows that its caller keeps data in files."""
-        if self.is_startup and _RUNTIME_FILE.search(self.name.signature):
-            return False
+        """Whether it shows that its caller may keep data in files."""
         return self.protocol in (FILE, SQLITE_STEP, MAPPED_FILE) and not self.is_excluded
 
     @property

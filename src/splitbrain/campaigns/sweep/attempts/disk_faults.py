@@ -13,6 +13,7 @@ from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.programs import POLL_S, Programs
 from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
+from splitbrain.campaigns.sweep.planning.storing import storing_programs
 from splitbrain.campaigns.sweep.settings import SweepSettings
 from splitbrain.results.text import and_list
 from splitbrain.substrates.proxy import HeldCall
@@ -112,8 +113,10 @@ class DiskFaults:
 
     def _storing_nodes(self) -> list[str]:
         traffic = self._traffic
-        services = {call.name.caller for call in traffic.all_calls if call.shows_storage}
-        services |= traffic.habits.storing
+        services = storing_programs(traffic.all_calls, frozenset()) | traffic.habits.storing
+        services |= {
+            call.name.caller for call in traffic.all_calls if call.is_file and call.fault
+        }
         return [
             node for node in self._programs.launched if traffic.service_of[node] in services
         ]

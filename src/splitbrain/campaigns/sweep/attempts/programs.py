@@ -30,6 +30,8 @@ _FIRST_CALL_S: Final = 10.0
 """How long to wait for the first call of a program without a port."""
 _BUSY_S: Final = 5.0
 """How long to wait for a program that has made its usual calls, but is still computing."""
+_FILE_GAP_S: Final = 0.15
+"""A program that waits for its tracer seems idle, so it counts as busy this long after a change."""
 _RESTART_DELAY_S: Final = 0.2
 _EXCUSED_EXITS: Final = 3
 """After this many exits, a restart no longer extends the deadline of a check."""
@@ -140,6 +142,8 @@ class Programs:
                 wait_s = GAP_S if may_be_silent else _FIRST_CALL_S
                 limit_s = deadline_s
             is_due = listens is not False and now_s >= silent_s + wait_s
+            if now_s < min(self._traffic.changed_s[node] + _FILE_GAP_S, silent_s + _BUSY_S):
+                is_due = False
             if listens and is_passive:
                 is_ready = True
             else:

@@ -91,6 +91,7 @@ class AttemptTraffic:
         pending: the calls that have no reply yet, by their number.
         first_requests: for each node, when it first made each request since it was started.
         migrated_s: for each node, when it last sent a new kind of write to a database.
+        changed_s: for each node, when it last began or ended a change to a file that is not idle.
         answered_s: for each node, when it last got a reply other than an error.
         armed_s: the monotonic time at which the first action began, or 0 before that.
         actions: the number of actions in progress.
@@ -121,6 +122,7 @@ class AttemptTraffic:
         self.pending: dict[int, Observed] = {}
         self.first_requests: defaultdict[str, dict[Name, float]] = defaultdict(dict)
         self.migrated_s = defaultdict[str, float](float)
+        self.changed_s = defaultdict[str, float](float)
         self.answered_s = defaultdict[str, float](float)
         self.is_inspected = False
         self.is_watching = False
@@ -153,6 +155,8 @@ class AttemptTraffic:
         call = self.pending.pop(held.number, None) or self._new_call(held)
         if call.is_notice:
             return call, []
+        if call.is_file and not call.is_idle:
+            self.changed_s[call.node] = held.time_ns / 1e9
         if self.actions:
             call.is_in_action = True
         call.follows_fault = self.has_fault

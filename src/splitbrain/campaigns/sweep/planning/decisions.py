@@ -62,14 +62,6 @@ def leaves_files_unchanged(call: Observed) -> bool:
     return call.is_file and (not call.writes or call.outcome == "error")
 
 
-def storing_programs(calls: Collection[Observed], given_data: frozenset[str]) -> frozenset[str]:
-    """A program that leaves its data directory unused may save its state later, or at exit."""
-    users = {
-        call.name.caller for call in calls if call.is_file and call.protocol != OUTSIDE_FILE
-    }
-    return (given_data - users) | {call.name.caller for call in calls if call.shows_storage}
-
-
 def is_acknowledgment(call: Observed, storing: Collection[str]) -> bool:
     """Whether the reply may promise data that a program keeps in files.
 

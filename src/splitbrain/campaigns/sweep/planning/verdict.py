@@ -161,6 +161,14 @@ def _confirmation(findings: SweepFindings) -> Iterator[str]:
             f"{waited_s:.0f} s for the check to pass; if recovery takes longer, raise recovery_s "
             f"(the limit is {PATIENCE} times as long)",
         )
+    for step in findings.failure.schedule.steps:
+        if step.fault == "callee-kill":
+            callee = step.point.name.callee
+            yield labeled(
+                "assumed",
+                f"{callee} keeps its state in files; if it is a mock, give it faults=False, or "
+                "protect it in a Compose project",
+            )
     if findings.repetitions > 1:
         yield labeled("timing", f"it recurred in only 1 of {findings.repetitions} repetitions")
 

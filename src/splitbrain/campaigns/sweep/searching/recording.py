@@ -26,6 +26,7 @@ from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
 from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
+from splitbrain.campaigns.sweep.planning.storing import storing_programs
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepTrials, Tried
 from splitbrain.checkers.runs.attempts import ACT
 
@@ -360,7 +361,7 @@ class HabitRecorder:
         start = first.saved_start if first.is_from_snapshot else first.own_start
         assert start is not None
         seen = chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))
-        storing = decisions.storing_programs(list(seen), application.given_data)
+        storing = storing_programs(list(seen), application.given_data)
         plan.storing = storing - application.protected - self._trials.unkillable
         self._habits.storing = plan.storing
         plan.add_recordings([attempt.traffic.calls for attempt in recordings or [first]])

@@ -83,6 +83,8 @@ class FileCalls:
             self._is_log[path] = False
         elif change.kind == "write" and path not in self._is_log:
             self._is_log[path] = bool(_LOG_LINE.match(bytes.fromhex(change.excerpt)))
+        elif change.source and self._is_log.get(path):  # a rotation
+            self._is_log[change.path] = True
         return self._is_log.get(path, False)
 
     def _sqlite_call(self, change: FileChange, name: str) -> FileCall:
