@@ -17,7 +17,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError
 from splitbrain.workloads.durability import DurabilityOptions
 from splitbrain.workloads.keys import KeyWindow
-from splitbrain.workloads.txn_client import Guarantee
+from splitbrain.workloads.txn_client import Guarantee, TxnWorkloadOptions
 from splitbrain.workloads.txn_keys import FINAL, TxnWindow
 
 _TXN_VALUE: Final = 9_999_999
@@ -72,7 +72,7 @@ def with_witness_keys(
         reserved=reserved,
         catch_up_s=options.catch_up_seconds if may_lag else None,
         reads_consume=reads_consume,
-        why_not=_why_not(spec),
+        why_not=_why_not(workload, spec),
         own_keys=own_keys,
         is_requested=bool(DurabilityOptions.given(spec).check_durability),
         generator=workload.generator,
@@ -105,7 +105,13 @@ def _own_keys(spec: TestSpec, window: KeyWindow | TxnWindow) -> int:
     return int(min(_OWN_KEYS_MAX, window.keys + _planned_operations(spec) / life))
 
 
-def _why_not(spec: TestSpec) -> str:
+def _why_not(workload: Workload, spec: TestSpec) -> str:
+    if (
+        "timestamps" in workload.checkers
+        and TxnWorkloadOptions.of(spec).txn_mode != "optimistic"
+    ):
+        # Even their reads commit locks, which that checker could not attribute to the history.
+        return "their pessimistic transactions would disturb the check of the timestamps"
     life = max(KeyWindow.given(spec).ops_per_key_min or 0, TxnWindow.given(spec).key_life or 0)
     if life < _FIXED_KEY_LIFE or DurabilityOptions.given(spec).check_durability:
         return ""
