@@ -72,7 +72,7 @@ class AttemptStartup:
         if nodes := self._programs.launched:  # a program may continue to start after a setup
             if await self._settle(nodes, self._usual.prelude, GAP_S):
                 self._programs.forget_exits()
-            self._learn(nodes, self._usual.prelude)
+            self._learn(nodes, self._usual.prelude, with_files=True)
         if not self._has_fault:
             for node, took_s in self._programs.took_s.items():
                 self._usual.took_s[node] = max(self._usual.took_s.get(node, 0), took_s)
@@ -139,12 +139,23 @@ class AttemptStartup:
         self._traffic.starting.difference_update(launches)
         return is_ready
 
-    def _learn(self, nodes: Collection[str], usual: dict[str, set[Name]]) -> None:
+    def _learn(
+        self, nodes: Collection[str], usual: dict[str, set[Name]], *, with_files: bool = False
+    ) -> None:
         if self._has_fault or self._extended:
             return
         for node in nodes:
-            names = self._traffic.first_requests[node].keys()
-            usual.setdefault(node, set(names)).intersection_update(names)
+            names = self._names(node) if with_files else set(self._traffic.first_requests[node])
+            usual.setdefault(node, names).intersection_update(names)
+
+    def _names(self, node: str) -> set[Name]:
+        """Include changes to files, for which only the test waits: a restart does not repeat them."""
+        changes = {
+            call.name
+            for call in self._traffic.all_calls
+            if call.node == node and call.change and call.outcome
+        }
+        return changes.union(self._traffic.first_requests[node])
 
     async def _settle(
         self, nodes: Collection[str], usual: Mapping[str, set[Name]], gap_s: float
@@ -169,7 +180,7 @@ class AttemptStartup:
                 times_s = [time_s for node in active for time_s in requests[node].values()]
                 last_s = max([calm_s, *times_s])
                 is_usual = all(
-                    node in usual and usual[node] <= requests[node].keys() for node in active
+                    node in usual and usual[node] <= self._names(node) for node in active
                 )
                 progress_s = max([calm_s, *(self._traffic.migrated_s[node] for node in active)])
                 limit_s = min(progress_s + self._ready_s, calm_s + LONG_START * self._ready_s)
