@@ -451,8 +451,9 @@ def test_kafka_reads_each_node_until_it_returns_the_last_offset(until_s, verdict
     assert unchecked(finished.result) == [] or "n2 may have lost it" in finished.result.summary
 
 
-def test_the_locks_of_witness_reads_do_not_make_minitikv_invalid():
-    options = {"sim-version": "5", "txn-mode": "pessimistic"}
-    settings = {"workload": "wr", "on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
+@pytest.mark.parametrize("option", [{"txn-mode": "pessimistic"}, {"requests": "varied"}])
+def test_witness_transactions_do_not_make_minitikv_invalid(option):
+    options = {"sim-version": "5", **option}
+    settings = {"workload": "monotonic", "on": "sim", "nodes": 1, "time_limit": 1, "seed": 1}
     spec = make_spec({**settings, "rate": 20, "options": options}, catalogs.builtin())
     assert run_in_memory(spec, catalogs.builtin()).result.verdict == "valid"

@@ -174,6 +174,14 @@ class OutsideOptions(Options, owner="minitikv"):
     )
 
 
+class RequestOptions(Options, owner="minitikv clients"):
+    requests: Literal["single", "varied"] = option(
+        "single",
+        "Whether clients send only single-key requests (single), or also batch and range "
+        "requests (varied).",
+    )
+
+
 class StallOptions(Options, owner="sim"):
     sim_stalls: tuple[str, ...] = option(
         ("all",),

@@ -11,6 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
+from splitbrain.contracts.shared_options import RequestOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.witness_keys import WitnessOperations, WitnessPlan, WitnessRequest
 from splitbrain.contracts.workload import Workload
@@ -105,13 +106,22 @@ def _own_keys(spec: TestSpec, window: KeyWindow | TxnWindow) -> int:
     return int(min(_OWN_KEYS_MAX, window.keys + _planned_operations(spec) / life))
 
 
+def _would_meet_workload(spec: TestSpec) -> bool:
+    """Whether the witnesses' transactions, which are not in the history, would leave traces in it.
+
+    A pessimistic read commits a lock, and a varied request also reads its client's recent keys.
+    """
+    if TxnWorkloadOptions.of(spec).txn_mode != "optimistic":
+        return True
+    try:
+        return RequestOptions.of(spec).requests == "varied"
+    except RequestError:  # a plugin's own option
+        return False
+
+
 def _why_not(workload: Workload, spec: TestSpec) -> str:
-    if (
-        "timestamps" in workload.checkers
-        and TxnWorkloadOptions.of(spec).txn_mode != "optimistic"
-    ):
-        # Even their reads commit locks, which that checker could not attribute to the history.
-        return "their pessimistic transactions would disturb the check of the timestamps"
+    if "timestamps" in workload.checkers and _would_meet_workload(spec):
+        return "their transactions would disturb the check of the timestamps"
     life = max(KeyWindow.given(spec).ops_per_key_min or 0, TxnWindow.given(spec).key_life or 0)
     if life < _FIXED_KEY_LIFE or DurabilityOptions.given(spec).check_durability:
         return ""

@@ -21,6 +21,7 @@ from splitbrain.contracts.option import NUMBER_MAX, Options, option
 from splitbrain.contracts.shared_options import (
     ConsistencyOptions,
     OutsideOptions,
+    RequestOptions,
     TestbedOptions,
 )
 from splitbrain.contracts.spec import TestSpec
@@ -75,18 +76,13 @@ class TxnClientOptions(Options, owner="minitikv and tikv clients"):
     )
 
 
-class SessionOptions(TxnClientOptions, owner="minitikv clients"):
+class SessionOptions(TxnClientOptions, RequestOptions, owner="minitikv clients"):
     route: Literal["bound", "always", "leader-cache"] = option(
         "bound",
         "Each non-transactional client is assigned to one store, but normally sends requests "
         "to the last known leader. This option sets how often the client tries its assigned "
         "store instead: once per election timeout ('bound'), for every operation ('always'), "
         "or only after an error ('leader-cache').",
-    )
-    requests: Literal["single", "varied"] = option(
-        "single",
-        "Whether clients send only single-key requests (single), or also batch and range "
-        "requests (varied).",
     )
     share_client: bool = option(
         False,
