@@ -9,7 +9,10 @@ from splitbrain.checkers.runs.outside_files import EMPTY_DISK
 from splitbrain.checkers.runs.plays import with_particulars, without_particulars
 from splitbrain.results.drill.record import SkipCause, skip_cause, why_text
 from splitbrain.results.hunt_text import BROKE_ONCE, undecided_text
-from splitbrain.results.text import with_verdict, without_verdict
+from splitbrain.results.text import split_details, with_verdict, without_verdict
+from splitbrain.results.verdict_text.lines import VerdictText
+from splitbrain.substrates.kubernetes.exits import describe_code
+from splitbrain.substrates.tools.child import describe_exit
 
 
 def test_the_discarded_data_is_found_in_a_proof():
@@ -23,6 +26,19 @@ def test_the_markers_in_stored_histories_keep_their_text():
     assert EMPTY_DISK == "the disk had no data"
     assert POD_GONE == "the old pod is gone"
     assert SUPERVISED_EXIT == "-- restarting after exit status"
+
+
+def test_the_reason_of_a_crash_keeps_its_form():
+    assert describe_exit(1) == describe_code(1) == "exit code 1"
+    assert describe_exit(-6) == describe_code(134) == "signal SIGABRT"
+
+
+def test_the_stored_lines_of_a_verdict_are_split_into_labels_and_texts():
+    evidence = (("3.070 s", "process 6 wrote  103"), ("", "and: 104"), ("fault", "kill"))
+    text = VerdictText(
+        verdict="invalid", headline="lost", evidence=evidence, totals="1 anomaly"
+    )
+    assert split_details(text.details) == (list(evidence), "1 anomaly")
 
 
 def test_a_log_is_split_at_the_last_start():

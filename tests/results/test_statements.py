@@ -12,6 +12,7 @@ from msgspec.structs import replace
 import splitbrain as sb
 from splitbrain.checkers.compose import merge, result_problems
 from splitbrain.checkers.observations import all_nodes, all_of, require_observed, unchecked
+from splitbrain.checkers.result_text import show
 from splitbrain.checkers.runs.earned import UNIX_LINKS, Earned, Expectation
 from splitbrain.checkers.split.totals import PartTotals
 from splitbrain.checkers.statement import ran_out_of, summarize
@@ -20,6 +21,7 @@ from splitbrain.results.legacy import read_result
 from splitbrain.results.runs import write_result
 from splitbrain.results.text import split_details
 from splitbrain.results.verdict_text import advice_for, verdict_text
+from splitbrain.results.verdict_text.lines import one_line
 from splitbrain.runner import catalog
 from tests.checkers.test_file_models import GENERATORS, Recorder
 
@@ -199,6 +201,20 @@ def test_repeated_spaces_in_a_value_are_kept() -> None:
     assert split_details(text.details)[0][:2] == [("details", lines[0]), ("", lines[1])]
 
 
+def test_different_values_never_look_alike() -> None:
+    padding = "x" * 30
+    values = ["a b", "a\nb", "a\tb", 'a" "b', *(padding + word + padding for word in "12")]
+    assert len({one_line(show(value)) for value in values}) == len(values)
+    assert show(('a" "b',)) != show(("a", "b"))
+
+
+def test_a_file_name_that_is_not_utf8_does_not_lose_the_verdict(tmp_path: Path) -> None:
+    name = b"caf\xe9".decode(errors="surrogateescape")
+    anomaly = sb.Anomaly(kind="lost-file", explanation=f"{name} was lost")
+    result = stored(sb.Result(verdict="invalid", summary="", anomalies=(anomaly,)), tmp_path)
+    assert result.anomalies[0].explanation == "caf\u27e8U+DCE9\u27e9 was lost"
+
+
 def test_own_fields_of_an_anomaly_are_stored_but_not_interpreted() -> None:
     class OwnStep(sb.Step, frozen=True):
         process_phrase: int = 0
@@ -223,6 +239,9 @@ def test_a_plugins_shortfall_is_not_blamed_on_final_reads(own) -> None:
     result = require_observed(sb.Result.of("valid", sb.Statement(advice="list them")), orders)
     assert verdict_text(result).headline == "only 9 of 100 orders were observed"
     assert advice_for(result) == "list them"
+    orders = replace(orders, problem="word " * 20)
+    wordy = require_observed(sb.Result(verdict="valid", summary=""), orders)
+    assert verdict_text(wordy).headline == "a checker observed too little"
 
 
 @pytest.mark.parametrize("substrate", ["local", "netns"])

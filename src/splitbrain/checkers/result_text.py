@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import json
 import shlex
+import zlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
@@ -31,6 +33,8 @@ LISTED_MAX: Final = 50
 NAMES_MAX: Final = 10
 """The maximum number of names in a list."""
 _EXCERPT_MAX: Final = 80
+_STRING_MAX: Final = 40
+_STRING_END: Final = 18
 
 
 def show(value: Any) -> str:
@@ -40,8 +44,17 @@ def show(value: Any) -> str:
     if isinstance(value, tuple):
         return "[" + " ".join(show(item) for item in value) + "]"
     if isinstance(value, str):
-        return f'"{value if len(value) <= 40 else value[:18] + "..." + value[-18:]}"'
+        return _quoted(value)
     return "nil" if value is None else str(value)
+
+
+def _quoted(text: str) -> str:
+    """An abbreviated string gets a checksum, because two values may differ only in the middle."""
+    if len(text) <= _STRING_MAX:
+        return json.dumps(text, ensure_ascii=False)
+    ends = f"{text[:_STRING_END]}...{text[-_STRING_END:]}"
+    checksum = zlib.crc32(text.encode(errors="surrogatepass"))
+    return f"{json.dumps(ends, ensure_ascii=False)} (CRC {checksum:08x})"
 
 
 def excerpt(value: Any) -> str:

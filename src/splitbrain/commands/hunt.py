@@ -287,6 +287,7 @@ class Screen(LiveScreen):
             undecided_lines,
             unreached_lines,
         )
+        from splitbrain.results.json_encoding import encode_json
 
         knowledge = outcome.own
         groups = by_cause(outcome.findings)
@@ -316,7 +317,7 @@ class Screen(LiveScreen):
             self._print(f"page       {outcome.page}")
         self._print(f"directory  {request.directory}, seed {request.seed}")
         if self._json:
-            click.echo(msgspec.json.encode(output))
+            click.echo(encode_json(output))
 
 
 def _coverage(

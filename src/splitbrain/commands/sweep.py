@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
-import msgspec
 
 from splitbrain.commands.flags import FILE, JSON, LOAD, MINUTES, SECONDS, STORE, join_faults
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
@@ -459,12 +458,13 @@ def _repeat_command(ctx: click.Context, texts: Sequence[str]) -> str:
 
 
 def _print(sweeper: Sweeper, junit: Path | None, *, as_json: bool) -> None:
+    from splitbrain.results.json_encoding import encode_json
     from splitbrain.results.sweep_junit import write_junit
     from splitbrain.results.sweeps import sweep_text
 
     assert sweeper.directory is not None
     if as_json:
-        click.echo(msgspec.json.encode(sweep_row(sweeper.record, sweeper.directory)))
+        click.echo(encode_json(sweep_row(sweeper.record, sweeper.directory)))
     else:
         click.echo(sweep_text(sweeper.record, sweeper.directory))
     if junit is not None:

@@ -37,6 +37,7 @@ from splitbrain.history.excerpt import operation_count
 from splitbrain.history.history import History
 from splitbrain.history.jsonl import JsonlWriter, read_history
 from splitbrain.history.op import Op
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.legacy import read_result
 from splitbrain.results.provenance import Build, current_build
 from splitbrain.results.stored_result import StoredResult, with_fields
@@ -307,9 +308,7 @@ def with_overview(result: Result, run: StoredRun) -> StoredResult:
 
 def write_result(directory: Path, result: Result) -> None:
     result = with_fields(result, typed_text=True)
-    write_bytes(
-        directory / "result.json", msgspec.json.format(msgspec.json.encode(result)) + b"\n"
-    )
+    write_bytes(directory / "result.json", msgspec.json.format(encode_json(result)) + b"\n")
 
 
 # --- locks ----------------------------------------------------------------------------------------

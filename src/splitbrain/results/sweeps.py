@@ -16,6 +16,7 @@ from typing import Final, Literal
 import msgspec
 
 from splitbrain.checkers.verdict import Verdict
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import Build
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.text import visible
@@ -158,7 +159,7 @@ def attempt_directory(sweep: Path, number: int) -> Path:
 
 
 def write_sweep(directory: Path, record: SweepRecord) -> None:
-    write_bytes(directory / SWEEP_FILE, msgspec.json.encode(record) + b"\n")
+    write_bytes(directory / SWEEP_FILE, encode_json(record) + b"\n")
 
 
 def sweep_text(record: SweepRecord, directory: Path) -> str:

@@ -136,6 +136,8 @@ def without_verdict(sentence: str, verdict: str) -> str:
 def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
     """Split the lines below a verdict's headline into labeled evidence and the totals.
 
+    Records store only these lines, so their layout is frozen.
+
     >>> split_details(["  3.070 s  process 6 wrote 103", "           and 104", "1 anomaly"])
     ([('3.070 s', 'process 6 wrote 103'), ('', 'and 104')], '1 anomaly')
     """

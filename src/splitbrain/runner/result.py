@@ -13,6 +13,7 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
 from splitbrain.history.history import History
 from splitbrain.results.anomaly_kinds import AnomalyKind
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.results.stored_result import decode_result, stored_suspect, with_suspect
 from splitbrain.results.verdict_text import VerdictText, verdict_text
@@ -154,7 +155,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     def portable(self) -> RunResult:
         """Return a small copy for another process, without the in-memory history or plugin objects."""
-        result = decode_result(msgspec.json.encode(self.result), Result)
+        result = decode_result(encode_json(self.result), Result)
         result = with_suspect(result, stored_suspect(self.result))
         return msgspec.structs.replace(self, result=result, in_memory=None)
 

@@ -148,7 +148,7 @@ def impossible_for_server(name: str, server: Server, spec: TestSpec) -> Mapping[
     reasons = dict(impossible_as_nobody(spec)) if server.drops_root else {}
     if spec.traits.has_link_proxies and has_same_addresses(server, spec):
         reasons |= dict.fromkeys(
-            BETWEEN_NODES,
+            BETWEEN_NODES - {Fault.STALE},  # which those substrates cannot inject either
             f"members of {name} connect to each other directly, which bypasses the "
             "proxies of --on local. Use --on netns, docker or ssh",
         )

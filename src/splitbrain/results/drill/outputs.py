@@ -16,7 +16,6 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
 
 import msgspec
 
@@ -27,8 +26,8 @@ from splitbrain.results.drill.junit import junit
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.drill.summary import summary as summary_text
 from splitbrain.results.drill.summary import write_step_summary
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.runs import write_bytes
-from splitbrain.results.text import visible
 
 DRILLS_MAX = 10
 """The maximum number of earlier drills to read."""
@@ -70,22 +69,7 @@ def write_outputs(record: DrillRecord, directory: Path, *, summary: Path | None 
 
 
 def record_json(record: msgspec.Struct) -> bytes:
-    try:
-        text = msgspec.json.encode(record)
-    except UnicodeEncodeError:  # an unpaired surrogate in another program's error message
-        text = msgspec.json.encode(_made_visible(msgspec.to_builtins(record)))
-    return msgspec.json.format(text) + b"\n"
-
-
-def _made_visible(value: Any) -> Any:
-    """Apply ``visible`` to all strings in a nested value."""
-    if isinstance(value, str):
-        return visible(value)
-    if isinstance(value, dict):
-        return {_made_visible(key): _made_visible(inner) for key, inner in value.items()}
-    if isinstance(value, list | tuple):
-        return [_made_visible(inner) for inner in value]
-    return value
+    return msgspec.json.format(encode_json(record)) + b"\n"
 
 
 def read_drill_record(directory: Path) -> DrillRecord:

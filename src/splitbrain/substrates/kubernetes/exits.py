@@ -63,6 +63,7 @@ def classify(container: Container, end: Exit, known: Circumstances) -> tuple[Jud
 
 
 def describe_code(code: int) -> str:
+    """Histories store this text as the reason of a crash, so its form is frozen."""
     return f"signal {FATAL_SIGNALS[code]}" if code in FATAL_SIGNALS else f"exit code {code}"
 
 

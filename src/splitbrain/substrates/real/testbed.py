@@ -517,6 +517,10 @@ class RealSubstrate(RunsProcesses, ChangesProgramClocks, abc.ABC):
     def missing_here(self) -> Mapping[Fault, str]:
         """The faults that only other substrates with real nodes can inject, each with a remedy."""
 
+    @abc.abstractmethod
+    def impossible(self, spec: TestSpec) -> Mapping[Fault, str]:
+        """Return the supported faults that this spec's options rule out, each with a remedy."""
+
     def why_no_mounts(self, spec: TestSpec) -> str | None:
         """Return the reason why lossy disks cannot be mounted and a remedy, or None if they can.
 

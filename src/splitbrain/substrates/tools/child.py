@@ -219,7 +219,7 @@ class PipedProcess:
 
 
 def describe_exit(returncode: int) -> str:
-    """Describe a return code as an exit code or a signal.
+    """Describe a return code as an exit code or a signal. Histories store it, so its form is frozen.
 
     >>> describe_exit(3), describe_exit(-11)
     ('exit code 3', 'signal SIGSEGV')

@@ -40,6 +40,7 @@ from splitbrain.results.hunt_page import (
     hunt_page,
 )
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
+from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import locked, write_bytes
 from splitbrain.runner.catalog import Catalog
@@ -108,7 +109,7 @@ class Records:
                 total = self.read() + new_knowledge
                 record = {"format": FORMAT, **msgspec.to_builtins(total)}
                 record["recorded_by"] = current_build()
-                write_bytes(self.file, msgspec.json.encode(record) + b"\n")
+                write_bytes(self.file, encode_json(record) + b"\n")
         except OSError as error:
             raise HostError(f"cannot write {self.file}: {error.strerror}") from error
         return total
