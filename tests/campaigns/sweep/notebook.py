@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
 PORT, DIRECTORY, DESIGN, *FLAWS = sys.argv[1:]
+DIRECTORY = DIRECTORY.removesuffix("/server.pid")
 PATH = Path(DIRECTORY, "note")
 
 
@@ -100,6 +101,9 @@ class Handler(BaseHTTPRequestHandler):
 if "pid-file" in FLAWS:
     Path(DIRECTORY, "draft").write_text(str(os.getpid()))
     Path(DIRECTORY, "draft").rename(Path(DIRECTORY, "server.pid"))
+if "logs" in FLAWS:
+    Path(DIRECTORY, "logs").mkdir(exist_ok=True)
+    Path(DIRECTORY, "logs/server.log").write_text("INFO started")
 if "fragile" in FLAWS and PATH.with_suffix(".new").exists():
     raise ValueError("unexpected draft")
 STORE = {"memory": Memory, "append": Append, "rename": Rename}.get(DESIGN, Sqlite)()

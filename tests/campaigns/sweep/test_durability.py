@@ -34,7 +34,8 @@ def test_note(sweep):
 def verdict(directory, design, *options, has_reader=False, **settings):
     shutil.copy(Path(__file__).with_name("notebook.py"), directory)
     command = "{python} notebook.py {port}"
-    services = f"'web': sb.Service(command='{command} {{data}} {design}')"
+    data = "{data}/server.pid" if "pid-file" in design else "{data}"
+    services = f"'web': sb.Service(command='{command} {data} {design}')"
     if has_reader:
         services += (
             f", 'reader': sb.Service(command='{command} {{web.data}} {design}', after=['web'])"
@@ -52,6 +53,7 @@ def verdict(directory, design, *options, has_reader=False, **settings):
         ("append", "VALID: (?!.*never killed).*1 callee kill"),
         ("rename fragile", "failure INVALID: .*web-1 logged: ValueError: unexpected draft"),
         ("memory", "failure INVALID: .*after a callee kill"),
+        ("memory logs", "failure INVALID: .*after a callee kill"),
         ("memory pid-file", "VALID: .*web was never killed"),
     ],
 )

@@ -99,6 +99,16 @@ def test_the_first_depth_has_a_rejection_and_a_lost_notification_but_no_other_er
     }
 
 
+def test_the_verdict_names_a_chosen_fault_that_its_depth_never_injects():
+    settings = SweepSettings(faults=("lost-reply", "deadlock"), depth="writes")
+    plan = SweepPlan(settings, (), ())
+    plan.add_recordings([[call("UPDATE", errors=("deadlock",)), call("COMMIT")]] * 2)
+    passed = [plan.pop() for _ in range(len(plan))]
+
+    *_, lines = conclude(SweepFindings(passed=passed), plan, settings)
+    assert "  untried   deadlock, which only the remaining attempts would inject" in lines
+
+
 def test_a_caller_is_killed_between_a_message_without_a_reply_and_its_next_call():
     acknowledgment = replace(call("ack", has_reply=False), after=None, outcome="")
     read, other = call("SELECT"), call("SELECT", caller="other")

@@ -61,7 +61,8 @@ class SweptApplication(Protocol):
         programs: the nodes that run the application's own code, and start afresh in each attempt.
         protected: the services whose calls get no faults.
         passive: the services that are declared to work only while they handle a request.
-        given_data: the programs whose own command or variables name a data directory.
+        given_data: the programs whose own command or variables name a data directory, other than
+            in the path of a log or a PID file.
         links: the caller's node (or ``client``) and the callee's node (or ``files``) of each link.
             This and the following attributes are available after ``open``.
         setups: the services whose setup runs in each attempt.

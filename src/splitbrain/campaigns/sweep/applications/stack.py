@@ -79,7 +79,10 @@ def _without_fsync(stack: Stack) -> Stack:
 def _is_given_data(service: Service) -> bool:
     """The stack's variables do not count, because mocks also receive them."""
     texts = (*words_of(service.command), *service.env.values())
-    return any("data" in placeholders(str(text)) for text in texts)
+    return any(
+        "data" in placeholders(text) and not text.endswith((".log", ".pid"))
+        for text in map(str, texts)
+    )
 
 
 def _ports_of(node: Node) -> list[int]:

@@ -11,7 +11,6 @@ from collections.abc import Sequence
 from typing import Final
 
 from splitbrain.campaigns.sweep.calls import Observed
-from splitbrain.substrates.proxy.files import OUTSIDE_FILE
 
 _RUNTIME_FILE: Final = re.compile(r"^(?:/var)?/(?:tmp|run)/|\bpid$")
 
@@ -19,15 +18,12 @@ _RUNTIME_FILE: Final = re.compile(r"^(?:/var)?/(?:tmp|run)/|\bpid$")
 def storing_programs(calls: Sequence[Observed], given_data: frozenset[str]) -> frozenset[str]:
     """Return those that change a file during an action, or leave one behind.
 
-    One that has not used its data directory also counts, because it may save its state at exit.
+    Those in ``given_data`` count whatever they do, because they may save their state only at exit.
     """
-    users = {
-        call.name.caller for call in calls if call.is_file and call.protocol != OUTSIDE_FILE
-    }
     changes = [call for call in calls if call.shows_storage]
     acting = {call.name.caller for call in changes if call.is_in_action and not call.is_idle}
     keeping = {caller for caller, name in _remaining(changes) if not _RUNTIME_FILE.search(name)}
-    return (given_data - users) | acting | keeping
+    return given_data | acting | keeping
 
 
 def _remaining(changes: Sequence[Observed]) -> set[tuple[str, str]]:

@@ -300,7 +300,8 @@ def _limits(
             yield "sampled", f"{calls}, {treatment.text}, got two faults at most"
     for text in _omissions(findings, plan, settings):
         yield "skipped", text
-    yield from _spared_programs(findings, plan)
+    yield from _untried_faults(findings, plan)
+    yield from _spared_programs(findings, plan, settings)
     yield from _disk_limits(findings, settings)
     if findings.has_active_programs:
         quiet = f"only idle calls for {settings.quiet_s:g} s (quiet_s)"
@@ -309,8 +310,21 @@ def _limits(
         yield "", f"or for {longer_s:g} s (recovery_s) if a fault has left a write undone"
 
 
+def _untried_faults(findings: SweepFindings, plan: SweepPlan) -> Iterator[tuple[str, str]]:
+    """Name the faults of which every attempt lies beyond the depth, or was not reached."""
+    made = [*findings.passed, *(attempt.schedule for _, attempt in findings.doubts)]
+    untried = _faults_in(plan.remaining) - _faults_in(made)
+    if made and untried:
+        names = and_list([name for name in FAULT_SIDES if name in untried])
+        yield "untried", f"{names}, which only the remaining attempts would inject"
+
+
+def _faults_in(schedules: Sequence[AttemptSchedule]) -> set[str]:
+    return {step.fault for schedule in schedules for step in schedule.steps}
+
+
 def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[tuple[str, str]]:
-    injected = {step.fault for schedule in findings.passed for step in schedule.steps}
+    injected = _faults_in(findings.passed)
     for fault in settings.faults:
         if fault in DISK_FAULTS and fault not in injected and not findings.obstacle:
             yield (
@@ -326,11 +340,13 @@ def _disk_limits(findings: SweepFindings, settings: SweepSettings) -> Iterator[t
         yield "assumed", "no failed sync is ignored; add power to nemesis to test that"
 
 
-def _spared_programs(findings: SweepFindings, plan: SweepPlan) -> Iterator[tuple[str, str]]:
+def _spared_programs(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
     if spared := findings.killable - findings.killed:
         text = f"{and_list(sorted(spared))} {'were' if len(spared) > 1 else 'was'} never killed"
-        if spared - plan.storing:
-            text += "; a program is killed after its replies only if it has changed a data file"
+        if spared - plan.storing and "callee-kill" in settings.faults:
+            text += "; callee-kill needs a program that changes a data file, or is given {data}"
         yield "spared", text
 
 
@@ -361,7 +377,7 @@ def _omissions(
             yield f"the {noun} {and_list(omitted)}"
         unrequested = [name for name in DISK_FAULTS if name not in settings.faults]
         if unrequested and plan.storing:
-            yield f"{and_list(unrequested)}, which need a stack and must be named in nemesis"
+            yield f"{and_list(unrequested)}; disk faults need a stack, and must be named in nemesis"
         yield from _skipped_calls(plan)
     if findings.unrepeated:
         yield f"{plural(findings.unrepeated, 'fault')} at calls that vary, and did not occur again"
