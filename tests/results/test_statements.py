@@ -249,3 +249,16 @@ def test_a_crash_in_a_network_namespace_mentions_unreachable_servers(substrate: 
     crash = invalid(sb.Anomaly(kind="node-crash", explanation="n1 exited"))
     text = verdict_text(crash, spec=replace(SPEC, substrate=substrate))
     assert ("127.0.0.1" in str(text)) == (substrate == "netns")
+
+
+def test_a_crash_after_a_fault_is_not_blamed_on_the_network_namespace() -> None:
+    kill = {"id": "f1", "fault": "kill", "targets": ["n1"]}
+    history = sb.History(
+        [
+            sb.Op(index=0, process=NEMESIS, type="info", f="start-kill", value=kill),
+            sb.Op(index=1, process=NEMESIS, type="info", f="node-crash", value={}, node="n1"),
+        ]
+    )
+    crash = invalid(sb.Anomaly(kind="node-crash", explanation="n1 exited", ops=(1,)))
+    text = verdict_text(crash, history, replace(SPEC, substrate="netns"))
+    assert "127.0.0.1" not in str(text)

@@ -117,7 +117,7 @@ def verdict_text(
         if spec is None:  # a run has a report that lists every key
             lines += other_keys_lines(result, anomalies)
         lines += [("hint", hint) for hint in anomalies[0].hint_lines]
-        lines += hidden_server_lines(spec, anomalies[0])
+        lines += hidden_server_lines(spec, anomalies[0], history)
         lines += undecided_lines(result)
         lines += summary_lines(result)
     elif result.verdict == VALID:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 from typing import Final
 
 from splitbrain.checkers.bands import value_of
@@ -125,10 +126,15 @@ def _event_labels(steps: Sequence[Step], history: Sequence[Op]) -> list[str]:
     return list(map(TimeFormat(times).seconds, times))
 
 
-def hidden_server_lines(spec: TestSpec | None, anomaly: Anomaly) -> list[Line]:
+def hidden_server_lines(
+    spec: TestSpec | None, anomaly: Anomaly, history: Sequence[Op]
+) -> list[Line]:
     """Point out that the substrate may have caused a crash, since it can be chosen automatically."""
     if spec is None or anomaly.kind != NODE_CRASH or not spec.traits.hides_local_servers:
         return []
+    earlier = islice(history, min(anomaly.ops, default=0))
+    if any(op.process == NEMESIS and op.f.startswith("start-") for op in earlier):
+        return []  # the fault is the more likely cause
     text = (
         f"on {spec.substrate}, nodes cannot reach other servers, including those on 127.0.0.1; "
         "if yours need one, make it a service of a stack, or use --on local"
