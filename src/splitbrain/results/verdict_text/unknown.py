@@ -61,7 +61,8 @@ def unknown_opening(result: Result) -> tuple[str, list[Line]]:
     reason = decider.reason or ""
     meaning = meaning_of(decider, result) or "the check was inconclusive"
     if reason == "unread" and statement_of(decider).headline:
-        meaning = "a checker observed too little"  # the default reason implies no final reads
+        # This is the default reason, so it does not imply that final reads are missing.
+        meaning = "a checker observed too little"
     title, details = opening(statement_of(result if result.summary else decider), meaning)
     lines = wrapped("details", details)
     return title, lines if reason in REASONS else [("reason", reason), *lines]

@@ -77,11 +77,17 @@ def _without_fsync(stack: Stack) -> Stack:
 
 
 def _is_given_data(service: Service) -> bool:
-    """The stack's variables do not count, because mocks also receive them."""
+    """The stack's variables do not count, because mocks also receive them.
+
+    >>> _is_given_data(Service(command="sh -c 'app {data} >{data}/app.log'"))
+    True
+    >>> _is_given_data(Service(command="mock --pid={data}/mock.pid"))
+    False
+    """
     texts = (*words_of(service.command), *service.env.values())
+    words = (word for text in texts for word in str(text).split())
     return any(
-        "data" in placeholders(text) and not text.endswith((".log", ".pid"))
-        for text in map(str, texts)
+        "data" in placeholders(word) and not word.endswith((".log", ".pid")) for word in words
     )
 
 
