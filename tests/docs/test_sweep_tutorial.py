@@ -70,6 +70,15 @@ def test_the_double_charge_is_found_and_fixed(tmp_path):
     output = execute(command.removeprefix("$ "))
     assert summary in output
     assert "at the depth writes" in output
+    assert "noticed a skipped action" in output
+
+    check, mistake = (line[1:] for line in blocks("diff")[1].splitlines())
+    shutil.copy(EXAMPLE / "shop.py", example)
+    test = (EXAMPLE / "test_shop.py").read_text()
+    (example / "test_shop.py").write_text(test.replace(check, mistake))
+    command, *objections = blocks("console")[2].splitlines()
+    output = execute(command.removeprefix("$ "))
+    assert "\n".join(objections) in output
 
 
 @pytest.mark.deep

@@ -808,6 +808,14 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "some traffic of a sweep's application bypassed the proxy, so it got no faults",
         "use the addresses that the sweep provides",
     ),
+    "no-check": UnknownReason(
+        "a sweep had no check, so it could only list leads",
+        "add `--check`, or dismiss the harmless leads and add `--fail-on leads`",
+    ),
+    "blind-check": UnknownReason(
+        "a sweep's check noticed none of the damage that was done to test it",
+        "make the check assert that the action has taken effect exactly once",
+    ),
     "leaked-state": UnknownReason(
         "only the first attempt of a sweep made a write, so state has leaked",
         "keep a program's files in `{data}`, and the test's objects in the test or its fixtures",

@@ -29,6 +29,7 @@ _COMPOSE_FILES = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-
 _NOT_REPEATED = (
     *("attempt", "as_json", "junit", "minutes", "preload", "startup"),
     *("depth", "jobs", "dry_run", "snapshot"),
+    *("controls", "compare", "double"),
 )
 _SETTINGS = (
     (
@@ -37,7 +38,8 @@ _SETTINGS = (
         "DEPTH",
         (
             "writes: the most damaging faults at each call that may write. calls: every fault at "
-            "every call of the test. full: also second faults and the startup. Default: full."
+            "every call of the test. full: also second faults and the startup. Default: full, "
+            "or writes without --check."
         ),
     ),
     (
@@ -173,6 +175,7 @@ def _only_check(
             *("--protect", "--setup", "--role", "--passive", "--preload", "--snapshot"),
         ),
         "Search": (*(flag for flag, *_ in _SETTINGS), "--exclude", "--startup", "--dry-run"),
+        "Leads and controls": ("--compare", "--double", "--dismiss", "--controls", "--fail-on"),
         "Output": ("--junit", "--results-dir", "--json"),
     },
     exit_codes={
@@ -180,7 +183,10 @@ def _only_check(
         0: "Valid: the check passed in every attempt. Also the result of a dry run.",
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
-    examples=("splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",),
+    examples=(
+        "splitbrain sweep --compose compose.yaml --act 'curl -fsX PUT {web}/orders/1'",
+        "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
+    ),
 )
 @click.option(
     "--act",
@@ -193,12 +199,12 @@ def _only_check(
 )
 @click.option(
     "--check",
-    required=True,
     multiple=True,
     callback=_only_check,
     metavar="COMMAND",
     help="A command that exits with 0 if the application's state is correct. Its variable "
-    "SPLITBRAIN_ACT is ok, or unknown if the action failed after a fault.",
+    "SPLITBRAIN_ACT is ok, or unknown if the action failed after a fault. Default: none; the sweep "
+    "then lists leads, and its verdict is unknown.",
 )
 @LOAD
 @click.option(
@@ -268,6 +274,37 @@ def _only_check(
     "they do not repeat a migration. Default: yes.",
 )
 @click.option(
+    "--compare/--no-compare",
+    default=None,
+    help="Whether the data after each attempt is compared with that after an attempt without "
+    "faults. The differences are listed as leads. Default: yes.",
+)
+@click.option(
+    "--double/--no-double",
+    default=None,
+    help="Whether the action also races with itself, and the result is compared with that of two "
+    "in a row. Default: only without --check.",
+)
+@click.option(
+    "--dismiss",
+    multiple=True,
+    metavar="PATTERN",
+    help="A table, column, key or file whose differences are not leads, such as 'db:sessions' or "
+    "'jobs.attempts'. The only wildcard is *. Repeatable.",
+)
+@click.option(
+    "--controls/--no-controls",
+    default=None,
+    help="Whether a passing sweep causes real damage, to show what the check notices. Default: yes.",
+)
+@click.option(
+    "--fail-on",
+    multiple=True,
+    metavar="NAMES",
+    help="Comma-separated doubts that fail the sweep: leads, and blind-check for a check that "
+    "notices no damage. Default: none.",
+)
+@click.option(
     "--attempt",
     "attempt",
     multiple=True,
@@ -289,7 +326,7 @@ def command(
     ctx: click.Context,
     /,
     actions: tuple[str, ...],
-    check: str,
+    check: str | None,
     load: tuple[str, ...],
     system: str | None,
     compose: tuple[str, ...],
@@ -307,7 +344,8 @@ def command(
     """Record the calls between an application's services, then repeat the test with a fault at each.
 
     Each attempt resets the servers' data, restarts the application and runs the action. The check
-    must then pass once the faults have ended and the application is quiet.
+    must then pass once the faults have ended and the application is quiet. With or without a
+    check, the sweep lists as leads the states that differ from the legitimate ones.
 
     Durations accept units, as in 500ms, 90s or 5m.
     """
@@ -326,9 +364,10 @@ def command(
     argv = [sys.executable, "-P", "-m", *shlex.split(_repeat_command(ctx, ()))]
     copy_command = CopyCommand(argv, Path.cwd(), dict(os.environ))  # before plugins change them
     test = CommandTest(actions, check)
-    chosen = SweepSettings.of(
-        {key: value for key, value in settings.items() if value is not None}
-    )
+    given = {key: value for key, value in settings.items() if value is not None}
+    if check is None:
+        given = _without_check(given)
+    chosen = SweepSettings.of(given)
     application = _application(
         load, system, compose, protect, setup, roles, passive, chosen.ready_s
     )
@@ -351,6 +390,7 @@ def command(
             display=display,
             is_dry_run=dry_run,
             kills_client=test.has_one_action,
+            has_check=check is not None,
         )
         try:
             with sweeper:
@@ -361,6 +401,15 @@ def command(
     _print(sweeper, junit, as_json=as_json)
     if sweeper.record.reason != DRY_RUN:
         exit_with(EXIT_CODES[sweeper.record.verdict or "unknown"])
+
+
+def _without_check(given: dict[str, Any]) -> dict[str, Any]:
+    """Add the defaults of a first sweep, which should end within minutes."""
+    if given.get("compare") is False:
+        raise RequestError("--no-compare requires --check, or else nothing would be tested")
+    if any("blind-check" in names for names in given["fail_on"]):
+        raise RequestError("--fail-on blind-check requires --check")
+    return {"depth": "writes", "double": True, **given}
 
 
 def _application(

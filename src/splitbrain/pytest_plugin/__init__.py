@@ -512,6 +512,15 @@ def _repeat_lines(item: pytest.Item, result: WatchedResult) -> list[str]:
     return lines
 
 
+def _print_sweep_warnings(terminalreporter: Any) -> None:
+    """Repeat them at the end, where the verdicts of other tests cannot bury them."""
+    for report in terminalreporter.stats.get("passed", ()):
+        for name, value in getattr(report, "user_properties", ()):
+            if name == "splitbrain_warning":
+                line = f"splitbrain: WARNING for {report.nodeid}: {value}"
+                terminalreporter.write_line(line, yellow=True, bold=True)
+
+
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Print any notes, the number of runs per verdict, and the base seed that repeats them."""
     counts = Counter[str]()
@@ -533,6 +542,7 @@ def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> Non
     for note, tests in sorted(tests_by_note.items()):
         others = f" and {len(tests) - 1} more" if len(tests) > 1 else ""
         terminalreporter.write_line(f"splitbrain: note for {min(tests)}{others}: {note}")
+    _print_sweep_warnings(terminalreporter)
     if counts:
         verdicts = ", ".join(f"{count} {verdict}" for verdict, count in sorted(counts.items()))
         line = f"splitbrain: {verdicts}"

@@ -39,6 +39,7 @@ from splitbrain.pytest_plugin.items import (
     ItemAttempts,
     marker_arguments,
 )
+from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 
 
@@ -152,7 +153,7 @@ class SweptTest:
     def _verdict(self, sweeper: Sweeper) -> _Ending:
         record = sweeper.record
         runs = dict(zip(sweeper.own_attempts, self._runs, strict=False))
-        shown = self._runs[-1]
+        shown = runs[max(runs)]  # not a control
         if record.failure in runs:
             shown = runs[record.failure]
         if record.verdict == "valid" and not self._runs[0].failures:
@@ -193,6 +194,8 @@ class SweptTest:
             value = item.config.getoption(f"--splitbrain-{name}")
             if value is not None:
                 settings[name] = value
+        if item.config.getoption("usepdb", False) and not settings.get("fail_on"):
+            settings["controls"] = False  # their failures would start the debugger
         only = item.config.getoption("--splitbrain-attempt")
         self._sweeper = Sweeper(
             item.nodeid,
@@ -235,6 +238,7 @@ class SweptTest:
             ("splitbrain_sweep", self._text()),
             ("splitbrain_verdict", self._sweeper.record.verdict),
             ("splitbrain_report", str(self._sweeper.directory / "report.html")),
+            *(("splitbrain_warning", text) for text in warnings_of(self._sweeper.record)),
         ]
 
     def _number_of(self, run: ItemRun) -> int:

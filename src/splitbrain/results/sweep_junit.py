@@ -2,7 +2,7 @@
 
 The test case ``verdict`` fails unless the sweep is valid or a dry run, and is the only one that can
 fail. Each planned fault or order is a further case, which is skipped unless it has passed. Those
-beyond the sweep's depth share one skipped case for each depth.
+beyond the sweep's depth share one skipped case for each depth. So does each warning.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from splitbrain.checkers.verdict import VALID
 from splitbrain.results.junit import count_attributes, document, outcome_counts, result_element
 from splitbrain.results.runs import write_bytes
 from splitbrain.results.stored_sweeps import steps_of, trials_of
+from splitbrain.results.sweep_summary import warnings_of
 from splitbrain.results.sweeps import SweepRecord, sweep_text
 from splitbrain.results.text import plural, visible
 
@@ -46,6 +47,8 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
         failure = result_element("skipped", record.sentence)
     verdict = add_case("verdict", 0, None if record.verdict == VALID else failure)
     ET.SubElement(verdict, "system-out").text = visible(text)
+    for warning in warnings_of(record):
+        add_case(f"warning: {warning}", 0, result_element("skipped", warning))
     trials = trials_of(record)
     for trial in trials:
         decisive = trial.decisive

@@ -6,12 +6,15 @@ store/sweep/<time>/
     logs/          one log per node, for all attempts
     copies/<n>/    the logs of a parallel copy of the application
     runs/<n>/      attempt n, as a run directory
+    controls/<n>/  the same for an attempt that tests the check, or races an action with itself
+    check.sh       a check to start from, if the sweep has none
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, Literal
+from typing import Annotated, Final, Literal, get_args
 
 import msgspec
 
@@ -28,6 +31,11 @@ AttemptResult = Literal["passed", "failed", "missed", "error"]
 Depth = Literal["writes", "calls", "full"]
 DEPTHS: Final[tuple[Depth, ...]] = ("writes", "calls", "full")
 """Each depth includes the attempts of the previous one."""
+Harm = Literal["lost", "duplicate", "partial", "wrong", "leftover"]
+HARMS: Final[tuple[Harm, ...]] = get_args(Harm)
+"""The kinds of leads, the most harmful one first."""
+ControlResult = Literal["noticed", "missed", "no trace", "inconclusive"]
+_RunPath = Annotated[str, msgspec.Meta(pattern=r"^((runs|controls)/[0-9]+)?$")]
 
 
 class SweptCall(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -106,6 +114,59 @@ class AttemptRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=Tru
     seconds: float = 0.0
 
 
+class ControlRecord(msgspec.Struct, frozen=True, kw_only=True):
+    """Damage that was caused on purpose, to test the check.
+
+    Attributes:
+        damage: such as ``a skipped action``.
+        result: whether the check has ``noticed`` or ``missed`` it. Damage that left ``no trace``
+            does not count, and neither does an ``inconclusive`` attempt, such as one with an error.
+        trace: its most harmful effect on the state, if one was seen.
+        run: the attempt's directory, relative to the sweep's.
+    """
+
+    damage: str
+    result: ControlResult
+    trace: str = ""
+    run: _RunPath = ""
+
+
+class Lead(msgspec.Struct, frozen=True, kw_only=True):
+    """A state that the test has accepted, although no attempt without faults leaves it.
+
+    Attributes:
+        harm: the kind of its worst difference.
+        subject: the table or column with that difference, as a pattern for ``dismiss``.
+        text: describes that difference.
+        cause: the faults or the race of its simplest attempt.
+        others: the further differences of that attempt.
+        attempts: how many different attempts have had such a difference as their worst.
+        run: the directory of the simplest one, relative to the sweep's.
+        repeat_command: the command that repeats it.
+        stages: for a ``partial`` effect, the other ones, of which more is missing.
+    """
+
+    harm: Harm
+    subject: str
+    text: str
+    cause: str
+    others: tuple[str, ...] = ()
+    attempts: int = 1
+    run: _RunPath = ""
+    repeat_command: str = ""
+    stages: tuple[Lead, ...] = ()
+
+
+def blind_check_warning(controls: Sequence[ControlRecord]) -> str:
+    """Return the warning for a check that has missed some damage and noticed none, or else ""."""
+    results = {control.result for control in controls}
+    if "missed" not in results or "noticed" in results:
+        return ""
+    return (
+        "the check noticed none of the damage that was done to test it, so a pass shows little"
+    )
+
+
 class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The contents of sweep.json.
 
@@ -123,6 +184,8 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
         calls: the rows of that table.
         attempts: the attempts that have run, in order.
         remaining: the attempts that were planned, but have not run, including those beyond ``depth``.
+        controls: what the check has noticed, if it was tested. ``attempts`` omits these attempts.
+        leads: the states that differ from the legitimate ones, the most harmful one first.
         failure: the number of the attempt that the verdict describes, if any.
         repeat_command: the command that repeats only that attempt.
         command: that command without the flags that select an attempt. Older sweeps have none.
@@ -145,6 +208,8 @@ class SweepRecord(msgspec.Struct, frozen=True, kw_only=True):
     calls: tuple[SweptCall, ...] = ()
     attempts: tuple[AttemptRecord, ...] = ()
     remaining: tuple[AttemptRecord, ...] = ()
+    controls: tuple[ControlRecord, ...] = ()
+    leads: tuple[Lead, ...] = ()
     failure: int | None = None
     repeat_command: str = ""
     command: str = ""

@@ -1,10 +1,11 @@
 """A sweep finds each generated application that has a bug, and passes its correct twin.
 
 To repeat one, run ``SABOTAGE_DESIGNS=DESIGN pytest sabotage/orders.py`` in a copy of ``sabotage``.
-The designs of wallets belong to ``transfers.py``.
+The designs of wallets belong to ``transfers.py``. ``SABOTAGE_WITHOUT_CHECKS=1`` removes the checks.
 """
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -22,6 +23,10 @@ EXPECTED = {
     "idempotent": "VALID: ",
     "correct": "VALID: ",
 }
+EFFECT = re.compile(
+    r"VALID: .*\n  lead 1 +\w+: `(entries|[\w.]*ledger[\w.]*|wallet[\w./]*|other|entries.log)` in "
+)
+"""The most harmful lead names the data that the bug damages."""
 WORKERS = 6
 """A sweep spends most of its time waiting."""
 
@@ -49,12 +54,24 @@ def verdict_of(case):
     return "\n".join(problems or verdicts)
 
 
-def require_right_verdicts(designs, directory, *options, test="orders.py"):
+def has_right_verdict(verdict, twin):
+    return verdict.startswith(EXPECTED[twin]) and "WARNING" not in verdict
+
+
+def has_right_leads(verdict, twin):
+    if twin == "buggy":
+        return EFFECT.match(verdict)
+    return verdict.startswith("VALID: ") and "lead 1" not in verdict
+
+
+def require_right_verdicts(
+    designs, directory, *options, test="orders.py", is_right=has_right_verdict
+):
     wrong, missing = [], set()
     for name, case in sweep_all(designs, directory, options, test).items():
         if (skipped := case.find("skipped")) is not None:
             missing.add(skipped.get("message"))
-        elif not verdict_of(case).startswith(EXPECTED[name.rpartition(",")[2]]):
+        elif not is_right(verdict_of(case), twin=name.rpartition(",")[2]):
             wrong.append(f"{name}\n{verdict_of(case)}")
     assert not wrong, "\n\n".join(wrong)
     if missing:
@@ -83,6 +100,23 @@ def test_the_first_depth_gives_the_same_verdicts_with_parallel_attempts(part, tm
     options = "--splitbrain-depth=writes", "--splitbrain-jobs=2"
     designs = covering(seed=1)[::5]
     require_right_verdicts(designs[part::3], tmp_path, *options)
+
+
+@pytest.mark.deep
+@pytest.mark.timeout(1200)  # 16 sweeps
+@pytest.mark.parametrize("part", range(DAYS))
+def test_without_checks_only_the_buggy_twin_has_a_lead(part, tmp_path, monkeypatch):
+    monkeypatch.setenv("SABOTAGE_WITHOUT_CHECKS", "1")
+    designs = covering(seed=1)[part::DAYS]
+    options = ["--splitbrain-depth=writes"]
+    require_right_verdicts(designs, tmp_path, *options, is_right=has_right_leads)
+
+
+@pytest.mark.deep
+def test_without_checks_only_the_buggy_wallet_has_a_lead(tmp_path, monkeypatch):
+    monkeypatch.setenv("SABOTAGE_WITHOUT_CHECKS", "1")
+    designs = wallets("python")
+    require_right_verdicts(designs, tmp_path, test="transfers.py", is_right=has_right_leads)
 
 
 @pytest.mark.deep

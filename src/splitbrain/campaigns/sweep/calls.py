@@ -10,7 +10,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, Literal, NamedTuple
 
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS, ERROR_FAULTS
@@ -50,6 +50,7 @@ UNPARSED: Final = {"tls": "TLS", "bytes": "an unknown protocol"}
 """The protocols whose calls are only exchanges of bytes, with their descriptions."""
 
 _ORDER: Final = re.compile(r"order ([A-Z]+)")
+_DOUBLE: Final = re.compile(r"double action ([1-9]\d{0,5})")
 
 
 class FaultStep(NamedTuple):
@@ -77,6 +78,24 @@ class FaultStep(NamedTuple):
         return f"{self.fault} at {self.point}"
 
 
+class Control(NamedTuple):
+    """How an attempt departs from the test, so that its assertions may rightly fail.
+
+    Attributes:
+        kind: ``skip`` omits an action, ``repeat`` performs it twice, and ``double`` races it with
+            itself. ``lose`` keeps a write from arriving. The test is told of none of these.
+        action: which call of ``act`` or ``race`` is affected, counted from 1.
+        point: the first of the requests that are lost, unless a fault of the schedule does that.
+    """
+
+    kind: Literal["skip", "lose", "repeat", "double"]
+    action: int = 0
+    point: CallPoint | None = None
+
+    def __str__(self) -> str:
+        return "lose a write" if self.kind == "lose" else f"{self.kind} action {self.action}"
+
+
 class AttemptSchedule(NamedTuple):
     """What one attempt does.
 
@@ -86,18 +105,22 @@ class AttemptSchedule(NamedTuple):
 
     steps: tuple[FaultStep, ...] = ()
     order: str = ""
+    control: Control | None = None
 
     @classmethod
     def parse(cls, texts: Sequence[str]) -> AttemptSchedule:
         """The inverse of ``texts``."""
         steps = []
         order = ""
+        control = None
         for text in texts:
             if match := _ORDER.fullmatch(text):
                 order += match[1]
+            elif match := _DOUBLE.fullmatch(text):
+                control = Control("double", int(match[1]))
             elif text != "none":
                 steps.append(FaultStep.parse(text))
-        return cls(tuple(steps), order)
+        return cls(tuple(steps), order, control)
 
     @property
     def is_startup(self) -> bool:
@@ -106,6 +129,8 @@ class AttemptSchedule(NamedTuple):
     @property
     def texts(self) -> tuple[str, ...]:
         texts = [str(step) for step in self.steps]
+        if self.control:
+            texts.append(str(self.control))
         if self.order:
             texts.append(f"order {self.order}")
         return tuple(texts) if texts else ("none",)
@@ -230,8 +255,10 @@ class RaceChoice(NamedTuple):
         chosen: the letter of the request that continued.
         enabled: the letters of all that could have.
         previous: the letter of the one that ran before, or "" if that one could not continue.
+        next_change: the call that that one was about to make, if it may change something.
     """
 
     chosen: str
     enabled: str
     previous: str
+    next_change: Name | None = None

@@ -33,15 +33,15 @@ class CommandFailed(Exception):
 
 
 class CommandTest:
-    """Acts with one command, or races several, and then checks with another.
+    """Acts with one command, or races several, and then checks with another, if there is one.
 
     Raises:
         RequestError: a command is malformed.
     """
 
-    def __init__(self, actions: Sequence[str], check: str) -> None:
+    def __init__(self, actions: Sequence[str], check: str | None) -> None:
         self._actions = [_words("--act", action) for action in actions]
-        self._check = _words("--check", check)
+        self._check = () if check is None else _words("--check", check)
         self._process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -64,6 +64,8 @@ class CommandTest:
         )
 
         def check() -> None:
+            if not self._check:  # only wait until the application is quiet
+                return
             code, text = self._run(sweep, self._check, environment)
             if code < 0 or code in _CANNOT_RUN:
                 raise CommandFailed(text)

@@ -41,6 +41,7 @@ from splitbrain.campaigns.sweep.planning.verdict import conclude, labeled
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch
 from splitbrain.campaigns.sweep.searching.executor import Executor
 from splitbrain.campaigns.sweep.searching.records import SweepRecords
+from splitbrain.campaigns.sweep.searching.reporting import report_states
 from splitbrain.campaigns.sweep.searching.search import Steps, SweepSearch
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import SweepSettings
@@ -49,6 +50,7 @@ from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build
 from splitbrain.results.runs import at_work, fresh_directory
 from splitbrain.results.sweep_page import write_sweep_page
+from splitbrain.results.sweep_summary import append_to_step_summary
 from splitbrain.results.sweeps import SweepRecord
 from splitbrain.results.text import plural
 
@@ -90,10 +92,11 @@ class Sweeper:
         copy_command: starts a parallel copy. Its directory is also that of the repeat command.
         is_dry_run: whether to stop after the recordings.
         kills_client: whether the test's actions are processes, which faults may kill and pause.
+        has_check: whether the test has a check at all.
 
     Attributes:
-        own_attempts: the numbers of the attempts that this process has begun, in order. One that
-            was excused has the number 0.
+        own_attempts: the numbers of the attempts that this process has begun, in order. A control,
+            or one that was excused, has the number 0.
     """
 
     def __init__(
@@ -110,6 +113,7 @@ class Sweeper:
         is_dry_run: bool,
         neighbors: Neighbors = Neighbors(),  # noqa: B008 - immutable
         kills_client: bool = False,
+        has_check: bool = True,
     ) -> None:
         self._application = application
         self._store = store
@@ -117,7 +121,9 @@ class Sweeper:
         self._display = display
         self._is_dry_run = is_dry_run
         self._neighbors = neighbors
-        trials = SweepTrials(application, settings, only=only, kills_client=kills_client)
+        trials = SweepTrials(
+            application, settings, only=only, kills_client=kills_client, has_check=has_check
+        )
         self._trials = trials
         record = SweepRecord(
             name=name,
@@ -276,7 +282,14 @@ class Sweeper:
         self._tried = self._executor.store(self._unnumbered)
 
     def excuse(self, error: Exception) -> bool:
-        """Return whether a copy may have kept the attempt from running. It is then repeated alone."""
+        """Return whether a copy may have kept the attempt from running. It is then repeated alone.
+
+        A control is also excused, because its damage may be the cause.
+        """
+        if self._next is not None and self._next.schedule.control:
+            self._tried = None
+            self.own_attempts.append(0)
+            return True
         if self._job is None or not self._job.is_parallel:
             return False
         self._tried = None
@@ -352,6 +365,8 @@ class Sweeper:
             findings.missing = missing_writes_text(
                 self.record, self.directory, shown.record.number
             )
+        if self.directory is not None and not self._is_dry_run:
+            report_states(trials, self.directory, self._repeat)
         verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
         if reason == DRY_RUN:
             lines = [*self.record.estimate]
@@ -362,8 +377,11 @@ class Sweeper:
             sentence=sentence,
             details=(*lines, f"{made} ({records.elapsed_s:.0f} s)"),
             jobs=self._jobs.most,
+            controls=tuple(findings.controls),
+            leads=tuple(findings.leads),
             failure=shown.record.number if shown else None,
             repeat_command=self._repeat(shown.schedule.texts) if shown else "",
         )
         if self.directory is not None:
             write_sweep_page(self.directory)
+        append_to_step_summary(self.record)

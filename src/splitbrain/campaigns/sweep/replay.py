@@ -60,7 +60,7 @@ class Repetition:
 
 
 def repetition_of(path: Path) -> Repetition:
-    """Return the command for an attempt's directory, or for the failure of a sweep's directory.
+    """Return the command for an attempt's directory, or for a sweep's failure or first lead.
 
     Raises:
         RequestError: there is no such attempt, or no command that repeats it.
@@ -72,11 +72,13 @@ def repetition_of(path: Path) -> Repetition:
             f"directory, whose {SWEEP_FILE} has the command"
         )
     record = read_sweep(sweep)
-    if sweep == path and record.failure is None:
+    if sweep == path and record.failure is None and not record.leads:
         raise RequestError(_without_failure(path, record))
     try:
         words = shlex.split(record.command or record.repeat_command)
-        if sweep == path or path.resolve().name == str(record.failure):
+        if sweep == path and record.failure is None:
+            words = shlex.split(record.leads[0].repeat_command)
+        elif sweep == path or path.resolve().name == str(record.failure):
             words = shlex.split(record.repeat_command)
         elif words:
             words = _with_attempt(words, _steps(path, record))

@@ -25,6 +25,8 @@ READY_S: Final = 60.0
 LONG_START: Final = 10
 """A start that involves work, such as a migration, may take this many times ``ready_s``."""
 MORE_TIME: Final = "If it is only slow, raise the sweep's setting ready_s (--ready-s)"
+BLIND_CHECK, LEADS = FAIL_ON = ("blind-check", "leads")
+"""The doubts that the setting ``fail_on`` can turn into failures."""
 _JOBS_MAX: Final = 256
 _DURATION_UNITS: Final[Mapping[str, Unit]] = {
     "minutes": "m",
@@ -53,6 +55,11 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
     startup: bool = True
     preload: bool = True
     snapshot: bool = True
+    controls: bool = True
+    compare: bool = True
+    double: bool = False
+    dismiss: tuple[str, ...] = ()
+    fail_on: tuple[str, ...] = ()
 
     @classmethod
     def of(cls, given: Mapping[str, Any]) -> SweepSettings:
@@ -78,13 +85,29 @@ class SweepSettings(msgspec.Struct, frozen=True, kw_only=True):
                 values[name] = _duration(name, value)
             elif name == "exclude":
                 values[name] = _patterns(value)
+            elif name == "dismiss":
+                values[name] = _texts(name, value)
+            elif name == "fail_on":
+                values[name] = _fail_on(value)
             elif name == "jobs":
                 values[name] = _jobs(value)
             elif expected := _expectation(name, value):
                 raise RequestError(f"invalid value {value!r} for {name}: expected {expected}")
             else:
                 values[name] = value
-        return cls(**values)
+        settings = cls(**values)
+        settings._reject_conflicts()
+        return settings
+
+    def _reject_conflicts(self) -> None:
+        if BLIND_CHECK in self.fail_on and not self.controls:
+            raise RequestError(
+                f"fail_on has {BLIND_CHECK}, which requires the setting controls"
+            )
+        if not self.compare and (self.double or self.dismiss or LEADS in self.fail_on):
+            raise RequestError(
+                f"double, dismiss and fail_on={LEADS} require the setting compare, which is off"
+            )
 
 
 def _duration(name: str, value: object) -> float:
@@ -109,6 +132,23 @@ def _faults(setting: str, value: object) -> tuple[str, ...]:
         if name not in FAULT_SIDES:
             raise UnknownName("fault of a sweep", str(name), FAULT_SIDES)
     return tuple(name for name in FAULT_SIDES if name in value)
+
+
+def _texts(setting: str, value: object) -> tuple[str, ...]:
+    texts = [value] if isinstance(value, str) else value
+    if isinstance(texts, list | tuple):
+        names = tuple(text.strip() if isinstance(text, str) else "" for text in texts)
+        if all(names):
+            return names
+    raise RequestError(f"invalid value {value!r} for {setting}: expected a list of names")
+
+
+def _fail_on(value: object) -> tuple[str, ...]:
+    names = [name.strip() for text in _texts("fail_on", value) for name in text.split(",")]
+    for name in names:
+        if name not in FAIL_ON:
+            raise UnknownName("value of fail_on", name, FAIL_ON)
+    return tuple(names)
 
 
 def _jobs(value: object) -> int | str:
@@ -148,7 +188,7 @@ def _expectation(name: str, value: object) -> str:
     """Return what the value should have been, or "" if it is valid."""
     if name == "depth":
         return "" if value in DEPTHS else "writes, calls or full"
-    if name in ("startup", "preload", "snapshot"):
+    if name in ("startup", "preload", "snapshot", "controls", "compare", "double"):
         return "" if isinstance(value, bool) else "True or False"
     is_count = type(value) is int and value >= 1
     return "" if is_count else "an integer of at least 1"

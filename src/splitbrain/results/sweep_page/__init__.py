@@ -85,12 +85,16 @@ def sweep_page(
     """
     record = read_sweep(directory)
     shown: dict[str, Any] = {}
-    if record.failure is not None:
+    number: int | str | None = record.failure
+    path = None if record.failure is None else attempt_directory(directory, record.failure)
+    if path is None and record.leads and record.leads[0].run:
+        path = directory / record.leads[0].run
+        number = record.leads[0].run.removeprefix("runs/")
+    if path is not None:
         try:
-            run = read(attempt_directory(directory, record.failure))
-            shown = _attempt_context(run, record, directory, read)
+            shown = _attempt_context(read(path), record, directory, read)
         except UNREADABLE as error:
-            shown = {"problem": f"Attempt {record.failure} cannot be shown: {error}"}
+            shown = {"problem": f"Attempt {number} cannot be shown: {error}"}
     result = sweep_result(record, directory)
     word = "running" if is_at_work(directory) else "no verdict"
     return _render(
@@ -100,7 +104,8 @@ def sweep_page(
         command=record.repeat_command,
         links=links,
         recorded_by=record.recorded_by,
-        number=record.failure,
+        number=number,
+        leads=record.leads,
         record=record,
         table=table_of(record),
         link=lambda number: "#attempt" if number == record.failure else link(number),
@@ -134,7 +139,10 @@ def _attempt_context(
 ) -> dict[str, Any]:
     calls = calls_of(run)
     baseline: Baseline | None = None
-    if record is not None and not _is_passed_recording(record, run.path.resolve().name):
+    is_control = run.path.resolve().parent.name == "controls"
+    if record is not None and (
+        is_control or not _is_passed_recording(record, run.path.resolve().name)
+    ):
         baseline = baseline_of(record, sweep, calls, read)
     comparison = compare(calls, baseline.calls) if baseline else AttemptComparison()
     logs = [
@@ -176,9 +184,13 @@ def _render(result: StoredResult, **context: Any) -> str:
         resource("report.css") + resource("sweep.css", _HERE),
         resource("copy.js") + resource("commands.js"),
     )
-    defaults = {"diagram": None, "logs": (), "problem": "", "table": None}
+    defaults = {"diagram": None, "logs": (), "problem": "", "table": None, "leads": ()}
     details = list(result.details)
-    if "diagram" in context:
+    if (
+        context.get("leads") and context["record"].failure is None
+    ):  # they have their own section
+        details = [line for line in details if line.startswith("  WARNING") or line[:1] != " "]
+    elif "diagram" in context:
         details = _brief_details(details, context["call_lines"])
     template = templates_of(_HERE, (shorten, span)).get_template("sweep.html.j2")
     return template.render(

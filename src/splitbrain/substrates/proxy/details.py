@@ -18,12 +18,14 @@ class CallDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         transaction: identifies the transaction in which the call has a ``role``.
         role: a ``change`` lasts only if the transaction commits. A ``commit`` has made all of the
             changes permanent, and a ``possible commit`` may have done so for any of them.
+        is_idempotent: whether the request declares that a repetition of it has no further effect.
     """
 
     statement: str = ""
     inner_protocol: str = ""
     transaction: int = 0
     role: Literal["", "change", "possible commit", "commit"] = ""
+    is_idempotent: bool = False
 
 
 NO_DETAILS: Final = CallDetails()

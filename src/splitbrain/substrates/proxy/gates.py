@@ -12,6 +12,8 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import Final, Literal
 
+from msgspec.structs import replace
+
 from splitbrain.substrates.proxy import CONNECT, HeldCall
 from splitbrain.substrates.proxy.digests import digests_of
 from splitbrain.substrates.proxy.pipe import END, REPLAY_GAP_S, Ending, Item
@@ -24,6 +26,7 @@ from splitbrain.substrates.proxy.protocols.base import (
     Side,
     Timeout,
 )
+from splitbrain.substrates.proxy.protocols.http_calls import declares_idempotence
 from splitbrain.substrates.proxy.watch import CallWatch
 
 _PENDING_MAX: Final = 100_000
@@ -132,6 +135,9 @@ class ParsedConnection:
         is_reply = side == "reply"
         if side == "request" or not call.request_digests:  # unparsed content may grow later
             call.request_digests = digests_of(call.content)
+        details = call.details
+        if declares_idempotence(call):
+            details = replace(details, is_idempotent=True)
         return HeldCall(
             number=number,
             side=side,
@@ -147,7 +153,7 @@ class ParsedConnection:
             errors=call.errors,
             request_digests=call.request_digests,
             reply_digests=digests_of(call.result) if is_reply else (),
-            details=call.details,
+            details=details,
         )
 
 

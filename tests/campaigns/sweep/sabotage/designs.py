@@ -1,11 +1,14 @@
 """Generates the designs of small applications that retry a write, or keep state in files."""
 
 import itertools
+import os
 import random
 from typing import NamedTuple
 
 from .ledgers import LEDGERS
 
+HAS_CHECKS = not os.environ.get("SABOTAGE_WITHOUT_CHECKS")
+"""Without checks, the bank keeps its entries in a file. Both twins send it the same bytes."""
 WAYS = ("request", "background", "eighth", "status", "test")
 """Where the write is made. All but ``status`` retry it after a connection error."""
 TRAFFIC = ("none", "constant", "counter", "late", "telemetry")

@@ -151,6 +151,9 @@ def run_bank(client, port):
             return sum(entry["kind"] == "charge" for entry in entries)
         if not (client.is_idempotent and message in entries):
             entries.append(message)
+            if path := os.environ.get("ENTRIES"):
+                with open(path, "a") as file:
+                    print(json.dumps(message), file=file)
         return 0
 
     async def on_delivery(delivery):

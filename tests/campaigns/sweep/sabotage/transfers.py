@@ -8,6 +8,8 @@ import pytest
 
 import splitbrain as sb
 
+from .designs import HAS_CHECKS
+
 PROGRAMS = {"python": "{python} sabotage/wallet.py", "go": "./wallet"}
 
 
@@ -20,7 +22,9 @@ def application(design, twin):
     command = f"{PROGRAMS[language]} {flaw} {noise} {twin} {{data}} {{port}} {sink}"
     services["wallet"] = sb.Service(command=command)
     stack = sb.Stack(services, directory=Path(__file__).parents[1])
-    mark = pytest.mark.sweep(stack, depth="writes", quiet_s=0.3, recovery_s=0.5)
+    mark = pytest.mark.sweep(
+        stack, depth="writes", quiet_s=0.3, recovery_s=0.5, controls=HAS_CHECKS
+    )
     return pytest.param(design, marks=mark, id=f"{design},{twin}")
 
 
@@ -37,6 +41,8 @@ def test_a_transfer_is_atomic_and_durable(sweep, design):
 
     @sweep.eventually
     def charged_once():
+        if not HAS_CHECKS:
+            return
         entries = urlopen(sweep.url("wallet")).read().decode().split()
         assert entries == ["open", "debit", "credit"] or (
             entries == ["open"] and not transfer.ok

@@ -14,6 +14,8 @@ from splitbrain.contracts.testbed import Journal, NodeState, Observation
 from splitbrain.substrates.proxy.client import Proxies
 from splitbrain.systems.stack.running import Starter
 
+FILE_BYTES_MAX: Final = 64 << 20
+"""The files of a program are not read if they are larger than this together."""
 _BUSY_SAMPLES: Final = 3
 _SAMPLE_S: Final = 0.004
 
@@ -50,6 +52,13 @@ class LocalProgram(NamedTuple):
     pids: Collection[int]
     ports: Collection[int]
     data_dir: str
+
+
+class ProgramFiles(NamedTuple):
+    """The contents of each path, and the placeholder for their directory if the test has one."""
+
+    contents: Mapping[str, bytes]
+    placeholder: str = ""
 
 
 class SweptApplication(Protocol):
@@ -111,6 +120,12 @@ class SweptApplication(Protocol):
 
     def has_files(self, node: str) -> bool:
         """Return whether a program or a setup may have stored files that are meant to last."""
+
+    async def read_files(self, node: str) -> ProgramFiles:
+        """Return a program's regular files. Raise CannotError if they exceed ``FILE_BYTES_MAX``."""
+
+    def server_urls(self) -> Mapping[str, str]:
+        """Return a URL with a login for each server, or "". Its calls are not reported."""
 
     async def stop(self) -> None:
         """Kill the programs at the end of an attempt."""

@@ -15,7 +15,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
-from splitbrain.campaigns.sweep.applications.application import Bypass, LocalProgram, are_busy
+from splitbrain.campaigns.sweep.applications.application import (
+    FILE_BYTES_MAX,
+    Bypass,
+    LocalProgram,
+    ProgramFiles,
+    are_busy,
+)
 from splitbrain.campaigns.sweep.applications.compose_bypasses import ComposeBypasses
 from splitbrain.campaigns.sweep.applications.probing import probe, with_descendants
 from splitbrain.campaigns.sweep.applications.roles import SERVER, Roles, declared_roles
@@ -39,6 +45,7 @@ if TYPE_CHECKING:
     from splitbrain.substrates.docker.compose.container import Container
     from splitbrain.substrates.docker.compose.replica import ProjectReplica
     from splitbrain.substrates.docker.compose.tracing import TracedContainer
+    from splitbrain.substrates.docker.compose.volumes import MountView
 
 _POLL_S: Final = 0.05
 _SHUTDOWN_S: Final = 5
@@ -115,6 +122,8 @@ class ComposeApplication:
         """The nodes that do not listen at any port that they declare."""
         self._entrances: dict[tuple[str, str], int] = {}
         """The test's port on this machine for each port of a node, where "" is the main one."""
+        self._reader_ports: dict[str, int] = {}
+        """The port through which splitbrain reads each server's data."""
         self._starting: list[str] = []
         self._started: list[str] = []
         """The services of the latest ``start``."""
@@ -415,6 +424,28 @@ class ComposeApplication:
         port = next(candidate for candidate in preferred if candidate in ports)
         self._main_ports[node] = port
         await self._open_entrance(node, "", port)
+        if kind:
+            host = self._replica.router.address(node)
+            link = LinkSpec(name=f"_reader->{node}", host=host, port=port)
+            self._reader_ports[node] = (await self.proxies.open([link], 0))[link.name]
+
+    async def read_files(self, node: str) -> ProgramFiles:
+        """A volume that several programs share belongs to the first of them."""
+        owners: dict[object, MountView] = {}
+        for view in self._replica.volumes.views:
+            if view.node in self.programs and not view.mount.is_read_only:
+                owners.setdefault(view.path, view)
+        mounts = [view.mount.target for view in owners.values() if view.node == node]
+        return ProgramFiles(await self.node(node).read_files(mounts, FILE_BYTES_MAX))
+
+    def server_urls(self) -> Mapping[str, str]:
+        urls = {}
+        for server in self._roles.servers:
+            nodes = self._nodes_of([server])
+            urls[_public(server)] = ""
+            if len(nodes) == 1 and nodes[0] in self._reader_ports:
+                urls[_public(server)] = self._values(nodes[0], self._reader_ports[nodes[0]])[""]
+        return urls
 
     async def stop(self) -> None:
         try:
@@ -487,12 +518,21 @@ class ComposeApplication:
             raise UnknownName("service", name, self._project.services)
         nodes = self._nodes_of([name])
         node = nodes[0] if nodes else name
-        service = self._nodes[node]
         if node not in self._main_ports:
             raise RequestError(
                 f"{name} has no address, because it does not listen at a port. If it starts "
                 "slowly, add its port to expose, and give it a health check or raise ready_s"
             )
+        values = self._values(node, self._entrances[node, ""])
+        if field not in values:
+            raise UnknownName(
+                "placeholder", placeholder, [f"{name}.{key}" for key in values if key]
+            )
+        return values[field]
+
+    def _values(self, node: str, port: int) -> dict[str, str]:
+        """Return the fields of a node's placeholder, given the port that leads to its main one."""
+        service = self._nodes[node]
         kind = self._roles.servers.get(service) or at_port([self._main_ports[node]])
         environment = {}
         for assignment in self._replica.templates[service]["Config"].get("Env") or ():
@@ -500,7 +540,6 @@ class ComposeApplication:
             environment[variable] = text
         user, password, database = login(kind, environment)
         prefix = f"{quote(user, safe='')}:{quote(password, safe='')}@" if user else ""
-        port = self._entrances[node, ""]
         path = f"/{quote(database)}" if database else ""
         values = {
             "": f"{kind.scheme if kind else 'http'}://{prefix}{HOST}:{port}{path}",
@@ -511,11 +550,7 @@ class ComposeApplication:
         }
         for inner_port in map(str, self._ports[service]):
             values[inner_port] = str(self._entrances[node, inner_port])
-        if field not in values:
-            raise UnknownName(
-                "placeholder", placeholder, [f"{name}.{key}" for key in values if key]
-            )
-        return values[field]
+        return values
 
     def environment(self) -> Mapping[str, str]:
         return {}

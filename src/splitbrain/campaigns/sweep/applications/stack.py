@@ -15,9 +15,15 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.sweep.applications.application import Bypass, LocalProgram, are_busy
+from splitbrain.campaigns.sweep.applications.application import (
+    Bypass,
+    LocalProgram,
+    ProgramFiles,
+    are_busy,
+)
 from splitbrain.campaigns.sweep.applications.bypasses import BypassFinder
 from splitbrain.campaigns.sweep.applications.destinations import NodePorts
+from splitbrain.campaigns.sweep.applications.directories import read_directory
 from splitbrain.campaigns.sweep.calls import CLIENT, FILES
 from splitbrain.campaigns.sweep.settings import MORE_TIME, READY_S
 from splitbrain.contracts.deployment import accepts_connections
@@ -61,6 +67,9 @@ _DURABLE: Final = ("postgres", "mongodb", "etcd", "zookeeper")
 """The systems that keep no data only in memory."""
 _SERVER_TIMEOUT_S: Final = 120
 """The servers derive limits from this value, such as PostgreSQL's ``lock_timeout``."""
+
+_READER: Final = "_reader"
+"""The caller of the links through which splitbrain reads the servers' data."""
 
 _Restorer = Callable[[], Awaitable[None]]
 
@@ -112,6 +121,7 @@ class StackApplication:
     volatile = frozenset[str]()
     _running: RunningStack
     _view: OutsideView
+    _reader_view: OutsideView
 
     def __init__(
         self,
@@ -189,7 +199,7 @@ class StackApplication:
         self._testbed = testbed
         self.proxies = testbed.net.proxies
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
-        links = await self._open_links(("", *server.ports))
+        links = await self._open_links(("", *server.ports)) | await self._open_reader_links()
         self._finder = BypassFinder(await self._members(), links, self.proxies.counts)
         self._running = RunningStack(
             self._stack,
@@ -246,6 +256,20 @@ class StackApplication:
         addresses = {key: f"{HOST}:{opened[link.name]}" for key, link in specs.items()}
         self._view = OutsideView(self._stack, self._system.systems, addresses, self._bed)
         return ends | {link.name: (opened[link.name], link.port) for link in specs.values()}
+
+    async def _open_reader_links(self) -> dict[str, tuple[int, int]]:
+        """A direct connection to a server would look like one that bypasses the proxy."""
+        specs = {
+            node: LinkSpec(
+                name=proxy_name((_READER, node), ""), port=_ports_of(self.node(node))[0]
+            )
+            for server in self._servers
+            for node in self.services[server]
+        }
+        opened = await self.proxies.open(list(specs.values()), 0)
+        addresses = {(node, ""): f"{HOST}:{opened[link.name]}" for node, link in specs.items()}
+        self._reader_view = OutsideView(self._stack, self._system.systems, addresses, self._bed)
+        return {link.name: (opened[link.name], link.port) for link in specs.values()}
 
     async def _members(self) -> list[NodePorts]:
         members = []
@@ -338,6 +362,19 @@ class StackApplication:
         shared = shared_data_of(self._stack, node.rpartition("-")[0])
         owners = (node, *(self.services[name][0] for name in shared))
         return any(os.listdir(self._bed.node(owner).data_dir) for owner in owners)
+
+    async def read_files(self, node: str) -> ProgramFiles:
+        contents = await asyncio.to_thread(read_directory, self.node(node).data_dir)
+        service = node.rpartition("-")[0]
+        owner = node if len(self.services[service]) > 1 else service
+        return ProgramFiles(contents, f"{owner}.data")
+
+    def server_urls(self) -> Mapping[str, str]:
+        urls = dict.fromkeys(self._servers, "")
+        for server in self._servers:
+            with contextlib.suppress(RequestError):  # no one URL stands for its nodes
+                urls[server] = self._reader_view.value(server)
+        return urls
 
     async def stop(self) -> None:
         await gather_all(self._bed.node(name).kill() for name in self.programs)

@@ -14,6 +14,7 @@ from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApp
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults
 from splitbrain.campaigns.sweep.attempts.faults import AttemptFaults
+from splitbrain.campaigns.sweep.attempts.observer import StateObserver
 from splitbrain.campaigns.sweep.attempts.programs import GAP_S, POLL_S, Programs
 from splitbrain.campaigns.sweep.attempts.quiet import Quiet
 from splitbrain.campaigns.sweep.attempts.race import Race
@@ -85,6 +86,13 @@ class NextAttempt(NamedTuple):
         """Whether it repeats an attempt that has not passed. It then takes no shortcuts."""
         return self.purpose in ("retry", "confirmation")
 
+    @property
+    def patience(self) -> int:
+        """How many times ``recovery_s`` a failing check gets. It is expected to fail in a control."""
+        if self.schedule.control:
+            return 0
+        return 1 if self.purpose == "confirmation" else PATIENCE
+
 
 class SweepAttempt:
     """The state of one attempt.
@@ -114,6 +122,8 @@ class SweepAttempt:
 
     Attributes:
         ops: the history so far.
+        actions: for each call of ``act`` or ``race`` so far, whether it is a race.
+        has_used_replayed_value: whether the test has used an action's value from another attempt.
         trailing_calls: in a study, the calls that the application made after the test had ended.
         paused_calls: the calls during the pauses of a study.
         gaps_s: the time from the end of each action to the next one, or to the end of the test.
@@ -195,10 +205,15 @@ class SweepAttempt:
             self.faults,
             self.passivity,
             recorded=self._recorded,
-            is_patient=request.purpose != "confirmation",
+            patience=request.patience,
+        )
+        is_compared = settings.compare or (settings.controls and not schedule.steps)
+        self.observer = StateObserver(
+            application, self.traffic, is_enabled=is_compared or bool(schedule.control)
         )
         self.processes = itertools.count(1)
-        self.has_raced = False
+        self.actions: list[bool] = []
+        self.has_used_replayed_value = False
         self.trailing_calls: list[Observed] = []
         self.paused_calls: list[Observed] = []
         self.gaps_s: list[float] = []
@@ -210,6 +225,8 @@ class SweepAttempt:
         self._race: Race | None = None
         self._misplaced: list[FaultStep] = []
         self._action_ended_s = 0.0
+        self._lost = schedule.control.point if schedule.control else None
+        self._first_loss_s = 0.0
         self._is_over = False
         self._was_blocked = False
 
@@ -332,12 +349,14 @@ class SweepAttempt:
 
     async def _watch_idle_calls(self, duration_s: float) -> None:
         await self._collect_bypasses("startup")
+        await self.observer.begin()
         self._habits.idle.begin_attempt()
         since_ns = self.time_ns()
         self.traffic.is_watching = True
         await asyncio.sleep(duration_s)
         self.traffic.is_watching = False
         self.traffic.learn_blocking_calls((since_ns + self.time_ns()) // 2)
+        await self.observer.end_idle_period()
         await self._collect_bypasses("idle")
 
     async def _collect_bypasses(self, phase: str) -> None:
@@ -372,6 +391,9 @@ class SweepAttempt:
     def _proceed(self, held: HeldCall, call: Observed, points: Sequence[CallPoint]) -> None:
         if held.side == "request" and call.actor:
             call.sent_ns = self.time_ns()
+        if self._is_lost(points):
+            self.application.proxies.drop(held)
+            return
         step = self.faults.step_at(points)
         if step is None:
             step = self._triggers.struck_step(held, self.faults.waiting)
@@ -385,9 +407,23 @@ class SweepAttempt:
         else:
             self.application.proxies.release(held)
 
+    def _is_lost(self, points: Sequence[CallPoint]) -> bool:
+        """A control loses a write and all its retries, unless an action insists on it."""
+        lost = self._lost
+        if lost is None or not any(
+            point._replace(occurrence=lost.occurrence) == lost
+            for point in points
+            if point.occurrence >= lost.occurrence
+        ):
+            return False
+        self._first_loss_s = self._first_loss_s or time.monotonic()
+        is_overdue = time.monotonic() > self._first_loss_s + self.settings.recovery_s
+        return not (self.traffic.actions and is_overdue)
+
     def _update_triggers(self, *, may_act: bool) -> None:
         steps = [step for step in self.faults.waiting if not step.point.is_startup]
-        self._triggers.update(steps, may_act=may_act, is_racing=self._race is not None)
+        is_racing = self._race is not None
+        self._triggers.update(steps, may_act=may_act, is_racing=is_racing, lost=self._lost)
 
     async def begin_action(self) -> None:
         """The triggers must be in place before any call counts."""
@@ -395,6 +431,8 @@ class SweepAttempt:
         self._end_gap()
         if self._disks is not None and not traffic.is_armed:
             await self._disks.sync_all()  # the test's preparations are never lost
+        if not traffic.is_armed:
+            await self.observer.begin()
         await self._collect_bypasses("test" if traffic.is_armed else "startup")
         self._update_triggers(may_act=bool(traffic.actions))
         await proxies.catch_up()
@@ -464,9 +502,14 @@ class SweepAttempt:
                 return
 
     def new_race(self, starters: dict[str, Callable[[], None]]) -> Race:
-        self.has_raced = True
-        order = self.schedule.order
-        return Race(self.application, self.traffic, starters, order, self.choices)
+        _, order, control = self.schedule
+        if control is None or control.kind != "double":
+            return Race(self.application, self.traffic, starters, order, self.choices)
+        if control.action != len(self.actions):  # the order belongs to the double submission
+            return Race(self.application, self.traffic, starters, "", [])
+        return Race(
+            self.application, self.traffic, starters, order, self.choices, orders_files=True
+        )
 
     async def run_race(self, race: Race) -> None:
         self._race = race
@@ -480,6 +523,8 @@ class SweepAttempt:
     async def finish(self, failure: tuple[OpType, str] | None) -> None:
         """End the attempt, given how the test's own statements have failed, if they have."""
         try:
+            if self._lost is not None:  # while no retry can arrive
+                await self.observer.end_test()
             self._end_gap()
             self.plumbing = await self.application.proxies.catch_up()
             self.ended_ns = self.time_ns()
@@ -502,6 +547,8 @@ class SweepAttempt:
                 self.record(NEMESIS, "info", MISSED, {"text": text})
         finally:
             await self._disarm()  # the programs keep running for the teardown of fixtures
+        if self._lost is None:
+            await self.observer.end_test()
         if self._study and self._habits.views is None and failure is None:
             self._habits.views = await asyncio.to_thread(
                 find_writing_views, self.application, self.traffic.all_calls

@@ -11,7 +11,7 @@ import string
 import threading
 import time
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -21,6 +21,7 @@ from typing import Any, TypeVar
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.quiet import PendingCheck
+from splitbrain.campaigns.sweep.calls import Control
 from splitbrain.checkers.runs.attempts import ACT, CHECK
 from splitbrain.errors import CannotError, RequestError
 from splitbrain.history.op import OpType
@@ -45,6 +46,22 @@ class Outcome:
 
     def __bool__(self) -> bool:
         return self.ok
+
+
+class _ReplayedOutcome(Outcome):
+    """An outcome from an attempt without faults. It notes whether the test has used its value."""
+
+    def __init__(self, outcome: Outcome, on_use: Callable[[], None]) -> None:
+        vars(self).update(vars(outcome), _on_use=on_use)
+
+    def __getattribute__(self, name: str) -> Any:
+        if name == "value":
+            vars(self)["_on_use"]()
+        return super().__getattribute__(name)
+
+
+Outcomes = Mapping[tuple[int, str], Outcome]
+"""By the number of the call of ``act`` or ``race``, and the letter of a racing action."""
 
 
 def is_assertion(error: BaseException) -> bool:
@@ -89,7 +106,12 @@ class Sweep:
     docs/guides/sweeps.md.
     """
 
-    def __init__(self, attempt: SweepAttempt, loop: BackgroundLoop) -> None:
+    def __init__(
+        self, attempt: SweepAttempt, loop: BackgroundLoop, usual: Outcomes | None = None
+    ) -> None:
+        self._usual = usual or {}
+        """The outcomes without faults, which a control reports instead of the real ones."""
+        self._outcomes: dict[tuple[int, str], Outcome] = {}
         self._attempt = attempt
         self._loop = loop
         self._reported: BaseException | None = None
@@ -114,10 +136,16 @@ class Sweep:
         """
         __tracebackhide__ = True
         _require_functions("act", action)
-        self._loop.run(self._attempt.begin_action())
+        attempt = self._attempt
+        attempt.actions.append(False)
+        if attempt.schedule.control == Control("double", len(attempt.actions)):
+            return max(self._race([action, action]), key=bool)
+        self._loop.run(attempt.begin_action())
         outcome = self._perform(action, "")
-        self._loop.run(self._attempt.end_action())
-        if outcome.error is not None and not self._attempt.faults.struck:
+        self._loop.run(attempt.end_action())
+        if outcome.error is not None and not (
+            attempt.faults.struck or attempt.schedule.control
+        ):
             raise outcome.error
         return outcome
 
@@ -131,6 +159,16 @@ class Sweep:
         _require_functions("race", *actions)
         if not 2 <= len(actions) <= len(string.ascii_uppercase):
             raise RequestError(f"race takes 2 to 26 functions, not {len(actions)}")
+        attempt = self._attempt
+        attempt.actions.append(True)
+        results = self._race(actions)
+        _, order, control = attempt.schedule
+        if not (any(results) or attempt.faults.struck or order or control):
+            raise results[0].error or AssertionError
+        return results
+
+    def _race(self, actions: Sequence[Callable[[], Any]]) -> list[Outcome]:
+        __tracebackhide__ = True
         attempt = self._attempt
         outcomes = dict[str, Outcome]()
 
@@ -149,10 +187,7 @@ class Sweep:
         self._loop.run(attempt.begin_action())
         self._loop.run(attempt.run_race(race))
         self._loop.run(attempt.end_action())
-        results = [outcomes[letter] for letter in threads]
-        if not (any(results) or attempt.faults.struck or attempt.schedule.order):
-            raise results[0].error or AssertionError
-        return results
+        return [outcomes[letter] for letter in threads]
 
     def eventually(self, check: Callable[[], T]) -> T:
         """Require that a check passes once the faults have ended and the application is quiet.
@@ -197,10 +232,28 @@ class Sweep:
         if actor:
             value["actor"] = actor
         self._record(process, "invoke", ACT, value)
-        outcome = _call(action)
+        key = len(self._attempt.actions), actor
+        outcome = self._outcomes[key] = self._call_action(action, self._usual.get(key))
         error = "" if outcome.error is None else _describe(outcome.error)
         self._record(process, "ok" if outcome.ok else "info", ACT, value, error)
         return outcome
+
+    def _call_action(self, action: Callable[[], Any], usual: Outcome | None) -> Outcome:
+        """Cause the damage of a control, and hide it from the test."""
+        __tracebackhide__ = True
+        control, number = self._attempt.schedule.control, len(self._attempt.actions)
+        if control is None or usual is None:
+            return _call(action)
+        usual = _ReplayedOutcome(usual, self._note_replayed_value)
+        if control == Control("skip", number):
+            return usual
+        outcome = _call(action)
+        if control == Control("repeat", number):
+            _call(action)
+        return usual if control.kind == "lose" and not outcome.ok else outcome
+
+    def _note_replayed_value(self) -> None:
+        self._attempt.has_used_replayed_value = True
 
     def _record(self, process: int, kind: OpType, f: str, value: Any, error: str = "") -> None:
         self._loop.call_soon(self._attempt.record, process, kind, f, value, error)

@@ -47,7 +47,7 @@ class Quiet:
 
     Args:
         recorded: the call that was at each point in earlier attempts.
-        is_patient: whether a failing check gets ``PATIENCE`` times ``recovery_s``.
+        patience: how many times ``recovery_s`` a failing check gets.
 
     Attributes:
         is_checked: whether a check has passed since the latest action.
@@ -64,7 +64,7 @@ class Quiet:
         passivity: Passivity,
         *,
         recorded: Mapping[CallPoint, Observed],
-        is_patient: bool,
+        patience: int,
     ) -> None:
         self._application = application
         self._settings = settings
@@ -73,7 +73,7 @@ class Quiet:
         self._faults = faults
         self._habits = traffic.habits
         self._recorded = recorded
-        self._is_patient = is_patient
+        self._patience = patience
         self.is_checked = False
         self.is_settled = True
         self._passivity = passivity
@@ -174,7 +174,7 @@ class Quiet:
         if self.is_disturbed():
             return False
         if not has_passed:
-            deadline_s = self._settings.recovery_s * (PATIENCE if self._is_patient else 1)
+            deadline_s = self._settings.recovery_s * self._patience
             return wait.tried_s > self._calm_since(wait) + deadline_s
         was_active_during_try = self._traffic.active_s > wait.tried_s
         if was_active_during_try or self._quiet_in(wait) > 0:

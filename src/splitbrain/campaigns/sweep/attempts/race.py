@@ -38,12 +38,12 @@ class _Actor:
     """One of the requests.
 
     Attributes:
-        steps: what it can do next, each with the name of the call, if it is one.
+        steps: what it can do next, each with its call, if it is one.
         calls: its calls that have been forwarded, and have no reply yet.
     """
 
     letter: str
-    steps: deque[tuple[Name | None, Callable[[], None]]]
+    steps: deque[tuple[Observed | None, Callable[[], None]]]
     calls: set[Observed] = field(default_factory=set)
     has_started: bool = False
     has_called: bool = False
@@ -65,6 +65,7 @@ class Race:
         order: the letters to choose, for all races of the attempt. After them, a request continues
             for as long as it can.
         choices: the choices that the attempt has made, to which this race adds its own.
+        orders_files: whether a request can also be interrupted before a change to a file.
     """
 
     def __init__(
@@ -74,7 +75,10 @@ class Race:
         starters: dict[str, Callable[[], None]],
         order: str,
         choices: list[RaceChoice],
+        *,
+        orders_files: bool = False,
     ) -> None:
+        self._orders_files = orders_files
         self._application = application
         self._traffic = traffic
         self._order = order
@@ -127,7 +131,7 @@ class Race:
         call.actor = actor.letter
         actor.is_blocked = False
         if actor.has_called:
-            actor.steps.append((call.name, forward))
+            actor.steps.append((call, forward))
         else:  # the same step as its start
             actor.has_called = True
             forward()
@@ -139,7 +143,7 @@ class Race:
         One that was waiting inside a program has then probably woken up.
         """
         candidates = [actor for actor in self._actors.values() if actor.may_have_caused(call)]
-        if call.is_idle or call.is_file or not candidates:
+        if call.is_idle or (call.is_file and not self._orders_files) or not candidates:
             return None
         current = self._current
         if current in candidates:
@@ -152,7 +156,7 @@ class Race:
         return current if current in candidates else candidates[0]
 
     def _is_at_server(self, call: Observed) -> bool:
-        return call.target not in self._application.programs
+        return not call.is_file and call.target not in self._application.programs
 
     def _waits_in_program(self, actor: _Actor) -> bool:
         is_waiting = actor.is_blocked and not actor.is_done
@@ -172,10 +176,10 @@ class Race:
             self._current = actor
             actor.has_started = True
             actor.is_blocked = False
-            name, step = actor.steps.popleft()
-            if name is not None:
-                self._repeats[name] += 1
-                if self._repeats[name] <= _REPEATS:
+            call, step = actor.steps.popleft()
+            if call is not None:
+                self._repeats[call.name] += 1
+                if self._repeats[call.name] <= _REPEATS:
                     self._spin_began_s = time.monotonic()
             step()
             await self._await_step(actor, _HIDDEN_WAIT_S)
@@ -197,14 +201,16 @@ class Race:
         position = len(self._choices)
         if position < len(self._order) and self._order[position] in letters:
             chosen = self._actors[self._order[position]]
-        self._choices.append(
-            RaceChoice(chosen.letter, letters, current.letter if current else "")
-        )
+        choice = RaceChoice(chosen.letter, letters, current.letter if current else "")
+        next_call = current.steps[0][0] if current else None
+        if next_call is not None and (next_call.writes or next_call.may_write):
+            choice = choice._replace(next_change=next_call.name)
+        self._choices.append(choice)
         return chosen
 
     def _is_repeating(self, actor: _Actor) -> bool:
         next_call, _ = actor.steps[0]
-        return next_call is not None and self._repeats[next_call] >= _REPEATS
+        return next_call is not None and self._repeats[next_call.name] >= _REPEATS
 
     async def _await_step(self, actor: _Actor, hidden_wait_s: float) -> None:
         """Wait until a request has reached its next call, has returned, or is blocked."""

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass
+from typing import Literal
 
 from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.attempts.attempt import SweepAttempt
 from splitbrain.campaigns.sweep.calls import AttemptSchedule, Observed, RaceChoice
 from splitbrain.campaigns.sweep.planning.verdict import Finished
-from splitbrain.checkers.runs.attempts import ACT
+from splitbrain.campaigns.sweep.states.leads import AttemptOutcome
+from splitbrain.checkers.runs.attempts import ACT, CHECK, EXITED
 from splitbrain.nemesis.triggers.call_points import Name
 from splitbrain.results.sweeps import AttemptResult
+
+CheckResult = Literal["passed", "failed", "unclear"]
 
 
 @dataclass(kw_only=True)
@@ -25,6 +29,10 @@ class AttemptTrace:
         killed: the programs that its faults have killed.
         test_s: the time from the end of the startup to the end of the attempt.
         has_swallowed_assertion: whether an assertion has failed inside an action.
+        outcome: what it has done to the state, if that was read.
+        check: whether the test has objected to the result of its actions. An exception counts as
+            an objection if the test has queried the application since its last action.
+            A pass is ``unclear`` if it may rest on what an action has read in another attempt.
     """
 
     finished: Finished
@@ -39,6 +47,8 @@ class AttemptTrace:
     test_s: float
     has_swallowed_assertion: bool
     is_settled: bool
+    outcome: AttemptOutcome | None = None
+    check: CheckResult = "passed"
 
     @classmethod
     def of(cls, attempt: SweepAttempt, finished: Finished) -> AttemptTrace:
@@ -57,6 +67,8 @@ class AttemptTrace:
             test_s=(attempt.time_ns() - attempt.ready_ns) / 1e9,
             has_swallowed_assertion=any(error.startswith("AssertionError") for error in errors),
             is_settled=attempt.quiet.is_settled,
+            outcome=_outcome_of(attempt, finished),
+            check=_check_result(attempt),
         )
 
     @property
@@ -70,3 +82,25 @@ class AttemptTrace:
     @property
     def result(self) -> AttemptResult | None:
         return self.finished.record.result
+
+
+def _outcome_of(attempt: SweepAttempt, finished: Finished) -> AttemptOutcome | None:
+    if attempt.observer.change is None:
+        return None
+    endings = [op for op in attempt.ops if op.f == ACT and op.type != "invoke"]
+    return AttemptOutcome(
+        finished=finished,
+        acknowledged=tuple(op.type == "ok" for op in endings),
+        change=attempt.observer.change,
+        idle=attempt.observer.idle,
+        has_restart=bool(attempt.programs.killed) or any(op.f == EXITED for op in attempt.ops),
+        is_serial=all(choice.previous in ("", choice.chosen) for choice in attempt.choices),
+    )
+
+
+def _check_result(attempt: SweepAttempt) -> CheckResult:
+    endings = {op.type for op in attempt.ops if op.f == CHECK}
+    if "fail" in endings or ("info" in endings and attempt.traffic.is_inspected):
+        return "failed"
+    is_stale = attempt.has_used_replayed_value and attempt.traffic.habits.reads_own_write
+    return "unclear" if "info" in endings or is_stale else "passed"

@@ -58,6 +58,9 @@ class Habits:
         storing: the unprotected programs that keep data in files.
         writes: the calls of the test that have, or may have, an effect.
         views: the SQL views that may write, once the first attempt has looked them up.
+        actions: for each call of ``act`` or ``race`` in the test, whether it is a race.
+        reads_own_write: whether the actions end with a read by the test, after a write.
+        queues: the names that may be those of a broker's queues.
     """
 
     exclusions: Exclusions
@@ -73,6 +76,9 @@ class Habits:
     storing: frozenset[str] = frozenset()
     writes: list[Observed] = field(default_factory=list)
     views: WritingViews | None = None
+    actions: list[bool] = field(default_factory=list)
+    reads_own_write: bool = False
+    queues: set[str] = field(default_factory=set)
 
 
 class AttemptTraffic:

@@ -20,6 +20,7 @@ from splitbrain.nemesis.triggers.call_points import PROXY_SIDES, CallPoint
 from splitbrain.substrates.proxy import Action, HeldCall, Trigger
 
 _RACE_ID: Final = 0
+_LOSS_ID: Final = -1
 
 
 class Triggers:
@@ -42,9 +43,17 @@ class Triggers:
         self._uncounted = Counter[int]()
 
     def update(
-        self, steps: Collection[FaultStep], *, may_act: bool, is_racing: bool = False
+        self,
+        steps: Collection[FaultStep],
+        *,
+        may_act: bool,
+        is_racing: bool = False,
+        lost: CallPoint | None = None,
     ) -> None:
-        """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself."""
+        """Wait for these steps only. ``may_act`` lets the proxy inject their faults by itself.
+
+        All requests with the name of ``lost`` are held.
+        """
         triggers = [
             self._trigger(trigger_id, step, may_act=may_act and not is_racing)
             for trigger_id, step in self._steps.items()
@@ -52,6 +61,12 @@ class Triggers:
         ]
         if is_racing:
             triggers.append(Trigger(id=_RACE_ID, links=frozenset(self._application.links)))
+        if lost is not None:
+            caller, callee, signature = lost.name
+            links = frozenset(self.links(caller, callee))
+            triggers.append(
+                Trigger(id=_LOSS_ID, links=links, side="request", signature=signature)
+            )
         self._application.proxies.set_triggers(triggers)
 
     def compare(self, held: HeldCall, points: Collection[CallPoint]) -> None:

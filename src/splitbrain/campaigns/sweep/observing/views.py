@@ -17,7 +17,7 @@ from splitbrain.substrates.proxy.protocols.sql_effects import SqlEffect
 from splitbrain.substrates.proxy.protocols.sql_tokens import LexicalRules
 
 _TIMEOUT_S: Final = 5
-_POSTGRES_DATABASES: Final = """SELECT datname FROM pg_database
+POSTGRES_DATABASES: Final = """SELECT datname FROM pg_database
     WHERE datallowconn AND NOT datistemplate AND datname NOT LIKE 'splitbrain_saved%'
     AND has_database_privilege(oid, 'CONNECT')"""
 _POSTGRES_VIEWS: Final = """SELECT viewname, definition FROM pg_views
@@ -103,7 +103,7 @@ def _postgres_views(login: dict[str, Any]) -> Iterator[_View]:
         ) as connection:
             return connection.execute(text).fetchall()
 
-    for (database,) in query("postgres", _POSTGRES_DATABASES):
+    for (database,) in query("postgres", POSTGRES_DATABASES):
         yield from query(database, _POSTGRES_VIEWS)
 
 

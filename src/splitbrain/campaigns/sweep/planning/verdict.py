@@ -4,6 +4,9 @@ It is invalid only if a failure has recurred, because a single one may be due to
 It is valid only if the test passed in every planned attempt, and the ledger has no open entry.
 Anything in between is unknown. Its reasons are the doubts about single attempts, then the obstacle
 that ended the sweep, and then the gaps in its coverage. The first of them becomes the headline.
+
+Leads and a blind check change the verdict only if the setting ``fail_on`` names them. Without a
+check, nothing but that setting states what is correct, so the verdict is otherwise unknown.
 """
 
 from __future__ import annotations
@@ -21,16 +24,23 @@ from splitbrain.campaigns.sweep.calls import (
     AttemptSchedule,
     Observed,
 )
+from splitbrain.campaigns.sweep.planning.check_lines import control_lines, lead_lines
 from splitbrain.campaigns.sweep.planning.depths import FULL
 from splitbrain.campaigns.sweep.planning.encryption import encryption_lines
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
-from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
+from splitbrain.campaigns.sweep.settings import BLIND_CHECK, LEADS, PATIENCE, SweepSettings
 from splitbrain.checkers.runs.attempts import DURING_STARTUP
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Verdict
 from splitbrain.results.attempts import FAULT_NOUNS, faults_text
-from splitbrain.results.sweeps import DEPTHS, AttemptRecord
+from splitbrain.results.sweeps import (
+    DEPTHS,
+    AttemptRecord,
+    ControlRecord,
+    Lead,
+    blind_check_warning,
+)
 from splitbrain.results.text import and_list, plural, visible, with_verdict
 
 _LABEL_WIDTH: Final = 10
@@ -39,13 +49,14 @@ _EXAMPLES_MAX: Final = 3
 
 @dataclass
 class Finished:
-    """An attempt with the text of its own verdict."""
+    """An attempt with the text of its own verdict. ``directory`` is relative to the sweep's."""
 
     record: AttemptRecord
     schedule: AttemptSchedule
     sentence: str
     details: tuple[str, ...]
     waited_s: float = 0.0
+    directory: str = ""
 
 
 @dataclass
@@ -72,6 +83,13 @@ class SweepFindings:
         retried: how many attempts ended with an error, but passed when they were repeated.
         swallowed: in how many attempts an assertion failed inside an action.
         is_inspected: whether the test has a check, or makes a call after its last action.
+        has_check: false for a command without ``--check``.
+        controls: what the check has noticed.
+        confirmed_lead: the schedule of a lead that has recurred.
+        states: the label and text of the lines on the comparison of states.
+        starter: the lines of a check to start from.
+        has_visible_effect: whether the test changes any data that is compared.
+        double_orders: in how many orders actions have raced with themselves, or None if none has.
     """
 
     failure: Finished | None = None
@@ -99,6 +117,14 @@ class SweepFindings:
     retried: int = 0
     swallowed: int = 0
     is_inspected: bool = True
+    has_check: bool = True
+    controls: list[ControlRecord] = field(default_factory=list)
+    leads: list[Lead] = field(default_factory=list)
+    confirmed_lead: AttemptSchedule | None = None
+    states: list[tuple[str, str]] = field(default_factory=list)
+    starter: list[str] = field(default_factory=list)
+    has_visible_effect: bool = True
+    double_orders: int | None = None
 
     @property
     def shown(self) -> Finished | None:
@@ -117,11 +143,23 @@ def conclude(
         roles = [labeled(label, text) for label, text in findings.remarks if label == "roles"]
         encrypted = [labeled(*line) for line in encryption_lines(plan.ledger, settings.faults)]
         return INVALID, None, failure.sentence, [*evidence, *roles, *encrypted]
-    lines = [labeled(label, text) for label, text in _coverage(findings, plan, settings)]
+    lines = [
+        labeled(*line) for line in (*_notices(findings), *_coverage(findings, plan, settings))
+    ]
+    if findings.confirmed_lead is not None and findings.leads:
+        lead = findings.leads[0]
+        return (
+            INVALID,
+            None,
+            with_verdict(visible(f"{lead.text}, {lead.cause}"), INVALID),
+            lines,
+        )
     reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
     if findings.obstacle:
         reasons.append(findings.obstacle)
     reasons += findings.gaps
+    if not reasons:
+        reasons += _doubts_about_pass(findings, plan, settings)
     if not reasons:
         return VALID, None, with_verdict(_achievement(findings, plan), VALID), lines
     (reason, explanation), *further = reasons
@@ -138,6 +176,41 @@ def conclude(
         others.append(labeled("cause", text))
     headline = with_verdict(visible(explanation), UNKNOWN)
     return UNKNOWN, reason, headline, [*_evidence(findings), *others, *lines]
+
+
+def _notices(findings: SweepFindings) -> Iterator[tuple[str, str]]:
+    """Yield the lines that must not be overlooked."""
+    if warning := blind_check_warning(findings.controls):
+        yield "WARNING", warning
+    yield from lead_lines(findings.leads)
+    for number, text in enumerate(findings.starter):
+        yield "" if number else "check", text
+
+
+def _doubts_about_pass(
+    findings: SweepFindings, plan: SweepPlan, settings: SweepSettings
+) -> Iterator[tuple[str, str]]:
+    leads = plural(len(findings.leads), "lead") if findings.leads else "no lead"
+    if LEADS in settings.fail_on:
+        if findings.leads:
+            yield (
+                "unconfirmed",
+                f"there {_verb(findings.leads)} {leads}, but no repetition showed one",
+            )
+        elif not findings.has_visible_effect:
+            yield "vacuous", "the test changes no data that splitbrain can compare"
+    elif not findings.has_check:
+        text = (
+            f"there is no check; comparing the states found {leads} {_extent(findings, plan)}"
+        )
+        yield "no-check", text
+    is_proven = any(control.result == "noticed" for control in findings.controls)
+    if BLIND_CHECK in settings.fail_on and not (is_proven or findings.is_single):
+        yield BLIND_CHECK, "the test passed, but its check has not noticed any damage (fail_on)"
+
+
+def _verb(subjects: Sequence[object]) -> str:
+    return "is" if len(subjects) == 1 else "are"
 
 
 def _evidence(findings: SweepFindings) -> Iterator[str]:
@@ -193,8 +266,15 @@ def _covered(plan: SweepPlan) -> list[CallEntry]:
 
 
 def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
+    if findings.is_single and findings.double_orders and findings.has_check:
+        return "the test passed without faults; its check does not apply to a double submission"
+    claim = "the test passed" if findings.has_check else "no state differed"
+    return f"{claim} {_extent(findings, plan)}"
+
+
+def _extent(findings: SweepFindings, plan: SweepPlan) -> str:
     if findings.is_single:
-        return "the test passed in this one attempt"
+        return "in this one attempt"
     parts = []
     if covered := _covered(plan):
         faults = sum(1 for schedule in findings.passed if schedule.steps)
@@ -204,7 +284,7 @@ def _achievement(findings: SweepFindings, plan: SweepPlan) -> str:
         orders = other_orders + 1  # that of the recordings
         parts.append(f"in {plural(orders, 'order')} of its race")
     depth = "" if plan.depth == FULL else f", at the depth {DEPTHS[plan.depth]}"
-    return f"the test passed {' and '.join(parts)}{depth}"
+    return f"{' and '.join(parts) or 'without any fault'}{depth}"
 
 
 def _depth_text(findings: SweepFindings, plan: SweepPlan, settings: SweepSettings) -> str:
@@ -257,6 +337,11 @@ def _coverage(
     with_faults = [schedule for schedule in findings.passed if schedule.steps]
     if with_faults:
         yield "faults", _count_faults(with_faults)
+    if findings.double_orders is not None:
+        orders = plural(findings.double_orders, "order")
+        yield "double", f"actions raced with themselves in {orders}, besides two in a row"
+    yield from control_lines(findings.controls)
+    yield from findings.states
     yield from _parallelism(findings, settings)
     if findings.swallowed:
         attempts = plural(findings.swallowed, "attempt")

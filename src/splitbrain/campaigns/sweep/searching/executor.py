@@ -13,7 +13,7 @@ from typing import NamedTuple
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
-from splitbrain.campaigns.sweep.attempts.handle import Sweep, failure_of
+from splitbrain.campaigns.sweep.attempts.handle import Outcomes, Sweep, failure_of
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
@@ -72,6 +72,7 @@ class Executor:
         self._resources = ExitStack()
         self._current: _Current | None = None
         self._has_started = False
+        self._usual_outcomes: Outcomes = {}
         self.can_preload = True
         self.label = ""
 
@@ -117,7 +118,7 @@ class Executor:
             recorded=assignment.recorded,
             disks=self._disks,
         )
-        sweep = Sweep(attempt, self._loop)
+        sweep = Sweep(attempt, self._loop, self._usual_outcomes)
         self._current = _Current(attempt, request, sweep, log_sizes(self._directory))
         may_preload = self.can_preload and assignment.may_preload and not request.is_repetition
         try:
@@ -136,6 +137,8 @@ class Executor:
         assert self._current is not None
         is_new = error is not None and error is not self._current.sweep._reported
         failure = failure_of(error) if error and is_new else None
+        if error is None and self._current.request.schedule == NO_FAULTS:
+            self._usual_outcomes = self._current.sweep._outcomes
         self._loop.run(self._current.attempt.finish(failure))
 
     def amend(self, error: BaseException) -> None:

@@ -357,7 +357,10 @@ class HabitRecorder:
         last = recordings[-1] if recordings else first
         self._habits.writes = [call for call in last.traffic.calls if _is_expected_write(call)]
         findings.is_inspected = bool(last.traffic.stage or last.traffic.is_inspected)
-        findings.has_race = last.has_raced
+        self._habits.actions = last.actions
+        own_writes = [call.writes for call in last.traffic.calls if call.node == CLIENT]
+        self._habits.reads_own_write = any(own_writes) and not own_writes[-1]
+        findings.has_race = any(last.actions)
         start = first.saved_start if first.is_from_snapshot else first.own_start
         assert start is not None
         seen = chain(start.calls, *(each.traffic.all_calls for each in (first, *recordings)))

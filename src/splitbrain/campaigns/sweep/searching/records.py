@@ -36,15 +36,26 @@ class SweepRecords:
         self.directory: Path | None = None
         self.sweep = record
         self.attempts: list[AttemptRecord] = []
+        self._controls = 0
 
     @property
     def elapsed_s(self) -> float:
         return time.monotonic() - self._began_s
 
     def add(self, finished: Finished, stored: Path, *, is_parallel: bool) -> None:
-        """Complete the record of an attempt, and move its run directory to its place."""
+        """Complete the record of an attempt, and move its run directory to its place.
+
+        A control keeps the number 0, and is not among the ``attempts``.
+        """
         assert self.directory is not None
+        if finished.schedule.control:
+            self._controls += 1
+            finished.directory = f"controls/{self._controls}"
+            (self.directory / "controls").mkdir(exist_ok=True)
+            stored.rename(self.directory / finished.directory)
+            return
         number = len(self.attempts) + 1
+        finished.directory = f"runs/{number}"
         stored.rename(attempt_directory(self.directory, number))
         record = replace(finished.record, number=number, is_parallel=is_parallel)
         finished.record = self._with_schedule(record, finished.schedule)

@@ -4,24 +4,31 @@
 2. The planned attempts inject the faults, and may extend the plan. They run one by one, or in
    batches whose suspects are then repeated alone.
 3. If a possible write has got no fault, a last control shows whether a timer has caused it.
+4. If the test has passed, control attempts test its check (see ``controls``).
+
+Double submissions precede the planned attempts, so that an interrupted sweep has tried them.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
-from splitbrain.campaigns.sweep.calls import CLIENT, Observed
+from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, AttemptSchedule, Observed
 from splitbrain.campaigns.sweep.planning import gaps
 from splitbrain.campaigns.sweep.planning.treatments import Treatment
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.searching.batch import AttemptBatch, SuspectSchedule
+from splitbrain.campaigns.sweep.searching.controls import ControlAttempts
 from splitbrain.campaigns.sweep.searching.recording import HabitRecorder
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
-from splitbrain.campaigns.sweep.settings import ENDLESS
+from splitbrain.campaigns.sweep.settings import ENDLESS, LEADS
 from splitbrain.checkers.runs.attempts import NO_EFFECT
 from splitbrain.results.text import plural
+
+_FURTHER_RECORDINGS: Final = 2
+_CONFIRMATIONS: Final = 2
 
 _T = TypeVar("_T")
 Steps = Generator[NextAttempt | AttemptBatch, Any, _T]
@@ -34,6 +41,7 @@ class SweepSearch:
     def __init__(self, trials: SweepTrials) -> None:
         self._trials = trials
         self._recorder = HabitRecorder(trials)
+        self._controls = ControlAttempts(trials)
         self._plan = trials.plan
         self._habits = trials.habits
         self._findings = trials.findings
@@ -51,7 +59,7 @@ class SweepSearch:
         if not self._is_planned or self._trials.only is not None:
             return self._is_planned
         self._plan.deepen_if_empty()
-        if len(self._plan):
+        if len(self._plan) or self._trials.settings.double:
             return True
         self._conclude(is_complete=True)
         if not self._findings.gaps:
@@ -62,10 +70,12 @@ class SweepSearch:
         """Make the planned attempts."""
         trials, findings = self._trials, self._findings
         if trials.only is not None:
-            yield from trials.decide(NextAttempt(trials.only, "sweep"))
-            findings.doubts += [(NO_EFFECT, miss) for miss in trials.misses]
+            yield from self._make_only(trials.only)
+            yield from self._confirm_lead()
             return
         try:
+            if trials.settings.double:
+                yield from self._controls.race_actions()
             yield from self._follow_plan(is_parallel)
             if findings.failure is None and self._may_blame_timer():
                 yield from self._recorder.look_for_timers()
@@ -76,6 +86,57 @@ class SweepSearch:
             findings.obstacle = "budget", f"the time ran out with {left} left; raise minutes"
         else:
             self._conclude(is_complete=findings.failure is None)
+            yield from self._examine_pass()
+
+    def _make_only(self, schedule: AttemptSchedule) -> Attempts[None]:
+        """One recording cannot show what varies, so a difference leads to further ones."""
+        trials, findings = self._trials, self._findings
+        if schedule.control:
+            number = schedule.control.action
+            if self._habits.actions[number - 1 : number] != [False]:
+                findings.obstacle = NO_EFFECT, f"the test has no action {number} outside a race"
+                return
+            findings.double_orders = 1
+            yield from self._controls.perform_in_a_row(schedule.control)
+            yield from self._controls.repeat(schedule)
+        else:
+            yield from trials.decide(NextAttempt(schedule, "sweep"))
+        findings.doubts += [(NO_EFFECT, miss) for miss in trials.misses]
+        for _ in range(_FURTHER_RECORDINGS):
+            if trials.settings.compare and not findings.shown and trials.comparison().leads():
+                yield from trials.make(NextAttempt(NO_FAULTS, "recording"))
+
+    def _examine_pass(self) -> Attempts[None]:
+        """These attempts are optional, so a lack of time changes the verdict only with ``fail_on``."""
+        findings = self._findings
+        if findings.shown or findings.gaps:
+            return
+        try:
+            if self._trials.settings.controls and findings.has_check:
+                yield from self._controls.test_check()
+            yield from self._confirm_lead()
+        except SweepOutOfTime:
+            findings.remarks.append(
+                ("skipped", "some control attempts, because the time ran out")
+            )
+
+    def _confirm_lead(self) -> Attempts[None]:
+        """A lead fails the test only if its attempt shows it again."""
+        trials, findings = self._trials, self._findings
+        if LEADS not in trials.settings.fail_on or findings.shown:
+            return
+        for lead in trials.comparison().leads():
+            schedule = lead[0].outcome.schedule
+            for _ in range(_CONFIRMATIONS):
+                yield from self._controls.repeat(schedule)
+                if findings.shown:
+                    return
+                latest = trials.outcomes[-1]
+                deviations = (each for group in trials.comparison().leads() for each in group)
+                is_new = latest is not lead[0].outcome and latest.schedule == schedule
+                if is_new and any(deviation.outcome is latest for deviation in deviations):
+                    findings.confirmed_lead = schedule
+                    return
 
     def end_early(self) -> None:
         """Record what an unfinished sweep has shown."""

@@ -28,6 +28,8 @@ from splitbrain.campaigns.sweep.planning.plan import SweepPlan
 from splitbrain.campaigns.sweep.planning.timers import DeferredCalls
 from splitbrain.campaigns.sweep.planning.verdict import Finished, SweepFindings
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.states.leads import AttemptOutcome, StateComparison
+from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.checkers.runs.attempts import TEST_ERROR
 from splitbrain.results.sweeps import AttemptResult
 
@@ -68,6 +70,7 @@ class SweepTrials:
         undecided: the schedules that have been taken from the plan, and have no result yet.
         is_passivity_refuted: whether a passive service has made a call by itself.
         longest_s: the longest time from the end of a startup to the end of its test.
+        outcomes: what the controls and the attempts that have passed have done to the state.
     """
 
     def __init__(
@@ -77,6 +80,7 @@ class SweepTrials:
         *,
         only: AttemptSchedule | None,
         kills_client: bool,
+        has_check: bool = True,
     ) -> None:
         self.application = application
         self.settings = settings
@@ -88,7 +92,7 @@ class SweepTrials:
             (name.caller, name.callee) for name in names if name.signature == "bytes"
         )
         self.habits = Habits(Exclusions(settings.exclude), unparsed)
-        self.findings = SweepFindings(is_single=only is not None)
+        self.findings = SweepFindings(is_single=only is not None, has_check=has_check)
         self.may_preload = settings.preload and only is None
         self.bypasses = gaps.BypassTally(
             application.services, application.protected, self.habits.exclusions
@@ -98,12 +102,27 @@ class SweepTrials:
         self.undecided: set[AttemptSchedule] = set()
         self.longest_s = 0.0
         self.is_passivity_refuted = False
+        self.outcomes: list[AttemptOutcome] = []
+        self.dismissals = Dismissals(settings.dismiss)
         self._deferred = DeferredCalls()
         self._deadline_s = time.monotonic() + 60 * settings.minutes
 
     @property
     def has_time(self) -> bool:
         return self.only is not None or time.monotonic() < self._deadline_s
+
+    @property
+    def has_states(self) -> bool:
+        """Whether a recording has shown what the test does to the state."""
+        return any(outcome.schedule == NO_FAULTS for outcome in self.outcomes)
+
+    def comparison(self) -> StateComparison:
+        """Compare the outcomes so far. This requires ``has_states``."""
+        return StateComparison(self.outcomes, self.dismissals)
+
+    def keep_outcome(self, trace: AttemptTrace) -> None:
+        if trace.outcome is not None:
+            self.outcomes.append(trace.outcome)
 
     def take(self) -> AttemptSchedule:
         """Return the next schedule of the plan. Either ``finish`` or ``put_back`` follows."""
@@ -140,6 +159,8 @@ class SweepTrials:
     def collect(self, trace: AttemptTrace) -> None:
         """Collect what every attempt shows."""
         ledger = self.plan.ledger
+        if trace.result == "passed":
+            self.keep_outcome(trace)
         self.bypasses.add(trace.bypasses)
         self.findings.killed.update(trace.killed)
         ledger.plumbing = max(ledger.plumbing, trace.plumbing)

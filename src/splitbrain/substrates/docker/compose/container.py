@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from splitbrain.contracts.testbed import NodeState, Observation
 from splitbrain.errors import HostError, NodeFailed
+from splitbrain.substrates.docker.compose.contents import read_contents
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.docker.node import pid_mismatch
 from splitbrain.substrates.tools import procfs
@@ -150,6 +151,12 @@ class Container:
         """Run a brief command in the container, and return its standard output."""
         execution = await self._call("exec_create", list(argv), stderr=False)
         return bytes(await self._engine.call("exec_start", execution))
+
+    async def read_files(self, mounts: Sequence[str], bytes_max: int) -> dict[str, bytes]:
+        """Return the files in these mounts and in the writable layer, as ``read_contents`` does."""
+        if not self.exists:
+            return {}
+        return await self._engine.run(read_contents, self._docker_name, mounts, bytes_max)
 
     @property
     def has_health_check(self) -> bool:

@@ -28,6 +28,11 @@ _LOG_LINE: Final = re.compile(
 """Text with a severity, or a line of an access log. A journal of events also has timestamps."""
 
 
+def is_log(path: str, start: bytes) -> bool:
+    """Whether a file has the name of a log, and begins like one."""
+    return bool(_LOG_NAME.search(path) and _LOG_LINE.match(start))
+
+
 class FileCall(NamedTuple):
     """A call, or a notice.
 

@@ -70,6 +70,14 @@ def new_call(method: str, target: bytes) -> ParsedCall:
     return ParsedCall("http", signature, writes=method not in READS, errors=ERRORS)
 
 
+def declares_idempotence(call: ParsedCall) -> bool:
+    """Whether a call of HTTP or gRPC has an idempotent method, or names an idempotency key."""
+    if call.protocol not in ("http", "grpc"):
+        return False
+    has_key = b"idempoten" in (call.content or b"").lower()
+    return has_key or call.signature.startswith(("PUT ", "DELETE "))
+
+
 def new_message(method: str, target: bytes, part: Body) -> ParsedCall:
     """Return the call for a part of a streamed request."""
     signature = shorten(f"{new_call(method, target).signature} send")

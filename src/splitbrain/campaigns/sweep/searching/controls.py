@@ -1,0 +1,157 @@
+"""The attempts that test the check, and those that race an action with itself.
+
+The test's assertions may rightly fail in them, so they are kept apart from all other attempts, and
+teach the plan nothing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
+from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    AttemptSchedule,
+    Control,
+    FaultStep,
+    Observed,
+    RaceChoice,
+)
+from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
+from splitbrain.results.sweeps import ControlRecord, ControlResult
+from splitbrain.results.text import plural
+
+_TRIES: Final = 2
+"""How many ways to cause one kind of damage are tried, until one leaves a trace."""
+_IN_A_ROW: Final = 2
+"""Two such attempts show what varies between them."""
+_ORDERS_MAX: Final = 12
+
+
+class ControlAttempts:
+    """Each method raises SweepOutOfTime if the time does not suffice."""
+
+    def __init__(self, trials: SweepTrials) -> None:
+        self._trials = trials
+        self._findings = trials.findings
+
+    def test_check(self) -> Attempts[None]:
+        """Cause each kind of damage, and record whether the check notices it."""
+        actions = self._trials.habits.actions
+        last = len(actions)
+        skips = [Control("skip", action) for action in dict.fromkeys((last, 1))]
+        repetitions = [Control("repeat", action) for action in dict.fromkeys((last, 1))]
+        for candidates in (
+            [("a skipped action", AttemptSchedule(control=control)) for control in skips],
+            list(self._lost_writes()),
+            [
+                ("a repeated action", AttemptSchedule(control=control))
+                for control in repetitions
+            ],
+        ):
+            record = None
+            for damage, schedule in candidates[:_TRIES]:
+                record = self._judge(damage, (yield from self._make(schedule)))
+                if record.result in ("noticed", "missed"):
+                    break
+            if record is not None:
+                self._findings.controls.append(record)
+
+    def _lost_writes(self) -> Iterator[tuple[str, AttemptSchedule]]:
+        """Prefer the application's writes to the test's, calls to programs, and then late ones."""
+        application = self._trials.application
+        writes = [
+            call
+            for call in self._trials.habits.writes
+            if call.before and call.name.caller not in application.protected
+        ]
+
+        def preference(call: Observed) -> tuple[bool, bool, int]:
+            return call.node != CLIENT, call.protocol in ("http", "grpc"), writes.index(call)
+
+        for call in sorted(writes, key=preference, reverse=True):
+            assert call.before is not None
+            if call.is_file:  # a change to a file cannot be dropped
+                schedule = AttemptSchedule(
+                    (FaultStep("kill", call.before),), control=Control("lose")
+                )
+            else:
+                point = call.before._replace(skips_idle=True)
+                schedule = AttemptSchedule(control=Control("lose", point=point))
+            name = call.name
+            yield f"a lost write ({name.caller} -> {name.callee} {name.signature})", schedule
+
+    def _judge(self, damage: str, trace: AttemptTrace | None) -> ControlRecord:
+        if trace is None or trace.outcome is None:
+            return ControlRecord(damage=damage, result="inconclusive")
+        traces = self._trials.comparison().traces(trace.outcome)
+        control, change = trace.schedule.control, trace.outcome.change
+        is_skip = control is not None and control.kind == "skip"
+        # The writes of a skipped action are missing, even if their server cannot be read.
+        has_unread_trace = is_skip and len(trace.outcome.acknowledged) == 1 and change.unread
+        result: ControlResult
+        if trace.check != "passed":
+            result = "noticed" if trace.check == "failed" else "inconclusive"
+        elif traces or (has_unread_trace and self._trials.habits.writes):
+            result = "missed"
+        else:
+            result = "no trace"
+        return ControlRecord(
+            damage=damage,
+            result=result,
+            trace=traces[0].text if traces else "",
+            run=trace.finished.directory,
+        )
+
+    def race_actions(self) -> Attempts[None]:
+        """Perform each action twice in a row, and then let the second one interrupt the first."""
+        for action, is_race in enumerate(self._trials.habits.actions, 1):
+            if is_race:
+                continue
+            control = Control("double", action)
+            serial = yield from self.perform_in_a_row(control)
+            orders = _orders(serial.choices) if serial else []
+            if len(orders) > _ORDERS_MAX:
+                omitted = plural(len(orders) - _ORDERS_MAX, "further order")
+                self._findings.remarks.append(("skipped", f"{omitted} of a double submission"))
+            made = self._findings.double_orders or 0
+            for order in orders[:_ORDERS_MAX]:
+                if (yield from self._make(AttemptSchedule(order=order, control=control))):
+                    made += 1
+            self._findings.double_orders = made
+
+    def perform_in_a_row(self, control: Control) -> Attempts[AttemptTrace | None]:
+        trace = None
+        for _ in range(_IN_A_ROW):
+            trace = yield from self._make(AttemptSchedule(control=control))
+        return trace
+
+    def repeat(self, schedule: AttemptSchedule) -> Attempts[None]:
+        """Make the attempt of a lead again."""
+        if schedule.control:
+            yield from self._make(schedule)
+        else:
+            yield from self._trials.decide(NextAttempt(schedule, "retry"))
+
+    def _make(self, schedule: AttemptSchedule) -> Attempts[AttemptTrace | None]:
+        """Return None if the attempt could not run."""
+        if not self._trials.has_time:
+            raise SweepOutOfTime
+        tried = yield NextAttempt(schedule, "sweep")
+        if tried is None:
+            return None
+        self._trials.keep_outcome(tried.trace)
+        return tried.trace
+
+
+def _orders(choices: Sequence[RaceChoice]) -> list[str]:
+    """Interrupt the first request before each kind of change. The two requests are equal."""
+    orders: dict[object, str] = {}
+    taken = ""
+    for choice in choices:
+        if choice.next_change is not None and choice.previous == "A" and "B" in choice.enabled:
+            orders.setdefault(choice.next_change, f"{taken}B")
+        taken += choice.chosen
+    return list(orders.values())

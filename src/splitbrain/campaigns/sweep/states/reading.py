@@ -1,0 +1,108 @@
+"""Reads the whole state of an application. Whatever cannot be read is named, and never ends a sweep."""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import Collection, Iterable
+from dataclasses import dataclass, field
+from urllib.parse import urlsplit
+
+from splitbrain.campaigns.sweep.applications.application import ProgramFiles, SweptApplication
+from splitbrain.campaigns.sweep.calls import Observed
+from splitbrain.campaigns.sweep.states.changes import StateChange
+from splitbrain.campaigns.sweep.states.files import changed_files
+from splitbrain.campaigns.sweep.states.servers import READERS, ServerAccess
+from splitbrain.campaigns.sweep.states.tables import Tables
+from splitbrain.env.install_hints import install_hint
+
+
+@dataclass
+class ApplicationState:
+    """The data at one time.
+
+    Attributes:
+        files: by the service and its node.
+        unread: why the data of a service is unknown.
+        unsupported: the servers for which there is no reader.
+    """
+
+    tables: Tables = field(default_factory=dict)
+    files: dict[tuple[str, str], ProgramFiles] = field(default_factory=dict)
+    unread: dict[str, str] = field(default_factory=dict)
+    unsupported: set[str] = field(default_factory=set)
+
+
+def queue_names(calls: Iterable[Observed]) -> set[str]:
+    """Return the words in the signatures of AMQP that may be names of queues."""
+    signatures = {call.name.signature for call in calls if call.protocol == "amqp"}
+    words = (word.rstrip(",") for signature in signatures for word in signature.split()[1:])
+    return {word for word in words if "?" not in word}
+
+
+async def read_state(
+    application: SweptApplication, queues: Collection[str]
+) -> ApplicationState:
+    """Read all servers and files. The proxy reports none of these calls."""
+    state = ApplicationState()
+
+    async def read_server(service: str, url: str) -> None:
+        reader = READERS.get(urlsplit(url).scheme)
+        if reader is None:
+            state.unsupported.add(service)
+            return
+        try:
+            tables = await asyncio.to_thread(reader.read, ServerAccess(service, url, queues))
+        except ImportError:
+            hint = install_hint(f"splitbrain[{reader.extra}]")
+            state.unread[service] = f"that requires a driver. {hint}"
+        except Exception as error:  # noqa: BLE001 - each driver has its own errors
+            state.unread[service] = _reason(error)
+        else:
+            state.tables |= tables
+
+    async def read_files(service: str, node: str) -> None:
+        try:
+            state.files[service, node] = await application.read_files(node)
+        except Exception as error:  # noqa: BLE001 - as above
+            state.unread[service] = _reason(error)
+
+    await asyncio.gather(
+        *(read_server(service, url) for service, url in application.server_urls().items()),
+        *(
+            read_files(service, node)
+            for service, nodes in application.services.items()
+            for node in nodes
+            if node in application.programs
+        ),
+    )
+    return state
+
+
+def _reason(error: Exception) -> str:
+    first_line, _, _ = str(error).partition("\n")
+    return first_line or type(error).__name__
+
+
+def change_between(before: ApplicationState, after: ApplicationState) -> StateChange:
+    """Compare two states of one attempt. This blocks."""
+    change = StateChange(unread=before.unread | after.unread)
+    change.add_tables(before.tables, after.tables)
+    for service in after.unsupported:
+        change.limits.add(
+            f"the data in {service}, a kind of server that splitbrain cannot read"
+        )
+    for service, node in sorted(before.files.keys() & after.files.keys()):
+        old, new = before.files[service, node], after.files[service, node]
+        try:
+            *tables, opaque = changed_files(
+                service, old.contents, new.contents, new.placeholder
+            )
+        except sqlite3.Error as error:
+            change.unread[service] = f"SQLite reported: {error}"
+            continue
+        change.add_tables(*tables)
+        change.limits.update(
+            f"the contents of the binary file {service}:{name}" for name in opaque
+        )
+    return change

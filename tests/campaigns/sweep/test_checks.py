@@ -1,0 +1,70 @@
+"""Control attempts and leads from end to end."""
+
+import json
+import re
+import shlex
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.substrates.tools.procfs import find_program
+from tests.campaigns.sweep.test_command import CLIENT, SERVICES
+from tests.campaigns.sweep.test_sweeps import execute, require
+
+pytestmark = pytest.mark.processes
+DUPLICATE = "`orders` in cache gained 2 entries instead of 1"
+
+
+@pytest.mark.skipif(
+    not find_program("redis-server"), reason="requires Redis: apt install redis-server"
+)
+def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path, monkeypatch):
+    shutil.copy(Path(__file__).with_name("checks.py"), tmp_path)
+    monkeypatch.setenv("GITHUB_STEP_SUMMARY", str(tmp_path / "summary.md"))
+    expected = {
+        "sound": r"VALID: .*check +noticed a skipped action, a lost write \(.*\) and a repeated",
+        "idempotent": "VALID: .*noticed a skipped.*not tested with a repeated action, which left no",
+        "blind": "VALID: [^\n]*\n  WARNING +the check noticed none.*missed a skipped action: `orders`",
+        "blind_and_strict": "failure UNKNOWN: the test passed, but its check has not noticed any",
+        "reads_its_own_write": "VALID: .*whose attempt was inconclusive",
+        "overlooks_a_duplicate": f"VALID: [^\n]*\n  lead 1 +duplicate: {DUPLICATE}.*missed a repeated",
+        "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
+        "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
+        "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
+        "atomic_update": "VALID: .*raced with themselves in 1 order",
+    }
+    texts = require(tmp_path, expected, file="checks.py")
+
+    def having(word):
+        return {name for name, text in texts.items() if word in text}
+
+    assert having("WARNING") == {"blind", "blind_and_strict"}
+    assert having("lead 1") == {"overlooks_a_duplicate", "strict", "lost_update"}
+    assert "test_blind</code>: the check noticed none" in (tmp_path / "summary.md").read_text()
+
+    repeat = re.search("repeat: (.*)", texts["lost_update"])[1]
+    summary = execute(tmp_path, *shlex.split(repeat)).stdout
+    assert "WARNING for checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
+
+
+@pytest.mark.parametrize(("bug", "leads"), [("", 0), ("no-key", 1)])
+def test_a_sweep_without_a_check_is_unknown_and_lists_its_leads(tool, bug, leads):
+    bank = f"{{python}} {shlex.quote(str(SERVICES))} bank {{port}}"
+    (tool.directory / "stack.py").write_text(
+        "import splitbrain as sb\n"
+        f"SYSTEMS = {{'shop': sb.Stack({{'bank': sb.Service(command={bank!r}, passive=True)}})}}\n"
+    )
+    body = 'b""' if bug else 'b"idempotency_key=1"'
+    (tool.directory / "client.py").write_text(CLIENT.replace('b""', body))
+    completed = tool.call(
+        *("sweep", "--load=stack.py", "--faults=lost-reply", "--recovery-s=0.2", "--no-double"),
+        *("--json", f"--act={shlex.quote(sys.executable)} client.py act {{bank}}"),
+    )
+    result = json.loads(completed.stdout)
+    assert (result["reason"], completed.returncode) == ("no-check", 3), completed.stdout
+    texts = [lead["text"] for lead in result["sweep"].get("leads", ())]
+    assert texts == leads * ["bank executed `POST /order` 2 times instead of 1"]
+    page = Path(tool.directory, result["run"], "report.html").read_text()
+    assert ('id="leads"' in page) == bool(leads)
