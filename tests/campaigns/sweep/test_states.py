@@ -129,6 +129,17 @@ def test_a_crash_may_leave_a_temporary_file_but_must_not_destroy_another():
     assert harms({"wallet": b"open\n"}) == [("lost", ("web", "other", "line"))]
 
 
+def test_a_deletion_that_stops_halfway_is_partial_and_a_clock_is_ignored():
+    before = {"items": b"tea\nmilk\n", "clock": b"12:00:01"}
+    idle = files_change(before, {**before, "clock": b"12:00:02"})
+    once = outcome(NO_FAULTS, files_change(before, {**before, "items": b""}), idle=idle)
+    crashed = outcome(FAULT, files_change(before, {"items": b"tea\n", "clock": b""}), ok=False)
+    ((deviation,),) = StateComparison([once, crashed], Dismissals(())).leads()
+    assert [(each.harm, each.table.name) for each in deviation.differences] == [
+        ("partial", "items")
+    ]
+
+
 @pytest.mark.skipif(sys.platform != "linux", reason="sweeps require Linux")
 def test_sqlite_is_read_with_its_log_and_keeps_the_locks_of_the_test(tmp_path):
     path = tmp_path / "it's.db"

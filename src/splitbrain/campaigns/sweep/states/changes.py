@@ -75,7 +75,7 @@ class TableChange:
 
 @dataclass
 class StateChange:
-    """The change to all tables that have one.
+    """The change to all tables that differ, even if only in times or IDs.
 
     Attributes:
         unread: why the data of a service is unknown.
@@ -90,10 +90,11 @@ class StateChange:
 
     def add_tables(self, before: Tables, after: Tables) -> None:
         for name in before.keys() | after.keys():
-            change = _table_change(before.get(name, TableRows()), after.get(name, TableRows()))
+            old, new = before.get(name, TableRows()), after.get(name, TableRows())
+            change = _table_change(old, new)
             if change.is_counted:
                 self.limits.add(f"the values in {name}, which has too many rows")
-            if not (change.rows or change.new_ids):
+            if old.rows == new.rows:
                 continue
             if name in self.tables:  # in another node of the service
                 rows = Counter(self.tables[name].rows)

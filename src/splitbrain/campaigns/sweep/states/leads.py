@@ -153,7 +153,12 @@ class StateComparison:
         applied = [each.table for each in left if self.variation.rows(self.once, each.table)]
         if not applied:
             return Deviation(outcome, left)
-        destroyed = {each.table for each in left if each.harm == "lost"}
+        destroyed = {
+            each.table
+            for each in left
+            if each.harm == "lost"
+            and sum(self.variation.rows(self.once, each.table).values()) >= 0
+        }
         partial = [
             each._replace(harm="partial")
             if each.harm == "lost" and each.table not in destroyed

@@ -77,7 +77,10 @@ class Variation:
         for name in {name for change in (*changes, *idle) for name in change.tables}:
             idle_kinds = {row.kind for change in idle for row in _rows(change, name)}
             totals = [{sum(_rows(each, name).values()) for each in group} for group in groups]
-            if idle_kinds or any(len(total) > 1 for total in totals):
+            is_clock = any(name in change.tables for change in idle) and not any(
+                _rows(change, name) for change in changes
+            )  # only its times change
+            if idle_kinds or is_clock or any(len(total) > 1 for total in totals):
                 self._restless[name] = self._steady_kinds(name) - idle_kinds
         self.stateful = {service for change in groups[0] for service in change.writers}
         self.stateful |= {
