@@ -95,7 +95,7 @@ def _fault_text(step: FaultStep) -> str:
     point, name = step.point, step.point.name
     where = "at"
     if step.fault in ("kill", "power"):
-        where = "before" if point.side == BEFORE else "after"
+        where = "preceding" if point.side == BEFORE else "following"
     text = (
         f"{faults_text([step.fault])} {where} {name.caller} -> {name.callee} {name.signature}"
     )
