@@ -129,6 +129,16 @@ def test_a_crash_may_leave_a_temporary_file_but_must_not_destroy_another():
     assert harms({"wallet": b"open\n"}) == [("lost", ("web", "other", "line"))]
 
 
+def test_a_file_that_has_moved_without_its_record_is_partial():
+    before = {"blobs/1a2b": b"text", "index": b"old"}
+    once = outcome(NO_FAULTS, files_change(before, {"blobs/3c4d": b"text", "index": b"new"}))
+    moved = outcome(
+        FAULT, files_change(before, {"blobs/3c4d": b"text", "index": b"old"}), ok=False
+    )
+    ((deviation,),) = StateComparison([once, moved], Dismissals(())).leads()
+    assert (deviation.differences[0].harm, deviation.applied) == ("partial", ["blobs/?"])
+
+
 def test_a_deletion_that_stops_halfway_is_partial_and_a_clock_is_ignored():
     before = {"items": b"tea\nmilk\n", "clock": b"12:00:01"}
     idle = files_change(before, {**before, "clock": b"12:00:02"})

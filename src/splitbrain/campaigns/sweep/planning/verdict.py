@@ -340,6 +340,8 @@ def _coverage(
     if findings.double_orders is not None:
         orders = plural(findings.double_orders, "order")
         yield "double", f"actions raced with themselves in {orders}, besides two in a row"
+    elif settings.double and findings.passed and not findings.is_single:
+        yield "untried", "double submissions, which follow the faults and need a single action"
     yield from control_lines(findings.controls)
     yield from findings.states
     yield from _parallelism(findings, settings)

@@ -4,9 +4,7 @@
 2. The planned attempts inject the faults, and may extend the plan. They run one by one, or in
    batches whose suspects are then repeated alone.
 3. If a possible write has got no fault, a last control shows whether a timer has caused it.
-4. If the test has passed, control attempts test its check (see ``controls``).
-
-Double submissions precede the planned attempts, so that an interrupted sweep has tried them.
+4. If the test has passed, actions may race with themselves, and the check is tested (see ``controls``).
 """
 
 from __future__ import annotations
@@ -74,12 +72,12 @@ class SweepSearch:
             yield from self._confirm_lead()
             return
         try:
-            if trials.settings.double:
-                yield from self._controls.race_actions()
             yield from self._follow_plan(is_parallel)
             if findings.failure is None and self._may_blame_timer():
                 yield from self._recorder.look_for_timers()
                 yield from self._follow_plan(is_parallel)
+            if findings.failure is None and trials.settings.double:
+                yield from self._controls.race_actions()
         except SweepOutOfTime:
             self.end_early()
             left = plural(max(1, len(self._plan)), "attempt")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import sqlite3
 import tempfile
+from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
@@ -15,6 +16,7 @@ from splitbrain.campaigns.sweep.states.tables import (
     TableName,
     TableRows,
     Tables,
+    Value,
     quoted,
     value_of,
 )
@@ -61,20 +63,23 @@ def changed_files(
                     _add(tables, TableName(service, f"{name}/{table_name}", "row"), table)
                 continue
             text = value_of(contents)
-            file = TableRows()
+            file: dict[str, Value] = {} if name == path else {"path": path}
             if isinstance(text, str) and "\0" not in text:
-                file.rows[()] = 1
                 lines = TableRows()
                 lines.rows.update((("", line),) for line in text.splitlines())
                 if location and name == path:
                     lines.count_command = ("awk", "END { print NR }", location)
                 _add(tables, TableName(service, name, "line"), lines)
             elif path in before and path in after:
-                file.rows[(("", "binary"),)] = 1
+                file[""] = "binary"
                 opaque.add(name)
             else:
-                file.rows[(("", contents),)] = 1
-            _add(tables, TableName(service, name, "file"), file)
+                file[""] = contents
+            _add(
+                tables,
+                TableName(service, name, "file"),
+                TableRows(Counter([tuple(file.items())])),
+            )
     return old, new, opaque
 
 
