@@ -75,3 +75,9 @@ def test_lost_update(sweep, cache):
 def test_atomic_update(sweep, cache):
     sweep.act(lambda: cache.incr("visits") and cache.incr("total"))
     assert cache.get("visits") == b"1"
+
+
+@pytest.mark.sweep(controls=False)
+def test_score(sweep, cache):
+    sweep.act(lambda: retried(lambda: cache.zincrby("board", 5, "ann")))
+    cache.set("lock", 1, ex=60)

@@ -33,6 +33,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         "strict": f"failure INVALID: {DUPLICATE}, after a lost reply at client -> cache RPUSH orders",
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
         "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
+        "score": r"VALID: .*`board.score` in cache changed by \+10 .*the keys in cache that expire",
         "atomic_update": "VALID: .*raced with themselves in 1 order",
     }
     texts = require(tmp_path, expected, file="checks.py")
@@ -41,7 +42,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         return {name for name, text in texts.items() if word in text}
 
     assert having("WARNING") == {"blind", "blind_and_strict"}
-    assert having("lead 1") == {"overlooks_a_duplicate", "strict", "lost_update"}
+    assert having("lead 1") == {"overlooks_a_duplicate", "strict", "lost_update", "score"}
     assert "test_blind</code>: the check noticed none" in (tmp_path / "summary.md").read_text()
 
     repeat = re.search("repeat: (.*)", texts["lost_update"])[1]

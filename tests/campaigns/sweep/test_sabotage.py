@@ -54,14 +54,18 @@ def verdict_of(case):
     return "\n".join(problems or verdicts)
 
 
-def has_right_verdict(verdict, twin):
+def has_right_verdict(verdict, name):
+    twin = name.rpartition(",")[2]
     return verdict.startswith(EXPECTED[twin]) and "WARNING" not in verdict
 
 
-def has_right_leads(verdict, twin):
-    if twin == "buggy":
+def has_right_leads(verdict, name):
+    if name.endswith(",buggy"):
         return EFFECT.match(verdict)
-    return verdict.startswith("VALID: ") and "lead 1" not in verdict
+    # The ten writes of ``eighth`` are not atomic in either twin.
+    harms = set(re.findall(r"lead \d +(\w+):", verdict))
+    allowed = {"partial"} if ",eighth," in name else set()
+    return verdict.startswith("VALID: ") and harms <= allowed
 
 
 def require_right_verdicts(
@@ -71,7 +75,7 @@ def require_right_verdicts(
     for name, case in sweep_all(designs, directory, options, test).items():
         if (skipped := case.find("skipped")) is not None:
             missing.add(skipped.get("message"))
-        elif not is_right(verdict_of(case), twin=name.rpartition(",")[2]):
+        elif not is_right(verdict_of(case), name):
             wrong.append(f"{name}\n{verdict_of(case)}")
     assert not wrong, "\n\n".join(wrong)
     if missing:
@@ -115,7 +119,8 @@ def test_without_checks_only_the_buggy_twin_has_a_lead(part, tmp_path, monkeypat
 @pytest.mark.deep
 def test_without_checks_only_the_buggy_wallet_has_a_lead(tmp_path, monkeypatch):
     monkeypatch.setenv("SABOTAGE_WITHOUT_CHECKS", "1")
-    designs = wallets("python")
+    # Data that a program keeps only in memory cannot be compared.
+    designs = [design for design in wallets("python") if ",buffered," not in design]
     require_right_verdicts(designs, tmp_path, test="transfers.py", is_right=has_right_leads)
 
 

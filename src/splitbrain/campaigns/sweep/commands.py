@@ -72,7 +72,7 @@ class CommandTest:
             if code:
                 raise AssertionError(text)
 
-        check.__name__ = "the check"
+        check.__name__ = "the check" if self._check else "the wait for quiet"
         sweep.eventually(check)
 
     def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:

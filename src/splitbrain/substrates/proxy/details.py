@@ -1,4 +1,4 @@
-"""What verdicts and reports state about a call. It has no values, and never selects a fault."""
+"""What verdicts and reports state about a call. It never selects a fault."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ class CallDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         role: a ``change`` lasts only if the transaction commits. A ``commit`` has made all of the
             changes permanent, and a ``possible commit`` may have done so for any of them.
         is_idempotent: whether the request declares that a repetition of it has no further effect.
+        queue: for AMQP, the exact name of its queue, or its routing key. This is never stored.
     """
 
     statement: str = ""
@@ -26,6 +27,7 @@ class CallDetails(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     transaction: int = 0
     role: Literal["", "change", "possible commit", "commit"] = ""
     is_idempotent: bool = False
+    queue: str = ""
 
 
 NO_DETAILS: Final = CallDetails()

@@ -45,7 +45,7 @@ def application(design, twin):
     mark = pytest.mark.sweep(
         sb.Stack(services, directory=Path(__file__).parents[1]),
         faults=["lost-reply", "error-reply"],
-        quiet_s=0.3,
+        quiet_s=0.3 if HAS_CHECKS else 1,  # a check also waits for the charge
         recovery_s=0.5,
         controls=HAS_CHECKS,
     )

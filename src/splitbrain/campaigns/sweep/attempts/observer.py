@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
@@ -10,9 +11,11 @@ from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.reading import (
     ApplicationState,
     change_between,
-    queue_names,
     read_state,
 )
+
+_QUEUES_MAX: Final = 100
+"""Names that differ in each attempt must not accumulate."""
 
 
 class StateObserver:
@@ -54,6 +57,7 @@ class StateObserver:
         return await asyncio.to_thread(change_between, beginning, await self._read())
 
     async def _read(self) -> ApplicationState:
+        named = {call.details.queue for call in self._traffic.all_calls if call.details.queue}
         queues = self._traffic.habits.queues
-        queues |= queue_names(self._traffic.all_calls)
-        return await read_state(self._application, sorted(queues))
+        queues.update(name for name in named if len(queues) < _QUEUES_MAX)
+        return await read_state(self._application, sorted(queues | named))

@@ -20,6 +20,8 @@ from splitbrain.campaigns.sweep.calls import (
     RaceChoice,
 )
 from splitbrain.campaigns.sweep.searching.trials import Attempts, SweepOutOfTime, SweepTrials
+from splitbrain.campaigns.sweep.states.leads import StateComparison
+from splitbrain.campaigns.sweep.states.variation import Dismissals
 from splitbrain.results.sweeps import ControlRecord, ControlResult
 from splitbrain.results.text import plural
 
@@ -86,15 +88,18 @@ class ControlAttempts:
     def _judge(self, damage: str, trace: AttemptTrace | None) -> ControlRecord:
         if trace is None or trace.outcome is None:
             return ControlRecord(damage=damage, result="inconclusive")
-        traces = self._trials.comparison().traces(trace.outcome)
+        traces = StateComparison(self._trials.outcomes, Dismissals(())).traces(trace.outcome)
         control, change = trace.schedule.control, trace.outcome.change
         is_skip = control is not None and control.kind == "skip"
-        # The writes of a skipped action are missing, even if their server cannot be read.
-        has_unread_trace = is_skip and len(trace.outcome.acknowledged) == 1 and change.unread
+        # The writes of a skipped action are missing, even if their data cannot be compared.
+        programs = self._trials.application.programs
+        stores = any(call.target not in programs for call in self._trials.habits.writes)
+        is_only_action = len(trace.outcome.acknowledged) == 1
+        is_incomplete = bool(change.unread or change.limits)
         result: ControlResult
         if trace.check != "passed":
             result = "noticed" if trace.check == "failed" else "inconclusive"
-        elif traces or (has_unread_trace and self._trials.habits.writes):
+        elif traces or (is_skip and is_only_action and stores and is_incomplete):
             result = "missed"
         else:
             result = "no trace"

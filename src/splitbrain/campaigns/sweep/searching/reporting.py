@@ -119,10 +119,16 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
     )
     if changed:
         names = list(dict.fromkeys(map(str, changed)))
-        yield "compared", f"the state after each attempt; the test changes {_names(names)}"
+        yield (
+            "compared",
+            f"the state after each attempt, apart from times; the test changes {_names(names)}",
+        )
     else:
         trials.findings.has_visible_effect = False
-        yield "compared", "the state after each attempt, but the test changes no readable data"
+        yield (
+            "compared",
+            "the state after each attempt, but the test changes nothing comparable",
+        )
     if counted := sorted({name.service for name in changed if name.unit == "call"}):
         yield (
             "assumed",
@@ -151,5 +157,9 @@ def _remarks(trials: SweepTrials, comparison: StateComparison) -> Iterator[tuple
         yield "ignored", text
     if len(omissions) > _NAMED_MAX:
         yield "", f"and {len(omissions) - _NAMED_MAX} more"
+    if used := [
+        text for text in trials.settings.dismiss if text not in trials.dismissals.unused
+    ]:
+        yield "ignored", f"what matches dismiss: {and_list(used)}"
     for pattern in trials.dismissals.unused:
         yield "warning", f"nothing that changed matched dismiss '{pattern}'"

@@ -80,17 +80,20 @@ class StateChange:
     Attributes:
         unread: why the data of a service is unknown.
         limits: what else could not be compared, as texts for the verdict.
-        writers: the services that have made a write.
+        writers: the services that have made a possible write.
+        sizes: the final number of rows in each table that was read.
     """
 
     tables: dict[TableName, TableChange] = field(default_factory=dict)
     unread: dict[str, str] = field(default_factory=dict)
     limits: set[str] = field(default_factory=set)
     writers: set[str] = field(default_factory=set)
+    sizes: Counter[TableName] = field(default_factory=Counter)
 
     def add_tables(self, before: Tables, after: Tables) -> None:
         for name in before.keys() | after.keys():
             old, new = before.get(name, TableRows()), after.get(name, TableRows())
+            self.sizes[name] += new.rows.total()
             change = _table_change(old, new)
             if change.is_counted:
                 self.limits.add(f"the values in {name}, which has too many rows")
@@ -106,9 +109,10 @@ class StateChange:
         """Count the writes that services have executed. An idempotent request counts once."""
         idempotent = set()
         for call in calls:
+            if call.is_possible_write and not call.is_idle:
+                self.writers.add(call.name.caller)
             if not call.has_effect:
                 continue
-            self.writers.add(call.name.caller)
             request = call.name, call.request_digests
             if call.protocol not in ("http", "grpc") or request in idempotent:
                 continue
@@ -126,7 +130,11 @@ def _table_change(before: TableRows, after: TableRows) -> TableChange:
         count_command=after.count_command or before.count_command,
     )
     added, removed = after.rows - before.rows, before.rows - after.rows
-    if before.is_counted or after.is_counted or len(added) + len(removed) > _CHANGED_ROWS_MAX:
+    if (
+        before.is_counted
+        or after.is_counted
+        or max(len(added), len(removed)) > _CHANGED_ROWS_MAX
+    ):
         change.is_counted = True
         if gained := after.rows.total() - change.size_before:
             change.rows[ChangedRow("")] = gained

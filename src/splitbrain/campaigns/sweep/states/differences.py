@@ -52,12 +52,25 @@ def differences(
         gained = sum(variation.rows(change, name).values())
         usual = sum(variation.rows(expected, name).values())
         tables = [each.tables[name] for each in (change, expected) if name in each.tables]
+        if gained != usual and _has_begun_early(name, change, expected):
+            continue
         if gained != usual:
             text = _count_text(name, gained, usual)
             found.append(StateDifference(_harm(gained, usual), name, None, text))
         elif not any(table.is_counted for table in tables):
             found += _value_differences(variation, name, change, expected, shifted_ids)
     return sorted(found, key=lambda difference: difference.rank)
+
+
+def _has_begun_early(name: TableName, change: StateChange, expected: StateChange) -> bool:
+    """Whether a table has its usual size, because a write has moved across the test's beginning."""
+    if name not in change.sizes or name not in expected.sizes:
+        return False
+    growths = {
+        sum(each.tables[name].rows.values()) if name in each.tables else 0
+        for each in (change, expected)
+    }
+    return change.sizes[name] == expected.sizes[name] and len(growths) > 1
 
 
 def _harm(actual: float, usual: float) -> Harm:
@@ -152,9 +165,10 @@ def _value_difference(
     if not column_change(usual, column):
         text = f"{subject} changed, although it usually does not"
         return StateDifference("wrong", table, column, text)
+    other = "another value" if column or table.unit == "entry" else "other contents"
     growth, usual_growth = _growth(rows, column), _growth(usual, column)
     if not is_exact or growth is None or usual_growth is None or growth == usual_growth:
-        return StateDifference("wrong", table, column, f"{subject} has another value")
+        return StateDifference("wrong", table, column, f"{subject} has {other}")
     is_update = not sum(rows.values()) and growth * usual_growth > 0
     text = f"{subject} changed by {growth:+g} instead of {usual_growth:+g}"
     return StateDifference(

@@ -65,6 +65,8 @@ def changed_files(
             text = value_of(contents)
             file: dict[str, Value] = {} if name == path else {"path": path}
             if isinstance(text, str) and "\0" not in text:
+                if path not in before:
+                    file[""] = "text"
                 lines = TableRows()
                 lines.rows.update((("", line),) for line in text.splitlines())
                 if location and name == path:

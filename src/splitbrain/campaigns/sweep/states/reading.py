@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import sqlite3
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from dataclasses import dataclass, field
 from urllib.parse import urlsplit
 
 from splitbrain.campaigns.sweep.applications.application import ProgramFiles, SweptApplication
-from splitbrain.campaigns.sweep.calls import Observed
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.files import changed_files
 from splitbrain.campaigns.sweep.states.servers import READERS, ServerAccess
@@ -24,20 +23,13 @@ class ApplicationState:
     Attributes:
         files: by the service and its node.
         unread: why the data of a service is unknown.
-        unsupported: the servers for which there is no reader.
+        limits: what else is unknown, as texts for the verdict.
     """
 
     tables: Tables = field(default_factory=dict)
     files: dict[tuple[str, str], ProgramFiles] = field(default_factory=dict)
     unread: dict[str, str] = field(default_factory=dict)
-    unsupported: set[str] = field(default_factory=set)
-
-
-def queue_names(calls: Iterable[Observed]) -> set[str]:
-    """Return the words in the signatures of AMQP that may be names of queues."""
-    signatures = {call.name.signature for call in calls if call.protocol == "amqp"}
-    words = (word.rstrip(",") for signature in signatures for word in signature.split()[1:])
-    return {word for word in words if "?" not in word}
+    limits: set[str] = field(default_factory=set)
 
 
 async def read_state(
@@ -49,10 +41,14 @@ async def read_state(
     async def read_server(service: str, url: str) -> None:
         reader = READERS.get(urlsplit(url).scheme)
         if reader is None:
-            state.unsupported.add(service)
+            state.limits.add(
+                f"the data in {service}, a kind of server that splitbrain cannot read"
+            )
             return
         try:
-            tables = await asyncio.to_thread(reader.read, ServerAccess(service, url, queues))
+            tables = await asyncio.to_thread(
+                reader.read, ServerAccess(service, url, queues, state.limits)
+            )
         except ImportError:
             hint = install_hint(f"splitbrain[{reader.extra}]")
             state.unread[service] = f"that requires a driver. {hint}"
@@ -88,10 +84,7 @@ def change_between(before: ApplicationState, after: ApplicationState) -> StateCh
     """Compare two states of one attempt. This blocks."""
     change = StateChange(unread=before.unread | after.unread)
     change.add_tables(before.tables, after.tables)
-    for service in after.unsupported:
-        change.limits.add(
-            f"the data in {service}, a kind of server that splitbrain cannot read"
-        )
+    change.limits |= before.limits | after.limits
     for service, node in sorted(before.files.keys() & after.files.keys()):
         old, new = before.files[service, node], after.files[service, node]
         try:

@@ -42,11 +42,11 @@ _MYSQL_TABLES: Final = f"""SELECT table_schema, table_name FROM information_sche
 _MYSQL_GENERATED: Final = f"""SELECT table_schema, table_name, column_name
     FROM information_schema.columns WHERE extra LIKE '%auto_increment%' AND {_MYSQL_OWN}"""  # noqa: S608
 _REDIS_COMMANDS: Final[Mapping[bytes, tuple[tuple[Any, ...], str]]] = {
-    b"string": (("GET",), "EXISTS"),
+    b"string": (("GET",), ""),
     b"list": (("LRANGE", 0, -1), "LLEN"),
     b"set": (("SMEMBERS",), "SCARD"),
     b"hash": (("HGETALL",), "HLEN"),
-    b"zset": (("ZRANGE", 0, -1), "ZCARD"),
+    b"zset": (("ZRANGE", 0, -1, "WITHSCORES"), "ZCARD"),
     b"stream": (("XRANGE", "-", "+"), "XLEN"),
 }
 """For each type of key, the commands that read and count its entries."""
@@ -58,11 +58,13 @@ class ServerAccess(NamedTuple):
 
     Attributes:
         queues: the possible names of a broker's queues, which AMQP cannot list.
+        limits: receives a text for anything that is left out.
     """
 
     service: str
     url: str
-    queues: Collection[str] = ()
+    queues: Collection[str]
+    limits: set[str]
 
     def argument(self, part: str, prefix: str = "") -> Argument:
         return Argument(f"{self.service}.{part}", prefix)
@@ -174,6 +176,8 @@ def _read_redis(server: ServerAccess) -> Tables:
     for database, sizes in keyspace.items():
         if sizes["keys"] > ROWS_MAX:
             raise CannotError(f"it has more than {ROWS_MAX:,} keys")
+        if sizes["expires"]:
+            server.limits.add(f"the keys in {server.service} that expire")
         number = database.removeprefix("db")
         url = urlsplit(server.url)._replace(path=f"/{number}").geturl()
         with redis.Redis.from_url(url, socket_timeout=_TIMEOUT_S) as client:
@@ -184,8 +188,8 @@ def _read_redis(server: ServerAccess) -> Tables:
                     TableName(server.service, label, "entry"), TableRows()
                 )
                 table.rows.update(_entries(kind, contents))
-                if masked.encode() == key:
-                    _, counting = _REDIS_COMMANDS[kind]
+                _, counting = _REDIS_COMMANDS[kind]
+                if counting and masked.encode() == key:
                     redis_cli = (
                         "redis-cli",
                         "--no-auth-warning",
@@ -212,7 +216,7 @@ def _lasting_keys(client: Any) -> Iterator[tuple[bytes, bytes, Any]]:
         (command, *arguments), _ = _REDIS_COMMANDS[kind]
         pipeline.execute_command(command, key, *arguments)
     for (key, kind), contents in zip(lasting, pipeline.execute(), strict=True):
-        if contents is not None:
+        if contents or contents == b"":  # it may have just been deleted
             yield key, kind, contents
 
 
@@ -221,6 +225,10 @@ def _entries(kind: bytes, contents: Any) -> list[Row]:
         return [(("", value_of(contents)),)]
     if kind == b"hash":
         return [_row({"field": name, "value": value}) for name, value in contents.items()]
+    if kind == b"zset":
+        members = contents[::2], contents[1::2]  # RESP3 has pairs instead
+        pairs = zip(*members, strict=True) if isinstance(contents[0], bytes) else contents
+        return [_row({"member": member, "score": score}) for member, score in pairs]
     if kind == b"stream":
         return [
             _row({name.decode(errors="replace"): value for name, value in fields.items()})
@@ -262,6 +270,9 @@ def _read_mongodb(server: ServerAccess) -> Tables:
 
 
 def _read_rabbitmq(server: ServerAccess) -> Tables:
+    server.limits.add(
+        f"the contents of messages in {server.service}, and queues that no call names"
+    )
     return asyncio.run(asyncio.wait_for(_count_messages(server), _TIMEOUT_S))
 
 
@@ -269,15 +280,17 @@ async def _count_messages(server: ServerAccess) -> Tables:
     """Reading the messages would mark them as redelivered."""
     import aiormq
 
-    tables = {}
+    tables: Tables = {}
     connection = await aiormq.connect(server.url)
     try:
         for queue in server.queues:
             channel = await connection.channel(publisher_confirms=False)
-            with contextlib.suppress(aiormq.ChannelClosed):  # it is an exchange, or exclusive
+            with contextlib.suppress(
+                aiormq.ChannelClosed
+            ):  # it is only a routing key, or exclusive
                 reply = await channel.queue_declare(queue, passive=True)
-                rows = Counter[Row]({(): reply.message_count or 0})
-                tables[TableName(server.service, queue, "message")] = TableRows(rows)
+                name = TableName(server.service, mask_key(queue.encode()), "message")
+                tables.setdefault(name, TableRows()).rows[()] += reply.message_count or 0
     finally:
         await connection.close()
     return tables

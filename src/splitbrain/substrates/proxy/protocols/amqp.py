@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, TypeVar
 
+from splitbrain.substrates.proxy.details import CallDetails
 from splitbrain.substrates.proxy.protocols.amqp_frames import AmqpMethod, MethodReader
 from splitbrain.substrates.proxy.protocols.base import Outcome, ParsedCall
 from splitbrain.substrates.proxy.protocols.excerpts import ByteExcerpt
@@ -176,6 +177,7 @@ class _Channel:
         call = ParsedCall(
             "amqp", _signature("publish", *_route(method)), content=_routed_message(method)
         )
+        call.details = _queue_details(method.strings["routing_key"])
         if self._published is None or self.is_closed:
             return self._one_way(call)
         self._published += 1
@@ -306,6 +308,7 @@ def _call(method: AmqpMethod, queue: str) -> ParsedCall:
     ]
     signature = _signature(method.name, queue, *(_mask(name) for name in names if name))
     call = ParsedCall("amqp", signature, content=method.values)
+    call.details = _queue_details(method.strings.get("queue", b""))
     if method.name == "basic.get":
         call.writes = call.may_write = method.has("no_ack")
     elif method.name == "basic.consume":
@@ -336,6 +339,13 @@ def _take(items: OrderedDict[int, T], method: AmqpMethod) -> dict[int, T]:
         number, item = items.popitem(last=False)
         taken[number] = item
     return taken
+
+
+def _queue_details(name: bytes) -> CallDetails:
+    """A name that the broker has generated belongs to a temporary queue."""
+    return CallDetails(
+        queue="" if _GENERATED_NAME.match(name) else name.decode(errors="replace")
+    )
 
 
 def _route(method: AmqpMethod) -> list[str]:
