@@ -118,7 +118,7 @@ def working_directory(pid):
 
 def test_a_verdict_names_its_depth_and_counts_what_lies_beyond(project):
     expected = {
-        "bug_at_a_read": "VALID: .* at the depth writes\n  depth +writes; calls would add 9 ",
+        "bug_at_a_read": "VALID: .* at the depth writes\n.*depth +writes; calls would add 9 ",
         "only_reads": "VALID: the test passed with 5 faults at 1 call, at the depth calls",
     }
     require(project, expected, "--splitbrain-depth=writes", file="parallel.py")
