@@ -480,13 +480,15 @@ def _run(driven: Driven, test: CommandTest) -> None:
                 raise
 
 
-def _failure_of(test: CommandTest, driven: Driven) -> Exception | None:
+def _failure_of(test: CommandTest, driven: Driven) -> BaseException | None:
+    from splitbrain.campaigns.sweep.attempts.deadline import ControlOverdue
+
     sweep = driven.begin()
     try:
         test(sweep, driven.label)
     except SplitbrainError:
         raise
-    except Exception as error:  # noqa: BLE001 - the result of the attempt
+    except (Exception, ControlOverdue) as error:  # noqa: BLE001 - the result of the attempt
         return error
     return None
 

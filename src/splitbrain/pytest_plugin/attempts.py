@@ -238,6 +238,7 @@ class SharedTimeLimit:
         self._item = item
         self._is_started = False
         self._is_deferred = False
+        self._is_waived = False
         self._handler: Callable[[int, FrameType | None], Any] | None = None
         self.expired: OutOfTime | None = None
 
@@ -265,6 +266,10 @@ class SharedTimeLimit:
         """From now on, only note an expiry, so that it cannot interrupt cleanup or reporting."""
         self._is_deferred = True
 
+    def waive(self) -> None:
+        """From now on, ignore an expiry."""
+        self._is_waived = True
+
     def _set_timer(self, proceed: Callable[[], Any], _: object) -> bool:
         if not self._is_started:
             self._is_started = True
@@ -286,6 +291,8 @@ class SharedTimeLimit:
     def _on_alarm(self, number: int, frame: FrameType | None) -> None:
         __tracebackhide__ = True
         assert self._handler is not None
+        if self._is_waived:
+            return
         try:
             self._handler(number, frame)
         except pytest.fail.Exception as failure:

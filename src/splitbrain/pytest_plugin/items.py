@@ -99,6 +99,10 @@ class ItemAttempts:
         """
         self._driven = driven
         while driven.advance():
+            if (
+                driven.is_control
+            ):  # the test has passed, and these attempts have their own limit
+                self.limit.waive()
             try:
                 self._attempt()
             except (CannotError, EndedByPytest) as error:

@@ -1,5 +1,7 @@
 """A user's tests with weak and strong checks. ``test_checks.py`` runs them."""
 
+import time
+
 import pytest
 import redis
 from redis.backoff import NoBackoff
@@ -81,3 +83,11 @@ def test_atomic_update(sweep, cache):
 def test_score(sweep, cache):
     sweep.act(lambda: retried(lambda: cache.zincrby("board", 5, "ann")))
     cache.set("lock", 1, ex=60)
+
+
+@pytest.mark.timeout(10)
+def test_polls_forever(sweep, cache):
+    cache.set("balance", 1_800_000_000)
+    if sweep.act(lambda: cache.decrby("balance", 1)).ok:
+        while cache.get("balance").endswith(b"0"):
+            time.sleep(0.05)

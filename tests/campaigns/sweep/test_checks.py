@@ -34,6 +34,7 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
         "dismissed": "VALID: .*nothing that changed matched dismiss 'absent'",
         "lost_update": r"VALID: .*`visits` in cache changed by \+1 instead of \+2,\s+when the action",
         "score": r"VALID: .*`board.score` in cache changed by \+10 .*the keys in cache that expire",
+        "polls_forever": "VALID: .*noticed a skipped action.*`balance` in cache changed by -2",
         "atomic_update": "VALID: .*raced with themselves in 1 order",
     }
     texts = require(tmp_path, expected, file="checks.py")

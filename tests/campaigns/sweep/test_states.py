@@ -50,7 +50,7 @@ def shop(generator, *, orders=1, charges=1, stock=1, first_id=1, status="paid"):
             {
                 "id": first_id + n,
                 "token": "".join(generator.choices("abcdefghij0123", k=6)),
-                "created": 1_800_000_000 + generator.randrange(2),
+                "created": 1_800_000_000 + generator.randrange(10**6),
                 "status": status,
             }
             for n in range(orders)

@@ -66,6 +66,8 @@ class Driven(Protocol):
 
     @property
     def label(self) -> str: ...
+    @property
+    def is_control(self) -> bool: ...
     def advance(self) -> bool: ...
     def begin(self) -> Sweep: ...
     def end(self, error: BaseException | None) -> None: ...
@@ -160,6 +162,11 @@ class Sweeper:
     def label(self) -> str:
         """Identifies the sweep's processes to ``splitbrain heal``."""
         return self._executor.label
+
+    @property
+    def is_control(self) -> bool:
+        """Whether the current attempt is one in which the test may rightly fail."""
+        return self._next is not None and self._next.schedule.control is not None
 
     @property
     def record(self) -> SweepRecord:
@@ -286,7 +293,7 @@ class Sweeper:
 
         A control is also excused, because its damage may be the cause.
         """
-        if self._next is not None and self._next.schedule.control:
+        if self.is_control:
             self._tried = None
             self.own_attempts.append(0)
             return True

@@ -209,7 +209,10 @@ class SweepAttempt:
         )
         is_compared = settings.compare or (settings.controls and not schedule.steps)
         self.observer = StateObserver(
-            application, self.traffic, is_enabled=is_compared or bool(schedule.control)
+            application,
+            self.traffic,
+            schedule,
+            is_enabled=is_compared or bool(schedule.control),
         )
         self.processes = itertools.count(1)
         self.actions: list[bool] = []

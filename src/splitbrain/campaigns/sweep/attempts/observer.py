@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.observing.traffic import AttemptTraffic
 from splitbrain.campaigns.sweep.states.changes import StateChange
 from splitbrain.campaigns.sweep.states.reading import (
@@ -27,10 +29,16 @@ class StateObserver:
     """
 
     def __init__(
-        self, application: SweptApplication, traffic: AttemptTraffic, *, is_enabled: bool
+        self,
+        application: SweptApplication,
+        traffic: AttemptTraffic,
+        schedule: AttemptSchedule,
+        *,
+        is_enabled: bool,
     ) -> None:
         self._application = application
         self._traffic = traffic
+        self._schedule = schedule
         self._is_enabled = is_enabled
         self._beginning: ApplicationState | None = None
         self.idle: StateChange | None = None
@@ -39,6 +47,9 @@ class StateObserver:
     async def begin(self) -> None:
         """Begin the idle period or the test."""
         if self._is_enabled:
+            # Equal attempts show which numbers are times, but only if the clock has advanced.
+            ended_s = self._traffic.habits.first_ended_s.get(self._schedule, 0.0)
+            await asyncio.sleep(max(0.0, ended_s + 1 - time.monotonic()))
             self._beginning = await self._read()
 
     async def end_idle_period(self) -> None:
@@ -49,6 +60,8 @@ class StateObserver:
             self.change = await self._change()
         if self.change is not None:
             self.change.add_calls(self._traffic.calls)
+            if not (self._schedule.steps or self._schedule.order):
+                self._traffic.habits.first_ended_s.setdefault(self._schedule, time.monotonic())
 
     async def _change(self) -> StateChange | None:
         beginning, self._beginning = self._beginning, None

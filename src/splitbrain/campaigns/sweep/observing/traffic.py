@@ -15,7 +15,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
-from splitbrain.campaigns.sweep.calls import CLIENT, FAULT_SIDES, FILES, UNPARSED, Observed
+from splitbrain.campaigns.sweep.calls import (
+    CLIENT,
+    FAULT_SIDES,
+    FILES,
+    UNPARSED,
+    AttemptSchedule,
+    Observed,
+)
 from splitbrain.campaigns.sweep.observing.exclusions import Exclusions
 from splitbrain.campaigns.sweep.observing.idle import IdleCalls
 from splitbrain.campaigns.sweep.observing.snapshot import SnapshotPolicy
@@ -60,6 +67,7 @@ class Habits:
         views: the SQL views that may write, once the first attempt has looked them up.
         actions: for each call of ``act`` or ``race`` in the test, whether it is a race.
         reads_own_write: whether the actions end with a read by the test, after a write.
+        first_ended_s: when the first attempt with each schedule that has no fault or order ended.
         queues: the names that may be those of a broker's queues.
     """
 
@@ -78,6 +86,7 @@ class Habits:
     views: WritingViews | None = None
     actions: list[bool] = field(default_factory=list)
     reads_own_write: bool = False
+    first_ended_s: dict[AttemptSchedule, float] = field(default_factory=dict)
     queues: set[str] = field(default_factory=set)
 
 

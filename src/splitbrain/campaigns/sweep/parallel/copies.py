@@ -159,6 +159,10 @@ class CopySweeper:
     def label(self) -> str:
         return self._executor.label
 
+    @property
+    def is_control(self) -> bool:
+        return False
+
     def __enter__(self) -> Self:
         self._signals.__enter__()
         threading.Thread(target=self._receive, daemon=True).start()

@@ -5,14 +5,16 @@ from __future__ import annotations
 import asyncio
 import secrets
 import shutil
+import time
 from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.applications.application import SweptApplication
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
+from splitbrain.campaigns.sweep.attempts.deadline import ControlDeadline, ControlOverdue
 from splitbrain.campaigns.sweep.attempts.handle import Outcomes, Sweep, failure_of
 from splitbrain.campaigns.sweep.attempts.loop import BackgroundLoop
 from splitbrain.campaigns.sweep.attempts.storage import log_sizes, store_attempt
@@ -21,7 +23,7 @@ from splitbrain.campaigns.sweep.calls import NO_FAULTS, AttemptSchedule, FaultSt
 from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning.verdict import Finished
 from splitbrain.campaigns.sweep.searching.trials import Tried
-from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT
 from splitbrain.checkers.verdict import INVALID, VALID
 from splitbrain.errors import NodeFailed
@@ -29,6 +31,10 @@ from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
 from splitbrain.results.text import without_verdict
 from splitbrain.runner.run import open_journal
+
+_SLOWDOWN: Final = 3
+"""How many times as long as a recording a control attempt may take, besides its waits."""
+_MARGIN_S: Final = 5.0
 
 
 class Assignment(NamedTuple):
@@ -73,6 +79,9 @@ class Executor:
         self._current: _Current | None = None
         self._has_started = False
         self._usual_outcomes: Outcomes = {}
+        self._usual_s = 0.0
+        self._began_s = 0.0
+        self._deadline: ControlDeadline | None = None
         self.can_preload = True
         self.label = ""
 
@@ -95,7 +104,12 @@ class Executor:
         if self._disks is not None:
             self._loop.run(self._disks.mount())
 
+    def _cancel_deadline(self) -> None:
+        if self._deadline is not None:
+            self._deadline.cancel()
+
     def close(self) -> None:
+        self._cancel_deadline()
         self._resources.close()
 
     async def _close(self) -> None:
@@ -130,15 +144,24 @@ class Executor:
             self.can_preload = False
             return self.begin(assignment)
         self._has_started = True
+        self._began_s = time.monotonic()
+        if request.schedule.control:
+            # The sweep's own waits for a lost write and for quiet must fit in.
+            waits_s = (PATIENCE + 2) * self._settings.recovery_s
+            self._deadline = ControlDeadline(_SLOWDOWN * self._usual_s + waits_s + _MARGIN_S)
         return sweep
 
     def end(self, error: BaseException | None) -> None:
         """End the attempt, given the exception that the test has raised."""
         assert self._current is not None
+        self._cancel_deadline()
+        if isinstance(error, ControlOverdue):  # its wait must not outlive the attempt
+            self._loop.cancel()
         is_new = error is not None and error is not self._current.sweep._reported
         failure = failure_of(error) if error and is_new else None
         if error is None and self._current.request.schedule == NO_FAULTS:
             self._usual_outcomes = self._current.sweep._outcomes
+            self._usual_s = time.monotonic() - self._began_s
         self._loop.run(self._current.attempt.finish(failure))
 
     def amend(self, error: BaseException) -> None:
@@ -179,6 +202,7 @@ class Executor:
 
     def stop(self) -> None:
         """Kill the programs of the previous attempt, if there was one."""
+        self._cancel_deadline()
         if self._current is not None:
             self._loop.run(self._current.attempt.stop())
             self._current = None

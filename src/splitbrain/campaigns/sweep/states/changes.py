@@ -27,12 +27,8 @@ EXACT, WITHOUT_IDS, ONLY_WORDS, ONLY_PRESENCE = PRECISIONS = range(4)
 _CHANGED_ROWS_MAX: Final = 1000
 """If more rows of a table have changed, they are only counted."""
 
-_TIME: Final = re.compile(
-    r"""(?:\d{4}-\d\d-\d\d[T\ ])?(?<!\d)\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?!\d)
-    | (?<![\w.])(?:[12]\d{9}(?:\d{3}){0,3}|20\d{12})(?:\.\d+)?(?!\w)""",
-    re.VERBOSE,
-)
-"""A time of day, or a Unix time. Attempts in quick succession could have the same ones."""
+_TIME: Final = re.compile(r"(?:\d{4}-\d\d-\d\d[T ])?(?<!\d)\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?!\d)")
+"""A time of day. All recordings could have the same one, if it has no seconds."""
 _NUMBER: Final = re.compile(r"-?\d{1,15}(?:\.\d+)?")
 _ONE_TOKEN: Final = re.compile(r"[\w+/=.$-]*")
 
@@ -162,7 +158,7 @@ def _changed_row(row: Row, generated: frozenset[str]) -> ChangedRow:
 def compared(value: Value) -> ComparedValue:
     """Prepare a value for comparisons.
 
-    >>> compared("2027-01-03 12:00:01") == compared(1798977600.5)
+    >>> compared("2027-01-03 12:00:01") == compared("2027-01-03T12:01")
     True
     >>> one, other = compared("order 70312 paid"), compared("order 70313 paid")
     >>> [a == b for a, b in zip(one.texts, other.texts)]
