@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
-from splitbrain.campaigns.sweep.calls import CLIENT, AttemptSchedule
+from splitbrain.campaigns.sweep.calls import AttemptSchedule
 from splitbrain.campaigns.sweep.planning import decisions
 from splitbrain.campaigns.sweep.planning.ledger import CallEntry
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
@@ -107,17 +107,10 @@ class AttemptBatch:
             self._trials.put_back(self._again.pop())
 
     def _has_new_gap(self, trace: AttemptTrace) -> bool:
-        """Whether the attempt would make the verdict unknown, for a reason that load can cause.
-
-        A bypass by the test is inferred from counts of connections.
-        """
+        """Whether the attempt would make the verdict unknown, for a reason that load can cause."""
         if trace.passive_calls and not self._trials.is_passivity_refuted:
             return True
-        return any(
-            bypass.caller in ("", CLIENT) and not self._trials.bypasses.includes(bypass)
-            for bypasses in trace.bypasses.values()
-            for bypass in bypasses
-        )
+        return self._trials.has_new_test_bypass(trace)
 
     def _suspect(self, schedule: AttemptSchedule, trace: AttemptTrace | None) -> None:
         suspect = SuspectSchedule(schedule, trace, self._tries[schedule])

@@ -151,10 +151,25 @@ class SweepTrials:
         if self.first_calls is not None and not self.has_time:
             raise SweepOutOfTime
         tried = yield request
+        is_first_try = bool(request.schedule.steps) and not request.is_repetition
+        if is_first_try and tried.result == "passed" and self.has_new_test_bypass(tried.trace):
+            tried = yield request._replace(purpose="retry")
         self.collect(tried.trace)
         if request.study is None or self.first_calls is None:
             self.longest_s = max(self.longest_s, tried.trace.test_s)
         return tried
+
+    def has_new_test_bypass(self, trace: AttemptTrace) -> bool:
+        """Whether the test seems to have bypassed the proxy, as it has in no earlier attempt.
+
+        That is inferred from counts of connections. Under load, the kernel can announce one that a
+        fault has reset too late, so that it is counted twice.
+        """
+        return any(
+            bypass.caller in ("", CLIENT) and not self.bypasses.includes(bypass)
+            for bypasses in trace.bypasses.values()
+            for bypass in bypasses
+        )
 
     def collect(self, trace: AttemptTrace) -> None:
         """Collect what every attempt shows."""
