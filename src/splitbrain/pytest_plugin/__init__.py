@@ -517,7 +517,7 @@ def _print_sweep_warnings(terminalreporter: Any) -> None:
     for report in terminalreporter.stats.get("passed", ()):
         for name, value in getattr(report, "user_properties", ()):
             if name == "splitbrain_warning":
-                line = f"splitbrain: WARNING for {report.nodeid}: {value}"
+                line = f"splitbrain: {report.nodeid}: {value}"
                 terminalreporter.write_line(line, yellow=True, bold=True)
 
 

@@ -48,7 +48,7 @@ def write_junit(path: Path, record: SweepRecord, directory: Path) -> None:
     verdict = add_case("verdict", 0, None if record.verdict == VALID else failure)
     ET.SubElement(verdict, "system-out").text = visible(text)
     for warning in warnings_of(record):
-        add_case(f"warning: {warning}", 0, result_element("skipped", warning))
+        add_case(warning, 0, result_element("skipped", warning))
     trials = trials_of(record)
     for trial in trials:
         decisive = trial.decisive

@@ -17,7 +17,7 @@ def warnings_of(record: SweepRecord) -> list[str]:
     """Return the reasons to doubt a sweep that no check has failed."""
     warnings = []
     if warning := blind_check_warning(record.controls):
-        warnings.append(warning)
+        warnings.append(f"WARNING: {warning}")
     if record.leads:
         lead = record.leads[0]
         leads = plural(len(record.leads), "lead")

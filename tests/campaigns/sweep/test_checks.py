@@ -44,11 +44,14 @@ def test_a_verdict_states_what_the_check_notices_and_what_it_overlooked(tmp_path
 
     assert having("WARNING") == {"blind", "blind_and_strict"}
     assert having("lead 1") == {"overlooks_a_duplicate", "strict", "lost_update", "score"}
-    assert "test_blind</code>: the check noticed none" in (tmp_path / "summary.md").read_text()
+    assert (
+        "test_blind</code>: WARNING: the check noticed none"
+        in (tmp_path / "summary.md").read_text()
+    )
 
     repeat = re.search("repeat: (.*)", texts["lost_update"])[1]
     summary = execute(tmp_path, *shlex.split(repeat)).stdout
-    assert "WARNING for checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
+    assert "splitbrain: checks.py::test_lost_update: 1 lead, such as: `visits`" in summary
 
 
 @pytest.mark.parametrize(("bug", "leads"), [("", 0), ("no-key", 1)])

@@ -78,6 +78,7 @@ class StateChange:
         limits: what else could not be compared, as texts for the verdict.
         writers: the services that have made a possible write.
         sizes: the final number of rows in each table that was read.
+        beginnings: a hash of its initial rows, which is valid within one process.
     """
 
     tables: dict[TableName, TableChange] = field(default_factory=dict)
@@ -85,11 +86,13 @@ class StateChange:
     limits: set[str] = field(default_factory=set)
     writers: set[str] = field(default_factory=set)
     sizes: Counter[TableName] = field(default_factory=Counter)
+    beginnings: dict[TableName, int] = field(default_factory=dict)
 
     def add_tables(self, before: Tables, after: Tables) -> None:
         for name in before.keys() | after.keys():
             old, new = before.get(name, TableRows()), after.get(name, TableRows())
             self.sizes[name] += new.rows.total()
+            self.beginnings[name] = hash(frozenset(old.rows))
             change = _table_change(old, new)
             if change.is_counted:
                 self.limits.add(f"the values in {name}, which has too many rows")

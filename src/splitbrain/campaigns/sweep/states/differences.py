@@ -57,7 +57,7 @@ def differences(
         if gained != usual:
             text = _count_text(name, gained, usual)
             found.append(StateDifference(_harm(gained, usual), name, None, text))
-        elif not any(table.is_counted for table in tables):
+        elif not (any(table.is_counted for table in tables) or variation.is_incidental(name)):
             found += _value_differences(variation, name, change, expected, shifted_ids)
     return sorted(found, key=lambda difference: difference.rank)
 

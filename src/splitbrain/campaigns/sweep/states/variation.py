@@ -110,6 +110,13 @@ class Variation:
             self._dismissals.includes(name) or is_redundant or name.service in self.unread
         )
 
+    def is_incidental(self, name: TableName) -> bool:
+        """Whether the test leaves a table alone, and each start gives it other values."""
+        is_changed = any(_rows(change, name) for group in self._groups for change in group)
+        return (
+            not is_changed and len({each.beginnings.get(name) for each in self._groups[0]}) > 1
+        )
+
     def rows(self, change: StateChange, name: TableName, kind: str | None = None) -> Rows:
         """Return the rows that are compared, optionally only those of one kind."""
         kinds = self._restless.get(name)
