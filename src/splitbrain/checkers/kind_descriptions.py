@@ -810,7 +810,7 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
     ),
     "no-check": UnknownReason(
         "a sweep had no check, so it could only list leads",
-        "add `--check`, or dismiss the harmless leads and add `--fail-on leads`",
+        "give the sweep a check, or dismiss the harmless leads and make the others fail it",
     ),
     "blind-check": UnknownReason(
         "a sweep's check noticed none of the damage that was done to test it",

@@ -184,7 +184,7 @@ def _only_check(
         1: "Invalid: the check failed, and failed again when the attempt was repeated.",
     },
     examples=(
-        "splitbrain sweep --compose compose.yaml --act 'curl -fsX PUT {web}/orders/1'",
+        "splitbrain sweep --load shop.py --act 'curl -fsX PUT {web}/orders/1'",
         "splitbrain sweep --load shop.py --act './buy {web}' --check './audit {db}'",
     ),
 )
