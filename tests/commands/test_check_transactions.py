@@ -217,7 +217,7 @@ def test_exceeding_a_budget_gives_unknown(budget: str, tool: Any, tmp_path: Path
     """This uses a subprocess, because a memory budget applies to the whole process."""
     path = tmp_path / "long.jsonl"
     lines = []
-    for number in range(60_000):
+    for number in range(300_000):  # memory is sampled, so a brief check could escape its limit
         value = [["r", number % 50, None], ["append", number % 50, number]]
         event = {"process": 0, "type": "invoke", "f": "txn", "value": value}
         lines += [json.dumps(event), json.dumps({**event, "type": "info"})]

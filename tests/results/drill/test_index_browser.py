@@ -97,6 +97,7 @@ def test_copy_buttons_and_matrix_links(visit: Callable[..., Any]) -> None:
     assert visible_scenarios(page) == []
     # A matrix cell reveals its row even if it is filtered out
     page.locator("a.cell.unknown").click()
+    page.locator("#scenario-6").wait_for()  # the event hashchange follows the click
     assert visible_scenarios(page) == ["stuck"]
     assert "UNKNOWN: no progress." in page.locator("#scenario-6 .message").inner_text()
     assert errors == []
