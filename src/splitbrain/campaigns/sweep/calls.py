@@ -83,7 +83,7 @@ class Control(NamedTuple):
 
     Attributes:
         kind: ``skip`` omits an action, ``repeat`` performs it twice, and ``double`` races it with
-            itself. ``lose`` keeps a write from arriving. The test is told of none of these.
+            itself. ``lose`` keeps a write from arriving. All are hidden from the test.
         action: which call of ``act`` or ``race`` is affected, counted from 1.
         point: the first of the requests that are lost, unless a fault of the schedule does that.
     """

@@ -105,7 +105,7 @@ class SweepSearch:
                 yield from trials.make(NextAttempt(NO_FAULTS, "recording"))
 
     def _examine_pass(self) -> Attempts[None]:
-        """These attempts are optional, so a lack of time changes the verdict only with ``fail_on``."""
+        """These attempts are optional, so a timeout changes the verdict only with ``fail_on``."""
         findings = self._findings
         if findings.shown or findings.gaps:
             return
