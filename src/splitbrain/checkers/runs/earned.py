@@ -256,9 +256,16 @@ class Earned:
         power_problems = _power_problems(
             history, [band for band in bands if band.fault == "power"], unserved.nodes
         )
+        stuck = [
+            *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
+            *_restart_problems(history, bands),
+            *_write_problems(history),
+        ]
+        failed_functions = list(self._function_problems(history))
         problems = [
             *power_problems,
             *self._completeness_problems(history),
+            *(() if stuck else failed_functions),
             *(
                 [Problem("no-effect", recovered_statement(recovered), names_files=True)]
                 if recovered
@@ -266,10 +273,9 @@ class Earned:
             ),
             *_pause_problems(pauses),
             *_bypass_problems(history),
-            # A stuck cluster can keep faults from having an effect, so it is reported first.
-            *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
-            *_restart_problems(history, bands),
-            *_write_problems(history),
+            # A stuck cluster can keep faults and functions from working, so it is reported first.
+            *stuck,
+            *(failed_functions if stuck else ()),
             *self._rejection_problems(rejected, bands),
             *_trigger_problems(history, bands, expect.triggers),
             *self._effect_problems(bands, [*hidden_kinds, *rejected]),
@@ -394,7 +400,7 @@ class Earned:
         return share, unanswered, stats
 
     def _completeness_problems(self, history: History) -> Problems:
-        """Report a run that ended early, and functions that never succeeded."""
+        """Report a run that ended early."""
         phases = (value_of(op) for op in reversed(history) if op.f == "phase")
         end = next((value for value in phases if value.get("phase") == "end"), None)
         if end is None:
@@ -411,6 +417,9 @@ class Earned:
             )
         elif end.get("crashed"):
             yield _unearned("unfinished", "the run ended early, because a node crashed")
+
+    def _function_problems(self, history: History) -> Problems:
+        """Report the functions that never succeeded."""
         answers = self._expectation.answers if self._expectation.is_scripted else ()
         succeeded = {
             op.f

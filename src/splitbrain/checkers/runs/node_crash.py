@@ -205,6 +205,7 @@ def _anomalies(
 ) -> Iterator[Anomaly]:
     """Yield an anomaly for each crash, but only one for a node that cannot restart."""
     losses = [band for band in fault_bands(history) if band.fault == "power"]
+    kills = [band for band in fault_bands(history) if band.fault == "kill"] if losses else []
     served_ns = {op.node: op.time_ns for op in history if op.type == "ok"} if losses else {}
     dead_nodes = set()
     for op in crashes:
@@ -220,7 +221,12 @@ def _anomalies(
                 and served_ns.get(op.node, 0) < restarted_ns
             ):
                 dead_nodes.add(op.node)
-                yield _anomaly(op, panic, lost_power_ns=band.begin_ns)
+                was_killed_since = any(
+                    op.node in (kill.value.get("targets") or ())
+                    for kill in kills
+                    if restarted_ns < kill.begin_ns <= op.time_ns
+                )
+                yield _anomaly(op, panic, None if was_killed_since else band.begin_ns)
                 break
         else:
             anomaly = _anomaly(op, panic)
