@@ -272,7 +272,9 @@ class _Driver:
         self._director: asyncio.Task[None] | None = None
         nodes = setup.test.client_nodes
         self._gate = LoadGate(
-            [nodes[i % len(nodes)] for i in range(self._spec.concurrency)], workload.answers
+            [nodes[i % len(nodes)] for i in range(self._spec.concurrency)],
+            workload.answers,
+            sends_deletes=not self._spec.is_simulated,
         )
         self._fault_results: dict[int, asyncio.Future[Op]] = {}
         """The completions that the director awaits, by the index of the invocation."""

@@ -37,9 +37,18 @@ class LoadGate:
     Args:
         worker_nodes: the node of each worker.
         answers: the error codes that are normal results, such as that of an empty queue.
+        sends_deletes: whether a load of writes includes deletes. Simulations have none, so that
+            they replay.
     """
 
-    def __init__(self, worker_nodes: Sequence[str], answers: Collection[str]) -> None:
+    def __init__(
+        self,
+        worker_nodes: Sequence[str],
+        answers: Collection[str],
+        *,
+        sends_deletes: bool = False,
+    ) -> None:
+        self._sends_deletes = sends_deletes
         self._answers = answers
         self._worker_nodes = worker_nodes
         self._directed: _Clients | None = None
@@ -96,12 +105,16 @@ class LoadGate:
             offer = generator.op(test, ctx)
             if not isinstance(offer, Emit):
                 return offer
-            is_preferred = is_write if load.prefers == "writes" else is_read
-            if not load.prefers or is_preferred(offer.op):
+            if self._is_preferred(load, offer.op):
                 break
         assert isinstance(offer, Emit)
         op = at_time(offer.op, max(offer.op.time_ns, clients.due_ns))
         return Emit(op, Gated(offer.next, self))
+
+    def _is_preferred(self, load: ClientLoad, op: Op) -> bool:
+        if load.prefers == "writes":
+            return is_write(op) or (self._sends_deletes and op.f == "delete")
+        return not load.prefers or is_read(op)
 
     def observe(self, op: Op) -> None:
         """Count a client's invocation or completion."""

@@ -29,6 +29,8 @@ from splitbrain.systems.clients import session_of
 class DeploymentCalls:
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
+        self._claimants: list[str] = []
+        """The nodes that last reported being a leader, starting with the most recent claim."""
 
     async def is_ready(self, node: str) -> bool:
         return bool(await call_plugin(self.deployment.is_ready, node))
@@ -43,8 +45,22 @@ class DeploymentCalls:
                 )
             return list(leaders or ())
         if isinstance(deployment, LeaderCheck):
-            return await poll_leaders(deployment.is_leader, deployment.testbed.nodes)
+            if deployment.spec.is_simulated:  # its histories depend on the order of the nodes
+                return await poll_leaders(deployment.is_leader, deployment.testbed.nodes)
+            return await self._newest_leaders(deployment)
         return ()
+
+    async def _newest_leaders(self, check: LeaderCheck) -> Sequence[str]:
+        """Put a new leader before a deposed one, and do not wait for nodes that cannot respond."""
+        nodes = self.deployment.testbed.nodes
+        statuses = {name: node.state().status for name, node in nodes.items()}
+        awake = [name for name in nodes if statuses[name] not in ("paused", "killed")]
+        leaders = await poll_leaders(check.is_leader, awake)
+        earlier = [
+            name for name in self._claimants if name in leaders or statuses[name] == "paused"
+        ]
+        self._claimants = [name for name in leaders if name not in earlier] + earlier
+        return [name for name in self._claimants if name in leaders]
 
     async def server_version(self, node: str) -> str:
         if isinstance(self.deployment, ServerVersion):

@@ -71,4 +71,29 @@ async def divided_writes(play: Play) -> None:
         await play.probe(_READS, side, of="reads")
 
 
-FAULT_SEQUENCES = by_name(stale_replica, restarted_replica, rotating_quorums, divided_writes)
+@sequence(needs=("partition", "crash"), uses=("delay", "one-way"), min_nodes=3, leaderless=True)
+async def partial_writes(play: Play) -> None:
+    """Crashes a node whose writes have reached no other, and reads with it and then without it."""
+    coordinator = play.minority("coordinator")[0]
+    hop = play.pick(0.2, 0.1)
+    await play.burst(10, coordinator, of="reads")  # opens its connections
+    slow = await play.slow_links(hop, to=coordinator)
+    for _ in range(4):  # so that the cut finds writes in each of their phases
+        await play.send(2, coordinator, of="writes")
+        await play.sleep(hop / 3)
+    cut = await play.cut(
+        coordinator, play.others(coordinator), both_ways=not play.has("one-way")
+    )
+    await play.send(2, coordinator, of="writes")
+    await play.sleep(3.0)  # TCP resends the writes even after the crash, but ever more rarely
+    await play.crash(coordinator)
+    await play.restart(coordinator)
+    await play.heal(slow, cut)
+    await play.probe(12, coordinator, of="reads")
+    await play.isolate(coordinator)
+    await play.reads()
+
+
+FAULT_SEQUENCES = by_name(
+    stale_replica, restarted_replica, rotating_quorums, divided_writes, partial_writes
+)

@@ -1,0 +1,99 @@
+"""Sequences in which a node with a particular past becomes the leader, or stands for election."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from splitbrain.nemesis.sequences.definition import by_name, sequence
+from splitbrain.nemesis.sequences.faults import Started
+from splitbrain.nemesis.sequences.play import Play
+
+
+@sequence(needs="partition", min_nodes=3)
+async def outdated_candidate(play: Play) -> None:
+    """Lets a former leader with the longest log stand for election, although it missed a write."""
+    old = await play.leader("old leader")
+    first_cut = await play.isolate(old)
+    await play.burst(20, old, of="writes")
+    new = await play.leader("new leader", besides=old)
+    await play.probe(play.pick(1, 2), new, of="writes")
+    leaving = [new, *play.minority("voter", besides=(old, new))[1:]]
+    await _swap_isolation(play, first_cut, leaving)
+    await play.leader("third leader", besides=leaving)
+    await play.reads(count=5)
+    await play.writes(2)
+
+
+@sequence(needs="partition", uses="transfer", min_nodes=3)
+async def returning_leader(play: Play) -> None:
+    """Deposes a leader with unfinished work, and makes it lead again without a restart."""
+    old = await play.leader("old leader")
+    await play.reads(count=4)
+    cut = await play.isolate(old)
+    await play.send(play.pick(2, 6), old, of="writes")
+    await play.send(2, old, of="reads")
+    transfer = None
+    if play.has("transfer") and play.pick(True, True, False):
+        transfer = play.launch("transfer", to=play.random.choice(play.others(old)))
+    await play.leader("new leader", besides=old)
+    await play.writes(play.pick(8, 2))
+    await play.heal(transfer)
+    await play.heal(cut)
+    await _elect(play, old)
+    await play.writes(3)
+
+
+@sequence(
+    needs="crash",
+    uses=("compact", "transfer", "partition"),
+    min_nodes=3,
+    presets="snapshots",
+    crash_points=True,
+)
+async def interrupted_snapshot(play: Play) -> None:
+    """Crashes a follower while it installs a snapshot, and makes it lead once it has caught up."""
+    leader = await play.leader()
+    laggard = play.minority("laggard", besides=leader)[0]
+    await play.writes(10)
+    await play.crash(laggard)
+    for _ in range(2):
+        await play.writes(play.pick(30, 60))
+        if play.has("compact"):
+            await play.inject("compact", leader)
+        await play.crash_during(laggard, _catch_up(play, laggard))
+    await play.restart(laggard)
+    await _elect(play, laggard)
+
+
+async def _catch_up(play: Play, node: str) -> None:
+    await play.recover(node)
+    await play.sleep(0.5)  # the leader may have served the reads
+
+
+async def _elect(play: Play, node: str) -> None:
+    """Make a node the leader, and read its data. Many systems serve no reads from a follower's."""
+    if play.has("transfer") or not play.has("partition"):
+        await play.promote(node)
+        return
+    await play.reads(node, count=3)
+    leader = await play.find_leader()
+    if leader is not None and leader != node:
+        # Of the nodes that remain, only this one has the last write, so no other can be elected.
+        outdated = play.minority("outdated voter", besides=(leader, node))
+        cut = await play.isolate(outdated)
+        await play.probe(1, play.others(outdated), of="writes")
+        leaving = [leader, *play.others(leader, node, outdated)][: len(outdated)]
+        await _swap_isolation(play, cut, leaving)
+        await play.find_leader(besides=leaving)
+    await play.reads(node, count=15)
+
+
+async def _swap_isolation(play: Play, cut: Started, nodes: Sequence[str]) -> None:
+    """Isolate nodes and end an earlier partition, in that order if the fault model allows it."""
+    if not play.may_isolate(nodes):
+        await play.heal(cut)
+    await play.isolate(nodes)
+    await play.heal(cut)
+
+
+FAULT_SEQUENCES = by_name(outdated_candidate, returning_leader, interrupted_snapshot)
