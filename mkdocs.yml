@@ -26,6 +26,7 @@ nav:
           - guides/where-nodes-run.md
           - guides/kubernetes.md
       - Add your own system:
+          - getting-started/any-language.md
           - getting-started/own-service.md
           - guides/add-a-database.md
           - getting-started/simulate-your-service.md
@@ -102,6 +103,7 @@ nav:
           - reference/checking.md
           - reference/history-formats.md
       - Extending:
+          - reference/system-files.md
           - reference/systems.md
           - reference/plugins.md
           - reference/client-programs.md

@@ -28,6 +28,7 @@ from splitbrain.env.platforms import is_linux
 
 _LISTED = [name for names in COMMAND_GROUPS.values() for name in names]
 _MODULES = {name: name for name in _LISTED} | {
+    "check-client": "check_client",
     "list": "listing",
     "operator": "kubernetes",
     "kubernetes": "kubernetes",  # the older name of ``operator``

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).resolve().parents[2]
 FILE_CLIENT = f"{sys.executable} -S {Path(__file__).with_name('file_client.py')}"
 pytestmark = pytest.mark.processes
 
@@ -65,12 +64,12 @@ def redis(tmp_path):
 
 @pytest.fixture(scope="module")
 def go_client(tmp_path_factory):
-    """The path of the compiled Go example client."""
+    """The path of a compiled Go client, which does not declare its operations."""
     go = shutil.which("go")
     if go is None:
         pytest.skip("go is not installed: apt install golang")
     program = tmp_path_factory.mktemp("go") / "redis-client"
-    source_directory = ROOT / "examples" / "redis-client"
+    source_directory = Path(__file__).with_name("redis_client")
     subprocess.run([go, "build", "-o", program, "."], cwd=source_directory, check=True)
     return program
 

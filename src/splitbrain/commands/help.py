@@ -16,7 +16,7 @@ COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Find bugs": ("sweep", "hunt", "run", "check"),
     "More ways to test": ("demo", "drill", "experiment", "mark"),
     "Analyze": ("report", "serve", "replay", "shrink", "compare", "trends", "export"),
-    "Set up": ("list", "doctor", "new", "image", "completion", "heal", "prune"),
+    "Set up": ("list", "doctor", "new", "check-client", "image", "completion", "heal", "prune"),
     "minitikv": ("up", "edge", "operator", "selftest"),
 }
 """All commands by heading, in the order in which ``splitbrain --help`` lists them."""

@@ -166,13 +166,11 @@ def command(
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
     from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.specify import options_of, with_numeric_durations
-    from splitbrain.runner.system_choice import with_endpoint_system
-    from splitbrain.substrates.docker.options import reject_compose_path
+    from splitbrain.runner.system_choice import with_implied_settings
     from splitbrain.systems.installation import remembered_versions
 
     # Planning validates hundreds of configurations, and each may depend on the server's version.
     click.get_current_context().with_resource(remembered_versions())
-    reject_compose_path(arguments["compose"])
     arguments["context"] = confirmed_context(arguments)
     catalogs = Catalogs()
     settings = {
@@ -181,7 +179,7 @@ def command(
         if value not in (None, ()) and value is not False  # keep 0, although 0 == False
     }
     catalog = catalogs.of(arguments["load"])
-    settings = with_endpoint_system(settings, catalog)
+    settings = with_implied_settings(settings, catalog)
     if "options" in settings:
         given = options_of(settings["options"])
         stored = with_numeric_durations(catalog.stored_options(given), catalog)
@@ -206,6 +204,8 @@ def command(
             "--dask cannot be used with existing servers, containers or SSH hosts, because all "
             "workers would share them. Remove --dask"
         )
+    if dask and target.real is not None and target.real.has_running_servers:
+        raise RequestError("--dask cannot be used with a Compose file. Remove --dask")
     system = target.configuration(ConfigurationChoice(0)).system
     print_default_system_note(catalog, system, err=True)
     screen = Screen(as_json=as_json, command_of=lambda spec: command_of(spec, catalogs))
@@ -214,7 +214,11 @@ def command(
             click.echo(f"note: {reason}", err=True)
     if target.real is not None and "on" not in settings:
         click.echo(f"note: testing {system} with --on {target.real.substrate}", err=True)
-    for note in (*target.omitted_faults(), *target.traffic_estimates(request.seconds)):
+    for note in (
+        *target.omitted_faults(),
+        *target.client_notes(),
+        *target.traffic_estimates(request.seconds),
+    ):
         click.echo(f"note: {note}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
     screen.end(request, outcome, target.places, system if target.simulates_program else "")

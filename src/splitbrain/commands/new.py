@@ -23,7 +23,11 @@ def command() -> None:
 @command.command(
     short_help="Generate a plugin for your system, and a test for it.",
     platforms=LINUX_AND_MACOS,
-    examples=("splitbrain new system mystore", "splitbrain new system mydb --sql --endpoints"),
+    examples=(
+        "splitbrain new system mystore",
+        "splitbrain new system mystore --toml",
+        "splitbrain new system mydb --sql --endpoints",
+    ),
 )
 @click.argument("name")
 @click.option(
@@ -36,15 +40,27 @@ def command() -> None:
     is_flag=True,
     help="Generate a plugin for a SQL database. Default: a key-value store.",
 )
-def system(name: str, endpoints: bool, sql: bool) -> None:
+@click.option(
+    "--toml",
+    is_flag=True,
+    help="Generate splitbrain.toml for a server in any language. Default: a Python plugin.",
+)
+def system(name: str, endpoints: bool, sql: bool, toml: bool) -> None:
     """Generate NAME.py, a plugin that starts and connects to your system, and a test for the plugin.
 
     Both files work as generated, against a small bundled server. Edit the parts marked REPLACE to
     use your system instead.
     """
     from splitbrain.runner import catalog as catalogs
-    from splitbrain.skeletons.writer import write_system
+    from splitbrain.skeletons.writer import write_system, write_system_file
 
+    if toml:
+        if endpoints or sql:
+            raise click.UsageError("--toml cannot be used with --endpoints or --sql")
+        path = write_system_file(name, Path())
+        click.echo(f"Wrote {path}. Edit the parts marked REPLACE, and then run:\n")
+        click.echo(f"splitbrain check-client --load {path}\nsplitbrain hunt --load {path}")
+        return
     files = write_system(name, Path(), catalogs.builtin(), endpoints=endpoints, sql=sql)
     width = len(str(files.test))
     click.echo(f"{files.plugin!s:{width}}  the plugin; edit the parts marked REPLACE")

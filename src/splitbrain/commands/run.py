@@ -119,7 +119,7 @@ def command(
     stored = _stored_spec(settings) if "/" in settings["workload"] else None
     settings["context"] = confirmed_context(settings, is_dry_run=dry_run)
     source_of = click.get_current_context().get_parameter_source
-    for name in ("system", "on", "time_limit"):  # their defaults depend on the test
+    for name in ("system", "on", "nodes", "time_limit"):  # their defaults depend on the test
         if source_of(name) is click.core.ParameterSource.DEFAULT:
             del settings[name]
     request = Request(
@@ -131,7 +131,8 @@ def command(
         announce(test.spec, _outside_model(test), is_plugin=is_plugin)
     if stored is None:
         print_default_system_note(request.catalog, test.spec.system, err=as_json or dry_run)
-        if test.spec.substrate != settings.get("on", DEFAULTS["on"]):
+        is_chosen = test.spec.substrate != settings.get("on", DEFAULTS["on"])
+        if is_chosen and not test.spec.traits.attaches_to_servers:
             note = f"using --on {test.spec.substrate}, because local does not support this test"
             if test.spec.traits.hides_local_servers:
                 note += "; its nodes cannot reach other servers, including those on 127.0.0.1"

@@ -48,6 +48,14 @@ class DriverOptions(Options, owner="clients"):
     )
 
 
+class OperationOptions(Options, owner="client-program"):
+    client_operations: tuple[str, ...] = option(
+        "",
+        "Comma-separated operations that the client program implements, such as read,write. The "
+        "default is what the program declares.",
+    )
+
+
 class LeaseOptions(Options, owner="locks"):
     """The lease of the locks in the ``lock`` workload."""
 

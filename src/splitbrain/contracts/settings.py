@@ -145,9 +145,9 @@ _ROWS = (
     RunSetting(
         "compose",
         NonEmptyStr,
-        "With --on docker, use the existing containers of this Compose project as nodes, and "
-        "undo the faults afterwards. Default: start new containers.",
-        metavar="PROJECT",
+        "Use the services of a Compose project as nodes. A file gives each run a private copy. A "
+        "name selects a running project, whose faults are undone afterwards. Default: start new nodes.",
+        metavar="FILE|NAME",
         scope="run",
     ),
     RunSetting(
@@ -323,7 +323,13 @@ _ROWS = (
         "--option",
         "NAME=VALUE",
     ),
-    RunSetting("load", StrTuple, "Load a plugin file. Can be repeated.", (), metavar="FILE.py"),
+    RunSetting(
+        "load",
+        StrTuple,
+        "Load a Python plugin or a TOML system file. Can be repeated.",
+        (),
+        metavar="FILE",
+    ),
 )
 SETTINGS: Mapping[str, RunSetting] = {setting.name: setting for setting in _ROWS}
 DEFAULTS: Mapping[str, Any] = {setting.name: setting.default for setting in _ROWS}

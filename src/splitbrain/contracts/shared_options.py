@@ -27,7 +27,8 @@ class RunOptions(Options, owner="run"):
     election_seconds: float | None = option(
         None,
         "Roughly how many seconds an existing cluster takes to detect a failed node. Faults are "
-        "timed in multiples of this. The default depends on the system. Requires --endpoints.",
+        "timed in multiples of this. The default depends on the system. Requires --endpoints, "
+        "--compose or --container.",
         between=(0.1, 30),
     )
     failover_seconds: float | None = option(

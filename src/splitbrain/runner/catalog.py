@@ -443,7 +443,7 @@ def _may_inherit_witness_keys(workload: Workload) -> bool:
 
 
 _NEWER_SYSTEM_OPTIONS = frozenset(
-    {"client-program", "allow-side-effects"}
+    {"client-program", "client-operations", "check-client-replies", "allow-side-effects"}
     | {"sql-tables", "sql-key-type", "sql-access", "sql-upsert", "sql-pause-ms"}
 )
 """Options of bundled systems that an older subclass in a plugin may define for itself."""

@@ -15,7 +15,7 @@ from splitbrain.contracts.workload import Workload
 from splitbrain.errors import RequestError
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.substrates.proxy.routes import ClientRoutes
-from splitbrain.systems.client_program.client_adapter import ClientProgramOptions
+from splitbrain.systems.client_program.command import ClientProgramOptions
 
 _NOT_CAUSED_BY_RETRIES: Final = frozenset(
     {"garbage-read", "node-crash", "phantom-element", "undecodable"}

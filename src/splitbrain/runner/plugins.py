@@ -63,14 +63,20 @@ def load_module(path: Path, taken: Collection[str] = ()) -> ModuleType:
         PluginError: the file does not exist or contains an error. The message includes the line.
     """
     if not path.is_file():
-        raise PluginError(path, None, "no such file; --load expects a Python file")
+        raise PluginError(
+            path, None, "no such file; --load expects a Python file or a TOML file"
+        )
     name = f"splitbrain_plugin_{path.stem}"
     while name in taken:
         name += "_"
+    if path.suffix.lower() == ".toml":
+        return _system_module(name, path)
     spec = importlib.util.spec_from_file_location(name, path)
     if spec is None or spec.loader is None:
         raise PluginError(
-            path, None, "not a Python file; --load expects a file name that ends in .py"
+            path,
+            None,
+            "not a Python file; --load expects a file name that ends in .py or .toml",
         )
     module = importlib.util.module_from_spec(spec)
     sys.modules[name] = module
@@ -84,6 +90,16 @@ def load_module(path: Path, taken: Collection[str] = ()) -> ModuleType:
     except (Exception, SystemExit) as error:
         problem = f"{type(error).__name__}: {error}"
         raise PluginError(path, error_line(path, error), problem) from error
+    return module
+
+
+def _system_module(name: str, path: Path) -> ModuleType:
+    """Return a plugin that defines the system of a system file."""
+    from splitbrain.systems.toml.description import system_class  # loads asyncio
+
+    system = system_class(path)
+    module = ModuleType(name)
+    vars(module).update(__file__=str(path), SYSTEMS={system.name: system})
     return module
 
 

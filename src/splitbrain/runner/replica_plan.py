@@ -12,7 +12,7 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.errors import Unsupported
 from splitbrain.runner.catalog import Catalog
-from splitbrain.systems.client_program.client_adapter import has_client_program
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.workloads.durability import DurabilityOptions
 
 _REPORTED_STABLE_S: Final = 1.0

@@ -37,7 +37,7 @@ from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult, WatchedResult
 from splitbrain.runner.specify import faults_of, make_spec
 from splitbrain.runner.substrate_choice import choose_for_run
-from splitbrain.runner.system_choice import with_endpoint_system
+from splitbrain.runner.system_choice import with_implied_settings
 
 ARGUMENTS: Final[Mapping[str, Any]] = {
     **{name: setting.default for name, setting in SETTINGS.items() if setting.scope != "run"},
@@ -189,7 +189,7 @@ class Request:
         self.catalog = catalogs.for_dry_run(catalog) if dry_run else catalog
         self._prepared: dict[int, Test] = {}
         """The test that the choice of a substrate has resolved, by its seed, until it is used."""
-        settings = with_endpoint_system(settings, self.catalog)
+        settings = with_implied_settings(settings, self.catalog)
         if spec is None and choose_substrate:
             spec, test = choose_for_run(
                 settings, self.catalog, partial(self._prepare, settings)
@@ -228,8 +228,8 @@ class Request:
         catalog, has_objects = _with_objects(settings, catalog)
         if traits_of(settings["on"]).delays.restart_s and "time_limit" not in given:
             del settings["time_limit"]  # the default depends on the test
-        if "system" not in given:
-            del settings["system"]  # the default depends on the endpoints
+        for name in {"system", "nodes"} - given.keys():
+            del settings[name]  # the default depends on the endpoints or on a system file
         request = cls(settings, catalog=catalog, choose_substrate=choose_substrate)
         request._is_from_python, request._has_objects = True, has_objects
         return request

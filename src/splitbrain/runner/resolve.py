@@ -75,6 +75,7 @@ from splitbrain.runner.replica_plan import comparison_plan
 from splitbrain.runner.sequences import program_of
 from splitbrain.runner.trigger_points import TriggerSupport, trigger_options
 from splitbrain.substrates.clocks.client import ClockOptions
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.sim.knobs import SimOptions, clocks_ahead_ms
 from splitbrain.substrates.sim.python.options import (
     FAILOVERS_VERSION,
@@ -84,6 +85,7 @@ from splitbrain.substrates.sim.python.options import (
     PythonOptions,
 )
 from splitbrain.systems.binaries import binaries_of, missing_binaries
+from splitbrain.systems.client_program.operations import require_declared
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.lifecycle import start_system, validate_system
 from splitbrain.systems.requirements import impossible_faults, reject_missing_methods
@@ -310,6 +312,7 @@ def _require_operations(
             setting="workload",
         )
     reject_missing_methods(system, workload)
+    require_declared(spec, workload)
 
 
 def _check_options(spec: TestSpec, catalog: Catalog) -> None:
@@ -354,9 +357,10 @@ def _check_failover_time(spec: TestSpec, system: SystemUnderTest) -> None:
 
 def _reject_misplaced_options(spec: TestSpec) -> None:
     """Reject the options that require endpoints or another substrate."""
-    if RunOptions.of(spec).election_seconds and not spec.has_endpoints:
+    has_own_servers = spec.has_endpoints or DockerOptions.of(spec).attached
+    if RunOptions.of(spec).election_seconds and not has_own_servers:
         raise RequestError(
-            "option election-seconds requires --endpoints; remove the option",
+            "option election-seconds requires --endpoints, --compose or --container; remove the option",
             option="election-seconds",
         )
     for name in spec.builtin_options:

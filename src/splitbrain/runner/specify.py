@@ -32,11 +32,17 @@ from splitbrain.runner.faults import system_faults
 from splitbrain.runner.old_plugins import takes_endpoints
 from splitbrain.runner.resolve import inside_model, resolve
 from splitbrain.runner.sequence_selection import with_sequences
+from splitbrain.runner.system_choice import with_file_settings
 from splitbrain.runner.trigger_points import reject_idle_triggers
-from splitbrain.substrates.docker.options import DockerOptions, reject_compose_path
+from splitbrain.substrates.docker.options import (
+    DockerOptions,
+    reject_unused_services,
+    require_compose_files,
+)
 from splitbrain.substrates.kubernetes.options import KubernetesOptions
 from splitbrain.substrates.sim.python.options import LATEST_VERSION, PythonOptions
 from splitbrain.substrates.ssh.hosts import choose_hosts
+from splitbrain.systems.client_program.command import with_declared_operations
 
 _POD_SETTINGS = ("context", "namespace", "selector", "statefulset")
 _FLAGS_OF_OPTIONS = {
@@ -58,7 +64,7 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         RequestError: a value is invalid, or a name is unknown.
         Unsupported: a fault in the schedule is not supported.
     """
-    values = {**DEFAULTS, **settings}
+    values = {**DEFAULTS, **with_file_settings(settings, catalog)}
     if values["endpoints"] and values["client_program"]:
         if values["system"] not in (DEFAULTS["system"], "client-program"):
             raise RequestError(
@@ -105,6 +111,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     # Create the system first, so that an unknown system is reported before an unknown schedule.
     spec = with_variant(catalog.scoped(spec), catalog)
+    reject_unused_services(DockerOptions.of(spec))
+    spec = with_declared_operations(spec)
     spec, system = _with_system(
         spec, catalog, values["concurrency"], exists=bool(existing_nodes)
     )
@@ -346,7 +354,7 @@ def _existing_nodes(
     """
     node_settings = traits_of(values["on"]).node_settings
     docker = DockerOptions.given(options)
-    reject_compose_path(docker.compose)
+    require_compose_files(docker)
     has_containers = docker.compose is not None or docker.containers is not None
     if has_containers and "containers" not in node_settings:
         raise RequestError(
@@ -358,7 +366,8 @@ def _existing_nodes(
     substrate = catalog.substrates[values["on"]]()
     if not provides(substrate, FindsNodes):
         return ()
-    names = substrate.existing_nodes(options)
+    newer = catalog.overridden_options.intersection(("node-services", "client-service"))
+    names = substrate.existing_nodes({k: v for k, v in options.items() if k not in newer})
     if names is None:
         return ()
     if values["nodes"] not in (len(names), DEFAULTS["nodes"]):

@@ -33,6 +33,8 @@ _PROCESSES: Final = ("local", "netns")
 
 def choose_for_run(settings: Settings, catalog: Catalog, prepare: Callable[[str], T]) -> T:
     """Prepare a test on the default substrate, or else on the first one that supports it."""
+    if settings.get("compose") or settings.get("containers"):
+        return prepare(node_settings()["compose"])
     default, *others = _PROCESSES
     try:
         return prepare(default)

@@ -1,10 +1,11 @@
-"""Generates a plugin for a new system, and a test for it, from the templates of this package."""
+"""Generates a system file, or a plugin and its test, from the templates of this package."""
 
 from __future__ import annotations
 
 import builtins
 import importlib.util
 import keyword
+from collections.abc import Mapping
 from pathlib import Path
 
 import msgspec
@@ -12,6 +13,7 @@ from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from splitbrain.errors import HostError, RequestError
 from splitbrain.runner.catalog import Catalog
+from splitbrain.systems.toml.form import NAME
 
 _STAND_IN_ADDRESS = "127.0.0.1:8000"
 _TEMPLATE_NAMES = ("Client", "ClassVar", "HTTPConnection", "HTTPException", "SYSTEMS")
@@ -57,13 +59,6 @@ def write_system(
         first=_first_command(name, system, endpoints=endpoints, sql=sql),
     )
     _validate_name(name, written, catalog)
-    templates = Environment(  # noqa: S701  # the output is Python, not HTML
-        loader=PackageLoader("splitbrain", "skeletons"),
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        keep_trailing_newline=True,
-    )
     template_values = {
         "system": system,
         "file": written.plugin.name,
@@ -76,12 +71,33 @@ def write_system(
         (written.plugin, "sql.py.j2" if sql else "kv.py.j2"),
         (written.test, "test.py.j2"),
     ):
-        try:
-            text = templates.get_template(template).render(template_values)
-            path.write_text(text, encoding="utf-8")
-        except OSError as error:
-            raise HostError(f"{path}: {error.strerror}") from error
+        _write(path, template, template_values)
     return written
+
+
+def write_system_file(name: str, directory: Path) -> Path:
+    """Write splitbrain.toml into ``directory``, and return its path. Raises like ``write_system``."""
+    path = directory / "splitbrain.toml"
+    if not NAME.fullmatch(name):
+        raise RequestError(f"invalid name {name!r}: expected a word such as my-store")
+    if path.exists():
+        raise RequestError(f"{path} already exists. Edit or remove it.")
+    _write(path, "system.toml.j2", {"system": name})
+    return path
+
+
+def _write(path: Path, template: str, values: Mapping[str, object]) -> None:
+    templates = Environment(  # noqa: S701  # the output is not HTML
+        loader=PackageLoader("splitbrain", "skeletons"),
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        keep_trailing_newline=True,
+    )
+    try:
+        path.write_text(templates.get_template(template).render(values), encoding="utf-8")
+    except OSError as error:
+        raise HostError(f"{path}: {error.strerror}") from error
 
 
 def _class_name(name: str) -> str:

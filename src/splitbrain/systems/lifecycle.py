@@ -10,6 +10,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.systems.client_program import client_adapter
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.requirements import reject_unproxied, validate_deployment
@@ -18,9 +19,11 @@ from splitbrain.systems.sql.database import SqlDatabase, validate_sql
 
 def validate_system(system: SystemUnderTest, spec: TestSpec) -> None:
     """Reject an invalid or unsupported test before anything is started."""
-    uses_program = client_adapter.has_client_program(spec)
+    uses_program = has_client_program(spec)
     if uses_program:
-        client_adapter.validate_program(spec)
+        client_adapter.validate_program(system, spec)
+    else:
+        client_adapter.reject_program_options(spec)
     if isinstance(system, SqlDatabase):
         validate_sql(system, spec)
     if isinstance(system, SelfManaged):
@@ -35,7 +38,7 @@ async def start_system(
     system: SystemUnderTest, spec: TestSpec, testbed: Testbed, random: Random, pacer: Pacer
 ) -> RunningSystem:
     """Start the system on every node, without waiting for it to become ready."""
-    uses_program = client_adapter.has_client_program(spec)
+    uses_program = has_client_program(spec)
     if uses_program and spec.has_endpoints:
         return DeployedCluster(system, spec, testbed, client_adapter.ProgramDeployment)
     if isinstance(system, SelfManaged):
@@ -44,5 +47,5 @@ async def start_system(
         running = cluster = DeployedCluster(system, spec, testbed)
         await cluster.launch()
     if uses_program:
-        running.openers = client_adapter.program_openers(system, spec, testbed)
+        running.openers = client_adapter.NodeClients(system, spec, testbed).openers
     return running

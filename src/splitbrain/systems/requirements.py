@@ -33,6 +33,7 @@ from splitbrain.contracts.workload import METHODS, Workload
 from splitbrain.env.install_hints import missing_package, outdated_package
 from splitbrain.errors import NotInstalled, RequestError, Unsupported, describe_origin
 from splitbrain.substrates.clocks.client import impossible_as_nobody
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.cluster import prefixes_transactions
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.installation import Installation
@@ -60,7 +61,8 @@ def validate_deployment(system: SystemUnderTest, spec: TestSpec) -> None:
     # Unless the deployment confines them, transactions could overwrite existing data.
     is_unconfined = spec.vocabulary == "txn" and not prefixes_transactions(kind)
     if is_started:
-        if issubclass(kind, Namespace) or system.driver.login or is_unconfined:
+        may_overwrite = is_unconfined and not has_client_program(spec)  # its keys get a prefix
+        if issubclass(kind, Namespace) or system.driver.login or may_overwrite:
             reject_existing_containers(spec, system.name)
         require_simulator(system, spec, is_allowed=capabilities.simulates_program)
     system.timeouts(spec)  # rejects the settings that it cannot parse

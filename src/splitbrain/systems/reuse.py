@@ -23,7 +23,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program
 from splitbrain.env.plugin_attributes import is_bundled
-from splitbrain.systems.client_program.client_adapter import has_client_program
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.cluster import DeployedCluster, prefixes_transactions
 from splitbrain.systems.common.sessions import closing

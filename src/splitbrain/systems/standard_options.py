@@ -50,6 +50,6 @@ class StandardOptions(ConsistencyOptions, DriverOptions, LeaseOptions):
     @property
     def client_program(self) -> str | None:
         """The command of the program that replaces the system's clients."""
-        from splitbrain.systems.client_program.client_adapter import ClientProgramOptions
+        from splitbrain.systems.client_program.command import ClientProgramOptions
 
         return ClientProgramOptions.of(self._values).client_program

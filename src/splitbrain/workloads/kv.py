@@ -10,13 +10,14 @@ attempt that succeeds.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.checkers.linearizable.checker import LinearizableChecker
 from splitbrain.checkers.linearizable.model import make_model
+from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.generator import Context, Generator
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import ClientState, Kv, OpenKv, Workload
@@ -99,9 +100,11 @@ def kv(spec: TestSpec) -> Workload:
     """
     options = KvOptions.of(spec)
     reads, tries = options.read_share, options.tries
+    functions, methods = _supported(OperationOptions.of(spec).client_operations)
+    changes = [f for f in _CHANGES if f in functions]
 
     def draw(stream: Stream, unique: int) -> tuple[str, Any]:
-        f = "read" if stream.random() < reads else stream.choice(_CHANGES)
+        f = "read" if stream.random() < reads else stream.choice(changes)
         prefix = {"write": "w", "cas": "c", "append": "+"}.get(f)
         return f, None if prefix is None else f"{prefix}{unique}"
 
@@ -113,14 +116,23 @@ def kv(spec: TestSpec) -> Workload:
         final_reads="any-node",
         client=lambda open_kv: KvTextClient(open_kv, tries),
         checkers={"linearizable": LinearizableChecker(make_model("kv"))},
-        functions=("read", "write", "delete", "cas", "append"),
+        functions=functions,
         client_state=ClientState.STATELESS,
-        methods=("get", "put", "delete", "cas"),
+        methods=methods,
         answers=frozenset({"cas-mismatch", CONTENDED}),
     )
     return with_witness_keys(
         workload, spec, write_and_read("write", "w0", "w0"), window=options
     )
+
+
+def _supported(operations: Collection[str]) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    """Return the workload's functions and methods. A client program may omit cas or delete."""
+    if "delete" in operations and "cas" not in operations:
+        return ("read", "write", "delete"), ("get", "put", "delete")
+    if "cas" in operations and "delete" not in operations:
+        return ("read", "write", "cas", "append"), ("get", "put", "cas")
+    return ("read", "write", "delete", "cas", "append"), ("get", "put", "delete", "cas")
 
 
 WORKLOADS = {"kv": kv}

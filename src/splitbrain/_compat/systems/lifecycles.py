@@ -19,9 +19,9 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.systems.client_program.client_adapter import (
     AnyServers,
-    has_client_program,
     with_client_program,
 )
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.sql.database import SqlDatabase

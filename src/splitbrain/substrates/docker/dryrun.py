@@ -277,6 +277,18 @@ class DryTestbed:
             gateway = pools[0].get("Gateway", "")
         self._link(ips, gateway, image_tag())
 
+    def copy_nodes(self) -> None:
+        """Print the commands that would start and remove a private copy of a Compose project."""
+        compose = "docker compose -p splitbrain-dry-run -f RUN/compose.json"
+        self.say(f"{compose} up --detach")
+        self._end_lines.append(f"{compose} down --volumes")
+        ips = {}
+        for name in self.spec.nodes:
+            ips[name] = {"default": f"IP-OF-{name}"}
+            address = f"IP-OF-{name}:{self.options.port or 0}"
+            self.nodes[name] = DryNode(name, f"splitbrain-dry-run-{name}", address, self)
+        self._link(ips, "GATEWAY", image_tag())
+
     def _link(self, ips: Addresses, gateway: str, image: str) -> None:
         self.net = DryLinks(
             self.say,
@@ -398,6 +410,9 @@ def rehearsal(
     testbed = DryTestbed(spec, options, say, ports, image, has_queue=has_queue)
     if not testbed.options.attached:
         testbed.create_nodes()
+        return testbed
+    if options.is_copy:
+        testbed.copy_nodes()
         return testbed
     with contextlib.closing(connect()) as client:
         testbed.borrow_nodes(client)

@@ -39,16 +39,41 @@ class DockerOptions(PortOptions, owner="docker"):
     )
     compose: str = option(
         "",
-        "Name of a Compose project whose existing containers are tested. Equivalent to "
-        "--compose.",
+        "Compose file to test a private copy of, or the name of a running Compose project. "
+        "Equivalent to --compose.",
     )
     containers: tuple[str, ...] = option(
         "", "Comma-separated names of existing containers to test. Equivalent to --container."
     )
+    node_services: tuple[str, ...] = option(
+        "",
+        "Comma-separated Compose services that are the nodes. The other services run without "
+        "faults or clients. The default is all services except the client-service.",
+    )
+    client_service: str = option(
+        "",
+        "Compose service, or with --container the container, in which the client program runs. "
+        "By default, it runs on this machine.",
+    )
+
+    @property
+    def compose_files(self) -> tuple[str, ...]:
+        """The files in ``compose``. A valid name of a project is never taken for a path."""
+        text = self.compose
+        if not text or is_project_name(text):
+            return ()
+        if "/" in text or text.endswith((".yaml", ".yml", ".json")) or os.path.exists(text):
+            return (text,) if os.path.exists(text) else tuple(text.split(","))
+        return ()
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether each run starts its own copy of a Compose project."""
+        return bool(self.compose_files)
 
     @property
     def attached(self) -> bool:
-        """Whether the nodes are existing containers."""
+        """Whether the nodes are containers with their own commands, which may be those of a copy."""
         return bool(self.compose or self.containers)
 
     @property
@@ -68,6 +93,7 @@ class DockerOptions(PortOptions, owner="docker"):
             raise RequestError(
                 "--compose and --container cannot be used together", setting="compose"
             )
+        require_compose_files(self)
         if not self.attached:
             if self.port:
                 raise RequestError(
@@ -86,32 +112,31 @@ class DockerOptions(PortOptions, owner="docker"):
                 )
 
 
+def reject_unused_services(options: DockerOptions) -> None:
+    """Raise RequestError if an option names services, but the test has none."""
+    if options.node_services and not options.compose:
+        raise RequestError("option node-services requires --compose", option="node-services")
+    if options.client_service and not options.attached:
+        raise RequestError(
+            "option client-service requires --compose or --container", option="client-service"
+        )
+
+
 def is_project_name(text: str) -> bool:
     """Whether Compose allows this name for a project."""
     return _PROJECT_NAME.fullmatch(text) is not None
 
 
-def reject_compose_path(project: str | None) -> None:
-    """Raise RequestError if ``--compose`` of ``run`` or ``hunt`` is a path, as it is for ``sweep``.
-
-    A valid name is never taken for a path, because Compose names a project after its directory.
-    """
-    if not project or is_project_name(project):
-        return
-    if os.path.isdir(project):
-        kind = "directory"
-    elif os.path.exists(project) or project.endswith((".yaml", ".yml", ".json")):
-        kind = "file"
-    elif "/" in project:
-        kind = "path"
-    else:
-        return
-    raise RequestError(
-        f"--compose takes the name of a running Compose project, but {project!r} is a {kind}. "
-        "Start the project, find its name with 'docker compose ls', and pass --on docker "
-        "--compose NAME. To test a private copy of the project, use 'splitbrain sweep --compose FILE'",
-        setting="compose",
-    )
+def require_compose_files(options: DockerOptions) -> None:
+    """Raise RequestError if ``--compose`` is a path, but not that of a file."""
+    for path in options.compose_files:
+        if not os.path.isfile(path):
+            problem = "is a directory" if os.path.isdir(path) else "does not exist"
+            raise RequestError(
+                f"--compose takes a Compose file or the name of a running project, but {path!r} "
+                f"{problem}",
+                setting="compose",
+            )
 
 
 def memory_bytes(text: str) -> int:

@@ -7,6 +7,7 @@ import contextlib
 import functools
 import logging
 import os
+import re
 import shutil
 import sys
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -22,8 +23,9 @@ from splitbrain.contracts.substrate_capabilities import (
     Rehearses,
 )
 from splitbrain.contracts.testbed import RunInfo, Testbed
-from splitbrain.errors import HostError, RequestError, SplitbrainError
+from splitbrain.errors import HostError, RequestError, SplitbrainError, UnknownName
 from splitbrain.substrates.clocks.client import ClockOptions, problems_here
+from splitbrain.substrates.docker.compose.cluster_file import cluster_file
 from splitbrain.substrates.docker.doctor import engine_rows
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
@@ -48,6 +50,9 @@ _MOUNTS_NEED_ROOT = (
 _DATA_UNCHANGEABLE = (
     "splitbrain does not corrupt the data of existing containers. Remove the fault from "
     "--nemesis"
+)
+_CLIENT_IN_CONTAINER = (
+    "the links of a client in a container cannot be affected. Remove the option client-service"
 )
 _IMPOSSIBLE_IF_ATTACHED = (
     ("disk", _RELIABLE_DISK),
@@ -106,14 +111,18 @@ class DockerSubstrate(RealSubstrate, FindsNodes, FindsPorts, Rehearses, Diagnose
         Raises:
             RequestError: a substrate option is invalid.
         """
-        if not DockerOptions.from_spec(spec).attached:
+        options = DockerOptions.from_spec(spec)
+        if not options.attached:
             return {}
-        return {
+        reasons = {
             fault: why
             for fault in Fault
             for part, why in _IMPOSSIBLE_IF_ATTACHED
             if part in str(fault)
         }
+        if options.client_service:
+            reasons[Fault.CLIENT_LINKS] = _CLIENT_IN_CONTAINER
+        return reasons
 
     def why_no_mounts(self, spec: TestSpec) -> str | None:
         """Return the reason why containers cannot use lossy disks, or None if they can."""
@@ -136,14 +145,15 @@ class DockerSubstrate(RealSubstrate, FindsNodes, FindsPorts, Rehearses, Diagnose
         return node_names(TestSpec(workload="", options=options))
 
     def require_ports(self, spec: TestSpec, nodes: Collection[str]) -> None:
-        for target in _targets(spec):
-            if target.node in nodes and not target.port:
-                exposed = ", ".join(map(str, target.exposed)) or "none"
+        for node, ports in _candidate_ports(spec).items():
+            if node in nodes and len(ports) != 1:
+                exposed = ", ".join(map(str, ports)) or "none"
                 raise RequestError(
-                    f"cannot determine the port of {target.node}: its container does not expose "
+                    f"cannot determine the port of {node}: its container does not expose "
                     f"exactly one TCP port (exposed: {exposed}). "
                     "Specify the port, for example with --option port=8000. If clients do not "
-                    "connect to this service, name another entry; see docs/guides/stacks.md"
+                    "connect to this service, list the others in --option node-services=A,B, or "
+                    "in a stack, name another entry"
                 )
 
     def doctor_rows(self) -> list[DoctorRow]:
@@ -172,10 +182,14 @@ class DockerSubstrate(RealSubstrate, FindsNodes, FindsPorts, Rehearses, Diagnose
         client = await asyncio.to_thread(connect)
         # These modules import the docker package. ``connect`` has checked that it is installed.
         from splitbrain.substrates.docker.borrowed import BorrowedTestbed
+        from splitbrain.substrates.docker.copied import CopiedTestbed
         from splitbrain.substrates.docker.testbed import CreatedTestbed, find_image
 
         try:  # this can take minutes, so do it before the testbed's clock starts
             image = await asyncio.to_thread(find_image, client, options, run.needs)
+            if options.is_copy:
+                ports = await asyncio.to_thread(_prepare_copy, run.spec)
+                return CopiedTestbed(run, options, client, image, ports)
         except BaseException:
             client.close()
             raise
@@ -190,7 +204,55 @@ def node_names(spec: TestSpec) -> tuple[str, ...]:
         RequestError: the options conflict, or do not match any container.
         HostError: Docker is unreachable, or the containers cannot be used as nodes.
     """
-    return tuple(target.node for target in _targets(spec))
+    options = DockerOptions.from_spec(spec)
+    if options.is_copy:
+        names = cluster_file(options).servers
+    else:
+        names = [target.node for target in _targets(spec)]
+    if options.node_services:
+        return tuple(_containers_of(options.node_services, names))
+    if options.client_service and options.compose:
+        clients = _containers_of([options.client_service], names)
+        return tuple(name for name in names if name not in clients)
+    return tuple(names)
+
+
+def _containers_of(services: Sequence[str], names: Sequence[str]) -> Collection[str]:
+    """Return the containers of these services. Several of one service are named SERVICE-NUMBER.
+
+    >>> list(_containers_of(["db", "web"], ["db", "db-2", "web-1", "web-2"]))
+    ['db', 'web-1', 'web-2']
+    """
+    selected = []
+    for service in services:
+        replicas = [name for name in names if re.fullmatch(rf"{re.escape(service)}-\d+", name)]
+        if service not in names and not replicas:
+            raise UnknownName("Compose service", service, names)
+        selected += [service] if service in names else replicas
+    return dict.fromkeys(selected)
+
+
+def _candidate_ports(spec: TestSpec) -> Mapping[str, Sequence[int]]:
+    """Return the ports at which each node may serve clients."""
+    options = DockerOptions.from_spec(spec)
+    if not options.is_copy:
+        return {
+            each.node: [each.port] if each.port else each.exposed for each in _targets(spec)
+        }
+    if options.port:
+        return dict.fromkeys(spec.nodes, (options.port,))
+    return {node: cluster_file(options).ports_of(node) for node in spec.nodes}
+
+
+def _prepare_copy(spec: TestSpec) -> dict[str, int]:
+    """Build the images of a Compose file, and return each node's port, or 0 if it is unknown."""
+    file = cluster_file(DockerOptions.of(spec))
+    for node in spec.nodes:  # the file of a stored run may have changed
+        if node not in file.containers:
+            raise UnknownName("Compose service", node, file.containers)
+    file.build()
+    candidates = _candidate_ports(spec).items()
+    return {node: ports[0] if len(ports) == 1 else 0 for node, ports in candidates}
 
 
 def live_node_names(spec: TestSpec) -> tuple[str, ...]:
@@ -199,6 +261,8 @@ def live_node_names(spec: TestSpec) -> tuple[str, ...]:
     Raises:
         HostError: a container has failed, or has never run.
     """
+    if DockerOptions.of(spec).is_copy:
+        return spec.nodes
     targets = [target for target in _targets(spec) if target.node in spec.nodes]
     for target in (each for each in targets if each.state == "stopped"):
         if not target.has_finished:

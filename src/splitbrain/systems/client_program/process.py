@@ -22,6 +22,7 @@ from typing import Any, Final
 
 from splitbrain.contracts.clients import proxied
 from splitbrain.errors import HarnessError, HostError, Undetermined
+from splitbrain.systems.client_program.operations import declared_in
 from splitbrain.systems.jsonlines import (
     Ask,
     KvByMessages,
@@ -136,6 +137,8 @@ class ClientProcess:
         try:
             return decode(line)
         except NotAMessage as error:
+            if request.type == "init" and declared_in(line):
+                return await self._read_reply(request)
             raise HarnessError(await self._with_log(f"client program: {error}")) from None
 
     async def _exit_report(self, request_type: str) -> str:

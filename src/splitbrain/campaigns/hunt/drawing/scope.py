@@ -17,6 +17,7 @@ from splitbrain.campaigns.hunt.drawing.omissions import (
     UNNAMED_WORKLOAD,
     missing_operations,
 )
+from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.deployment import client_factory
 from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.option import Options
@@ -30,7 +31,10 @@ from splitbrain.runner.catalog import Catalog, builtin, make_system
 from splitbrain.runner.resolve import abilities_of, resolve
 from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.runner.specify import faults_of, make_spec, options_of
-from splitbrain.systems.client_program.client_adapter import has_client_program
+from splitbrain.substrates.docker.compose.cluster_file import cluster_file
+from splitbrain.substrates.docker.options import DockerOptions
+from splitbrain.systems.client_program.command import has_client_program
+from splitbrain.systems.toml.description import TomlSystem
 from splitbrain.workloads.keys import KeyCount, KeyWindow
 from splitbrain.workloads.kv import KvOptions
 from splitbrain.workloads.txn_keys import TxnWindow
@@ -83,7 +87,7 @@ class HuntScope:
         draws_faults: whether the hunt may add faults to the user's ``named_faults``.
         named_sequences: the sequences to which the user has restricted the hunt, if any.
         has_existing_nodes: whether all runs use the same servers, containers or hosts.
-        has_running_servers: whether these nodes already run the system.
+        has_running_servers: whether the nodes run the system with their own commands.
         fault_kinds: the number of fault kinds that the system withstands and the substrate supports.
 
     Raises:
@@ -101,7 +105,8 @@ class HuntScope:
         self.given = catalog.stored_options(options_of(settings.get("options", {})))
         selectors = ("endpoints", *node_settings())
         existing = {name for name in selectors if settings.get(name) or name in self.given}
-        self.has_existing_nodes = bool(existing)
+        docker = DockerOptions.of({"compose": settings.get("compose", ""), **self.given})
+        self.has_existing_nodes = bool(existing) and not docker.is_copy
         self._controls_servers = traits.controls_endpoints or "endpoints" not in existing
         self.has_running_servers = not existing.isdisjoint(server_settings())
         named_faults = faults_of(settings.get("nemesis", "all"))
@@ -114,6 +119,8 @@ class HuntScope:
         self._outside = {test.spec.workload: test.outside for test in tests}
         """The faults outside the fault model that the user has requested, by workload."""
         self.fault_kinds = len(tests[0].faults)
+        if docker.is_copy:  # before the time limit begins, and only once for all workers
+            cluster_file(docker).build()
 
     def faults_for(self, spec: TestSpec) -> Sequence[str]:
         """Return the faults that the hunt may inject with the nodes and options of a spec."""
@@ -170,6 +177,8 @@ class HuntScope:
         undeclared = [kind for kind in kinds if kind not in (*model, *self.named_faults)]
         if undeclared and spec.system in self.catalog.plugin_systems:
             page = "guides/stacks" if services_of(test.system, spec) else "reference/systems"
+            if isinstance(test.system, TomlSystem):
+                page = "reference/system-files"
             notes.append(
                 f"the hunt omits faults that are not in the fault model of {spec.system}: "
                 f"{', '.join(undeclared)}. To add them, see docs/{page}.md"
@@ -211,10 +220,12 @@ class HuntScope:
         return tuple(name for name in self.plain for _ in range(weights.get(name, 1)))
 
     def _declares_logs(self) -> bool:
-        """Whether ``kafka`` is known to suit the clients. Programs do not declare their requests."""
+        """Whether ``kafka`` is known to suit the clients."""
         spec = self.plain["kafka"]
-        if spec.vocabulary != "kafka" or has_client_program(spec):
+        if spec.vocabulary != "kafka":
             return False
+        if has_client_program(spec):
+            return bool(OperationOptions.of(spec).client_operations)
         users = [name for name, plain in self.plain.items() if plain.vocabulary == "kafka"]
         if users == ["kafka"]:
             return True
@@ -251,7 +262,7 @@ class HuntScope:
     def node_counts(self, spec: TestSpec) -> Sequence[int]:
         if spec.traits.has_fixed_configuration:  # a draw is rejected if the number has changed
             return (len(spec.nodes),)
-        if self.has_existing_nodes or "nodes" in self.settings:
+        if self.has_existing_nodes or self.has_running_servers or "nodes" in self.settings:
             return (self.settings.get("nodes", DEFAULTS["nodes"]),)
         return node_counts(make_system(spec, self.catalog).variations, spec)
 

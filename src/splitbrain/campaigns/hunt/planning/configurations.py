@@ -29,6 +29,7 @@ from splitbrain.campaigns.hunt.planning.plan import HuntPlan
 from splitbrain.campaigns.hunt.planning.simulated_plan import SimulatedPlan
 from splitbrain.campaigns.hunt.planning.simulated_scope import SimulatedScope
 from splitbrain.contracts.capabilities import capabilities_of
+from splitbrain.contracts.clients import OperationOptions
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.settings import SETTINGS
 from splitbrain.contracts.spec import TestSpec
@@ -39,6 +40,7 @@ from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.specify import options_of
 from splitbrain.runner.substrate_choice import hunt_candidates, prepared_on, simulated_system
+from splitbrain.systems.client_program.command import has_client_program
 from splitbrain.workloads.object_store.traffic import hunt_estimate
 
 _SAMPLES = 20
@@ -199,6 +201,18 @@ class Target:
     def omitted_faults(self) -> list[str]:
         """Explain why main kinds of faults are never drawn."""
         return [] if self._scope is None else self._scope.omitted_faults()
+
+    def client_notes(self) -> list[str]:
+        """Point out a client program whose workloads the hunt must find by trial."""
+        spec = self.configuration(ConfigurationChoice(0))
+        is_known = self._workloads or OperationOptions.of(spec).client_operations
+        if is_known or not has_client_program(spec):
+            return []
+        note = (
+            "the client program does not declare its operations, so the hunt tries all workloads. "
+            "See docs/reference/client-programs.md"
+        )
+        return [note]
 
     def traffic_estimates(self, seconds: float) -> list[str]:
         """Describe the traffic of each workload on an existing object store."""

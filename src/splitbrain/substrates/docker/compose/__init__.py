@@ -8,5 +8,7 @@ uses these as templates for the containers that do run (``container``), with the
 firewalls are containers of the same kind (``namespace``). ``sockets`` observes the ports.
 ``tracing`` reports a program's changes to files, and starts it through a ``launcher``.
 
+A run or a hunt needs no proxy, so Compose itself starts its copy, from a ``cluster_file``.
+
 ``container``, ``replica``, ``tracing`` and ``volumes`` require the Python package ``docker``.
 """

@@ -54,6 +54,8 @@ class ComposeService:
     aliases: Mapping[str, tuple[str, ...]]
     links: Mapping[str, str]
     mounts: tuple[ServiceMount, ...]
+    restart: str = "no"
+    has_fixed_address: bool = False
 
 
 class Project:
@@ -69,6 +71,7 @@ class Project:
         config = _resolve(self.command, files, is_v1=is_v1)
         self._config = config
         self._directory = Path(files[0]).absolute().parent
+        self.name: str = config.get("name") or self._directory.name.lower()
         self._entries: dict[str, dict[str, Any]] = config.get("services") or {}
         self._built = {
             entry["image"]: name
@@ -128,6 +131,7 @@ class Project:
         ports = (*entry.get("ports", ()), *entry.get("expose", ()))
         links = (link.partition(":") for link in entry.get("links", ()))
         mounts = map(self._resolve_mount, entry.get("volumes", ()))
+        networks = entry.get("networks") or {"default": None}
         return ComposeService(
             image="" if self._builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
@@ -138,10 +142,12 @@ class Project:
             },
             aliases={
                 network: (*own, *(settings or {}).get("aliases", ()))
-                for network, settings in (entry.get("networks") or {"default": None}).items()
+                for network, settings in networks.items()
             },
             links={alias or service: service for service, _, alias in links},
             mounts=tuple(mount for mount in mounts if mount.kind != "tmpfs"),
+            restart=entry.get("restart") or "no",
+            has_fixed_address=any("ipv4_address" in (each or {}) for each in networks.values()),
         )
 
     def _builder(self, name: str) -> str | None:

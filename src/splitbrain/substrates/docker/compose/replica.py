@@ -84,15 +84,7 @@ class ProjectReplica:
         file.write_text(json.dumps(self._project.templates(self._name, labels(run.label))))
         for verb in (["build"], ["up", "--no-start", "--no-build"]):
             argv = (*self._project.command, "-p", self._name, "-f", str(file), *verb)
-            child = spawn(argv, run=run, target="compose", log=str(log))
-            try:
-                await child.wait(_BUILD_S)
-            finally:
-                await child.kill()
-            if child.returncode:
-                lines = log.read_text(errors="replace").strip().splitlines()[-5:]
-                problem = f"Compose could not create the containers. See {log}"
-                raise CannotError("\n    ".join([problem, *lines]))
+            await run_compose(argv, run, log)
         for service in self._project.services:
             name = f"{self._name}-{service}"
             self.templates[service] = await engine.call("inspect_container", name)
@@ -101,7 +93,8 @@ class ProjectReplica:
         """Create the network and the volumes, given the callers and callees that use the proxy."""
         directory = Path(self._directory) / "router"
         volumes = self.volumes
-        router = Router(await self._make_network(), list(self._nodes), directory)
+        subnet = await make_internal_network(self._engine, self._name, self._run.label)
+        router = Router(subnet, list(self._nodes), directory)
         self.router = router
         mounts = await volumes.replace({node: self._mounts(node) for node in self._nodes})
         config = self._own_config(namespace.COMMAND, router.prepare(list(proxied)))
@@ -125,30 +118,6 @@ class ProjectReplica:
         """Report a node's changes to files. Return the socket for them, or "" if that is impossible."""
         directory = Path(self._directory) / f"files{self.router.nodes.index(node)}"
         return self.containers[node].trace(directory, self._image)
-
-    async def _make_network(self) -> str:
-        """Create a network from which no other network can be reached, and return its subnet."""
-        label = self._run.label
-        problem = ""
-        subnets = free_subnets(label, await asyncio.to_thread(routes))
-        for subnet in itertools.islice(subnets, _SUBNET_ATTEMPTS):
-            pool = {"Subnet": subnet, "Gateway": gateway_of(subnet)}
-            try:
-                await self._engine.call(
-                    "create_network",
-                    self._name,
-                    driver="bridge",
-                    internal=True,
-                    ipam={"Driver": "default", "Config": [pool]},
-                    labels=dict(labels(label)),
-                )
-            except HostError as error:
-                problem = str(error)
-                if "overlap" not in problem:
-                    break
-            else:
-                return subnet
-        raise HostError(f"cannot create a Docker network: {problem}")
 
     async def _start_firewall(self, node: str, proxied: Collection[tuple[str, str]]) -> None:
         template = self.templates[self._nodes[node]]
@@ -175,12 +144,7 @@ class ProjectReplica:
         return Container(self._engine, name, f"{self._name}.{name}", config, log)
 
     def _own_config(self, command: Sequence[str], host: Mapping[str, Any]) -> dict[str, Any]:
-        return {
-            "Image": self._image,
-            "Cmd": list(command),
-            "Labels": dict(labels(self._run.label)),
-            "HostConfig": {**host, "LogConfig": {"Type": "json-file"}},
-        }
+        return own_config(self._image, self._run.label, command, host)
 
     def _attach(self, config: Mapping[str, Any], address: str) -> dict[str, Any]:
         endpoint = {"IPAMConfig": {"IPv4Address": address}}
@@ -253,6 +217,55 @@ class ProjectReplica:
                 raise HostError(left[0])
             for act in self._acts:
                 self._run.journal.undone(act)
+
+
+async def make_internal_network(engine: Engine, name: str, label: str) -> str:
+    """Create a network from which no other network can be reached, and return its subnet."""
+    problem = ""
+    subnets = free_subnets(label, await asyncio.to_thread(routes))
+    for subnet in itertools.islice(subnets, _SUBNET_ATTEMPTS):
+        pool = {"Subnet": subnet, "Gateway": gateway_of(subnet)}
+        try:
+            await engine.call(
+                "create_network",
+                name,
+                driver="bridge",
+                internal=True,
+                ipam={"Driver": "default", "Config": [pool]},
+                labels=dict(labels(label)),
+            )
+        except HostError as error:
+            problem = str(error)
+            if "overlap" not in problem:
+                break
+        else:
+            return subnet
+    raise HostError(f"cannot create a Docker network: {problem}")
+
+
+async def run_compose(argv: Sequence[str], run: RunInfo, log: Path) -> None:
+    """Run a command of Compose, and raise CannotError with the end of its log if it fails."""
+    child = spawn(argv, run=run, target="compose", log=str(log))
+    try:
+        await child.wait(_BUILD_S)
+    finally:
+        await child.kill()
+    if child.returncode:
+        output = await asyncio.to_thread(log.read_text, errors="replace")
+        problem = f"Compose could not create the containers. See {log}"
+        raise CannotError("\n    ".join([problem, *output.strip().splitlines()[-5:]]))
+
+
+def own_config(
+    image: str, label: str, command: Sequence[str], host: Mapping[str, Any]
+) -> dict[str, Any]:
+    """Return the request that creates one of splitbrain's own containers."""
+    return {
+        "Image": image,
+        "Cmd": list(command),
+        "Labels": dict(labels(label)),
+        "HostConfig": {**host, "LogConfig": {"Type": "json-file"}},
+    }
 
 
 async def _start_namespace(container: Container, files: namespace.NetworkNamespace) -> None:

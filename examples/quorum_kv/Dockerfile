@@ -1,0 +1,4 @@
+FROM scratch
+COPY bin /bin
+EXPOSE 8000
+ENTRYPOINT ["/bin/server", "-data", "/data"]

@@ -1,0 +1,3 @@
+module quorumkv
+
+go 1.19

@@ -1,0 +1,108 @@
+"""``splitbrain check-client``: checks that a client program follows the protocol."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from splitbrain.commands.flags import LOAD, STORE, setting_option
+from splitbrain.commands.help import Command
+from splitbrain.commands.output import exit_with, print_finished
+from splitbrain.contracts.settings import SETTINGS
+from splitbrain.env.platforms import LINUX_AND_MACOS
+
+if TYPE_CHECKING:
+    from splitbrain.runner.request import Request
+
+_SETTINGS: Final = ("client_program", "endpoints", "compose", "containers", "on", "options")
+_WORKLOADS: Final = (("kv", "register", "set"), ("append",), ("kafka",))
+"""The workloads of each vocabulary, starting with the one that sends the most operations."""
+_RUN: Final = {"time_limit": 10.0, "nemesis_interval": 2.0, "concurrency": 15}
+
+
+def _cluster_settings(command: Callable[..., Any]) -> Callable[..., Any]:
+    for name in reversed(_SETTINGS):
+        command = setting_option(SETTINGS[name])(command)
+    return command
+
+
+@click.command(
+    "check-client",
+    cls=Command,
+    short_help="Check that your client program follows the protocol.",
+    platforms=LINUX_AND_MACOS,
+    exit_codes={
+        0: "The replies were correct.",
+        1: "The replies contradict each other, for example about a failed write.",
+        2: "The command line or an input file is malformed.",
+        3: "The result is inconclusive.",
+        4: "A reply violates the protocol, or the check could not run.",
+    },
+    examples=(
+        "splitbrain check-client --load splitbrain.toml",
+        "splitbrain check-client --endpoints 127.0.0.1:6379 --client-program ./client",
+    ),
+)
+@LOAD
+@_cluster_settings
+@STORE
+def command(store: Path, **arguments: Any) -> None:
+    """Check a client program against your servers.
+
+    The program first receives requests whose replies are known. A short test then drops the
+    servers' responses, to find errors that claim no effect although the write happened.
+    """
+    from splitbrain.runner.checking.evaluation import worst_exit
+
+    source_of = click.get_current_context().get_parameter_source
+    given = {
+        name: value
+        for name, value in arguments.items()
+        if source_of(name) is not click.core.ParameterSource.DEFAULT
+    }
+    options = (*arguments["options"], "check-client-replies=true")
+    codes = []
+    for request in _requests({**_RUN, **given, "options": options}):
+        spec = request.spec
+        operations = str(spec.options["client-operations"]).replace(",", ", ")
+        click.echo(f"the client program declares: {operations}")
+        click.echo(
+            f"checking its replies, and then {spec.workload} with the fault {spec.nemesis[0]}"
+        )
+        result = request.run(request.test(spec.seed), store=store)
+        print_finished(result)
+        codes.append(result.exit_code)
+        if result.interrupted:
+            break
+    exit_with(worst_exit(codes))
+
+
+def _requests(settings: Mapping[str, Any]) -> list[Request]:
+    """Return a test for each vocabulary that the program declares."""
+    from splitbrain.errors import Unsupported
+
+    requests, errors = [], []
+    for workloads in _WORKLOADS:
+        for workload in workloads:
+            try:
+                requests.append(_request({**settings, "workload": workload}))
+            except Unsupported as error:
+                errors.append(error)
+            else:
+                break
+    if not requests:
+        raise errors[0]
+    return requests
+
+
+def _request(settings: Mapping[str, Any]) -> Request:
+    from splitbrain.runner.request import Request
+
+    chooses = "on" not in settings
+    calm = Request(settings, choose_substrate=chooses)
+    # A client in a container has no proxy, so only a kill can take its responses away.
+    fault = "lost-reply" if calm.test(calm.spec.seed).system.driver.proxied else "kill"
+    return Request({**settings, "nemesis": fault}, choose_substrate=chooses)
