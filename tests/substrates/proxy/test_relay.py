@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import socket
 from collections.abc import AsyncIterator
 
 import pytest
 
 from splitbrain.substrates.proxy import Flow, LinkSpec, LinkState, TrapSpec
+from splitbrain.substrates.proxy.ports import unassigned_ports
 from splitbrain.substrates.proxy.relay import BUFFER_BYTES_MAX, Link
 from splitbrain.substrates.proxy.traps import Trap
 
@@ -357,5 +359,25 @@ def test_late_request_is_delivered_only_after_the_client_has_gone() -> None:
             await wait_until(lambda: each.far.ended_count == 1)
             assert each.far.received == [b"begin commit cancel"]
             assert (trap.report.answered, trap.report.is_over) == (True, True)
+
+    asyncio.run(main())
+
+
+@pytest.mark.skipif(
+    len(unassigned_ports()) < 1000, reason="the kernel assigns the highest ports"
+)
+def test_a_link_that_recognizes_calls_does_not_inherit_the_port_of_a_closed_server() -> None:
+    """That server's clients may still be reconnecting, and their bytes would count as calls."""
+    released = set()
+    for _ in range(2000):
+        with socket.create_server(("127.0.0.1", 0)) as server:
+            released.add(server.getsockname()[1])
+
+    async def main() -> None:
+        for _ in range(100):
+            link = Link(LinkSpec(name="a->b", port=min(released), parses=True), 7)
+            port = await link.listen()
+            link._server.close()
+            assert port not in released
 
     asyncio.run(main())

@@ -20,6 +20,7 @@ from splitbrain.env.random import Random
 from splitbrain.substrates.proxy import Counts, Flow, LinkSpec, LinkState
 from splitbrain.substrates.proxy.gates import CallGate, ParsedConnection
 from splitbrain.substrates.proxy.pipe import END, RESET, DelayPipe, Ending, Item, Wire
+from splitbrain.substrates.proxy.ports import listener_for_calls
 from splitbrain.substrates.proxy.redirection import bound_socket, original_port
 from splitbrain.substrates.proxy.traps import Trap
 from splitbrain.substrates.proxy.watch import CallWatch
@@ -346,6 +347,10 @@ class Link:
         loop = asyncio.get_running_loop()
         if redirection := self.spec.redirection:
             self._server = await loop.create_server(factory, sock=bound_socket(redirection))
+        elif self.spec.parses:
+            self._server = await loop.create_server(
+                factory, sock=listener_for_calls(), backlog=128
+            )
         else:
             self._server = await loop.create_server(factory, "127.0.0.1", 0, backlog=128)
         port: int = self._server.sockets[0].getsockname()[1]
