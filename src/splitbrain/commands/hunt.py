@@ -221,7 +221,7 @@ def command(
     ):
         click.echo(f"note: {note}", err=True)
     outcome = run_hunt(target, request, catalogs, screen, jobs=jobs, dask=dask)
-    screen.end(request, outcome, target.places, system if target.simulates_program else "")
+    screen.end(request, outcome, target.places, system)
     if target.real is not None and not (outcome.own.runs or outcome.interrupted):
         screen.complain("no run finished within the time limit. Raise --minutes")
     if outcome.unsupported:
@@ -282,13 +282,14 @@ class Screen(LiveScreen):
         coverage_points: Sequence[str],
         program: str = "",
     ) -> None:
-        """Print the summary of the whole hunt. ``program`` is the name of a simulated program."""
+        """Print the summary of the whole hunt. ``program`` is the name of the system."""
         from splitbrain.campaigns.hunt.outcomes.findings import by_cause
         from splitbrain.results.hunt_text import (
             client_crash_lines,
             finding_lines,
             tried_lines,
             undecided_lines,
+            unmet_lines,
             unreached_lines,
         )
         from splitbrain.results.json_encoding import encode_json
@@ -311,6 +312,9 @@ class Screen(LiveScreen):
         if runs := _coverage(outcome.total, coverage_points, program):
             reached = sum(map(bool, runs.values()))
             self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
+        if code := outcome.total.code.get(program):
+            for line in unmet_lines(code.unmet_conditions):
+                self._print(line)
         if outcome.nondeterminism:
             self._print(f"warning    {outcome.nondeterminism.splitlines()[0]}")
         for line in tried_lines(output):

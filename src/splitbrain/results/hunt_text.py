@@ -32,6 +32,7 @@ _LABELS = {
     # Such a run is counted before its repetition, which may fail again or never take place.
     BROKE_ONCE: "an error that overload may have caused",
 }
+_UNMET_MAX = 10
 _REASONS = {
     **UNKNOWN_REASONS,
     "no-effect": UnknownReason(
@@ -78,6 +79,14 @@ def undecided_lines(reason: str, runs: int, command: str) -> Iterator[str]:
     yield from _rows("  advice", [advice])
     if command:
         yield f"{'  example':{_LABEL_WIDTH}}{command}"
+
+
+def unmet_lines(assertions: Sequence[str]) -> Iterator[str]:
+    """Yield the first of the assertions that no run has met."""
+    texts = list(assertions[:_UNMET_MAX])
+    if len(assertions) > _UNMET_MAX:
+        texts.append(f"and {len(assertions) - _UNMET_MAX:,} more, which the page lists")
+    yield from _rows("never met", texts)
 
 
 def finding_lines(groups: Sequence[Sequence[Finding]]) -> Iterator[str]:

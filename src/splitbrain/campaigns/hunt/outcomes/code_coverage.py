@@ -1,4 +1,4 @@
-"""The branch coverage of a simulated Python program, as plain data that can be merged across hunts.
+"""The coverage of a program's assertions and simulated branches, which hunts can merge.
 
 A program can have thousands of coverage points. Each one therefore stores only the seed of one run
 that reached it, and each such run's configuration is stored once. A new run takes over all the
@@ -100,6 +100,14 @@ class CodeCoverage(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
         return {
             name: file.runs.get(name, 0) for file in self.files.values() for name in file.points
         }
+
+    @property
+    def unmet_conditions(self) -> list[str]:
+        """The descriptions of the assertions that no run has met."""
+        conditions = self.files.get("", FileCoverage(points={}))
+        return sorted(
+            text for name, text in conditions.points.items() if name not in conditions.runs
+        )
 
     def rarest_points(self) -> dict[int, tuple[int, str]]:
         """Return the run count and name of the rarest point of each configuration, by seed."""
