@@ -107,6 +107,7 @@ nav:
           - reference/systems.md
           - reference/plugins.md
           - reference/client-programs.md
+          - reference/assertions.md
           - reference/api.md
           - reference/generators.md
       - Automation:

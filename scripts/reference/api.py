@@ -46,7 +46,7 @@ TOPICS = {
     "Clients": "Definite Undetermined Undecodable Taken outcome undetermined_after_retry "
     "Versioned OTHER_VERSION DriverOptions proxied encode_value decode_value CallThread Grpc end_tasks",
     "Transactions": "Txn TxnOptions Footprint",
-    "Assertions in simulated programs": "always sometimes",
+    "Assertions": "always sometimes",
     "Watches and revisions": "WatchStart WatchEvent WatchBatch Compacted report_revision",
     "Object stores": "StoredObject ObjectPage",
     "Workloads": "Workload KvClient kv_ops bundled Options option",

@@ -751,6 +751,11 @@ UNKNOWN_REASONS: Final[Mapping[str, UnknownReason]] = {
         "the history has a pod event that this version cannot interpret",
         "check the run with the version of splitbrain that recorded it",
     ),
+    "lost-assertions": UnknownReason(
+        "a failed assertion of a node may have been lost",
+        "make sure that the node's processes only append whole lines to the file in "
+        "`ANTITHESIS_SDK_LOCAL_OUTPUT`, or unset that variable for all but one of them",
+    ),
     "unread": UnknownReason(
         "the final reads could not confirm every acknowledged write",
         "check that every node serves reads at the end; if recovery is slow, raise `--option "

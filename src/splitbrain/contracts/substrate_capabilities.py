@@ -24,6 +24,7 @@ from functools import cache
 from typing import Any, Protocol, TypeGuard, TypeVar
 
 from splitbrain.contracts.fault import Cut, Fault
+from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import ClockReader, NodeCrash, RunInfo, Substrate, Testbed
 from splitbrain.history.op import Op
@@ -349,6 +350,18 @@ class ReportsPanics(Protocol):
     @abstractmethod
     def panics(self, *, is_last: bool = False) -> Sequence[NodeCrash]:
         """Return the failures that the program has logged since the previous call."""
+
+
+class ReportsAssertions(Protocol):
+    """A node whose program may write the outcomes of its assertions to a file."""
+
+    @abstractmethod
+    async def collect_assertions(self) -> None:
+        """Read that file to its end, even if it must be downloaded."""
+
+    @abstractmethod
+    def assertions(self) -> NodeAssertions:
+        """Return what has been read since the previous call."""
 
 
 class ExpectsExits(Protocol):

@@ -207,6 +207,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
             binaries=self.binaries,
             log_failures=self.log_failures,
             parses_calls=self.watches_calls,
+            reads_assertions=True,
         )
 
 

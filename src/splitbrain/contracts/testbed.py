@@ -523,12 +523,13 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         disk_faults: whether the run may use other disk faults.
         clock_faults: whether the run may use clock faults.
         parses_calls: whether the proxies between nodes must recognize calls.
+        reads_assertions: whether real nodes get a file for their assertions.
         python_programs: whether the simulator must run the nodes as Python processes.
         ports: the names of the ports that each node needs in addition to its main port.
         needs: the programs that the nodes run, each mapped to the Debian package that provides it.
         binaries: the directories from which the nodes run their server, if the test selects any.
         log_failures: recognizes the failures in the logs of programs.
-        visits: the coverage points that the run reaches. Only simulations count them.
+        visits: the coverage points that the run reaches, and the invariants that it violates.
     """
 
     spec: TestSpec
@@ -541,6 +542,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     disk_faults: bool = False
     clock_faults: bool = False
     parses_calls: bool = False
+    reads_assertions: bool = False
     python_programs: bool = False
     ports: tuple[str, ...] = ()
     needs: Mapping[str, str] = {}

@@ -48,12 +48,12 @@ class Violation(NamedTuple):
 
 
 class Visits:
-    """The coverage counts and the invariant state of one simulated run.
+    """The coverage counts and the invariant state of one run.
 
     Attributes:
         node: the node whose callback is running, or ran most recently.
         counts: how often each coverage point was reached, by name, in order of first visit.
-        declared: the description of each coverage point of a Python program, reached or not.
+        declared: the description of each coverage point in the nodes' programs, reached or not.
         waiting: the functions waiting for each trigger point, by name. Each is called with that
             name and the node that reached the point.
         struck_ns: the last time that a waiting function injected a fault.

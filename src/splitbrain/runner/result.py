@@ -44,7 +44,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         exceptions: uncaught exceptions in clients, faults and background tasks. They do not affect
             the verdict.
         places: an older name for ``coverage``.
-        declared: for a simulated Python program, the description of each coverage point by name,
+        declared: the description of each coverage point in the nodes' programs by name,
             including those that the run did not reach.
         digest: the SHA-256 of history.jsonl. Simulations of the same spec have the same digest.
         in_memory: the recording of a run that has no directory.
@@ -123,7 +123,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
 
     @property
     def coverage(self) -> Mapping[str, int]:
-        """The number of times that a simulated run reached each coverage point."""
+        """The number of times that the run reached each coverage point."""
         return self.places
 
     @property

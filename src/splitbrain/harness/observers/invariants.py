@@ -1,4 +1,4 @@
-"""Records the invariant violations of simulated nodes."""
+"""Records the invariant violations of the nodes."""
 
 from __future__ import annotations
 

@@ -7,6 +7,7 @@ from splitbrain.contracts.substrate_capabilities import (
     WatchesNodes,
     provides,
 )
+from splitbrain.harness.observers.assertions import Assertions
 from splitbrain.harness.observers.base import ObservedRun, RunObserver
 from splitbrain.harness.observers.bypasses import Bypasses
 from splitbrain.harness.observers.crashes import Crashes
@@ -26,6 +27,8 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
     """
     spec, testbed = run.setup.test.spec, run.setup.testbed
     observers = [Panics(run), crashes, Invariants(run)]
+    if not spec.is_simulated:
+        observers.insert(0, Assertions(run))
     if provides(testbed, ReportsReadiness):
         observers.append(Readiness(run, testbed))
     if provides(testbed, WatchesNodes):

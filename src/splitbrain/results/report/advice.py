@@ -109,7 +109,7 @@ _TWICE: Final = _advice(
     "The write that replaced the value was lost, for example in a failover.",
 )
 _PROTOCOL: Final = _advice(
-    "The internal states of simulated nodes contradicted each other. Clients may not have "
+    "The internal state of the nodes violated an invariant. Clients may not have "
     "observed this yet. Read the logs of these nodes just before the violation.",
     "A node responded before it had stored its state, or confirmed it with a majority.",
     "A node lost state in a restart or a membership change.",

@@ -31,7 +31,11 @@ from splitbrain.checkers.observations import (
 )
 from splitbrain.checkers.restating import restated, statement_of, with_detail, with_notes
 from splitbrain.checkers.result_text import unknown
-from splitbrain.checkers.runs.invariants import InvariantChecker, breaks_invariants
+from splitbrain.checkers.runs.invariants import (
+    InvariantChecker,
+    breaks_invariants,
+    unread_assertions,
+)
 from splitbrain.checkers.runs.lost_table import LOST_TABLE, LostTableChecker, misses_table
 from splitbrain.checkers.runs.node_crash import NodeCrashChecker
 from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
@@ -212,7 +216,7 @@ def evaluate_run(
         "unhandled": UnhandledChecker(),
         "stats": StatsChecker(),
     }
-    if breaks_invariants(history):
+    if breaks_invariants(history) or unread_assertions(history):
         checkers[NODE_INVARIANTS] = InvariantChecker()
     for name, applies, checker in (
         (LOST_TABLE, misses_table, LostTableChecker),

@@ -29,6 +29,7 @@ containers. A container that was selected by name keeps that name.
 from __future__ import annotations
 
 import asyncio
+import posixpath
 import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
@@ -39,6 +40,7 @@ import msgspec
 
 from docker import DockerClient
 from splitbrain.contracts.testbed import Inhabited, Program
+from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
 from splitbrain.substrates.clocks.client import PATCH
 from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
@@ -52,6 +54,7 @@ from splitbrain.substrates.docker.node import (
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import DockerTestbed
 from splitbrain.substrates.journal import Act
+from splitbrain.substrates.real.assertion_files import RemoteAssertionFile
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import gather_all
 
@@ -436,6 +439,22 @@ class BorrowedContainer(ContainerHost):
         self._kill_act: int | None = None
         self._borrow_act: int | None = None
 
+    async def find_assertions(self, *, is_new: bool) -> None:
+        """Follow the file that the container's environment names, if there is one."""
+        config = (await self._engine.call("inspect_container", self.container))["Config"]
+        for entry in config.get("Env") or ():
+            name, _, value = entry.partition("=")
+            if name == OUTPUT_VARIABLE and value:
+                path = posixpath.join(config.get("WorkingDir") or "/", value)
+                file = RemoteAssertionFile(self.name, path, self.get)
+                if not is_new:
+                    await file.skip_earlier_failures()
+                self.assertion_file = file
+
+    def has_variable(self, program: Program, name: str) -> bool:
+        """The container keeps its own environment, so that of ``program`` has no effect."""
+        return False
+
     async def borrow(self, *, image: str) -> None:
         """Record the container's state in the journal, then start or resume it if necessary."""
         before = self.target.state
@@ -580,6 +599,9 @@ class _BorrowedInstance(ContainerInstance):
 class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
     """A testbed of existing containers, which are restored to their original state at the end."""
 
+    has_new_containers = False
+    """Whether they were created for this run, so that all of their failed assertions count."""
+
     @property
     def key_prefix(self) -> str:
         """A key prefix that is unique to the run, so that data from earlier tests is ignored."""
@@ -597,6 +619,7 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
             )
             self.add(BorrowedContainer(target, paths, self))
         for node in self.nodes.values():
+            await node.host.find_assertions(is_new=self.has_new_containers)
             await node.host.borrow(image=self._image)
         for name, target in (await self._targets()).items():
             # A stopped container has no address until it is started.

@@ -9,7 +9,7 @@ The node uses these paths in the container::
 
     /splitbrain/data      a volume or a lossy disk, which survives kills and restarts
     /splitbrain/config    the program's configuration files
-    /splitbrain/run       the control socket and the gate
+    /splitbrain/run       the control socket, the gate and the program's assertions
     /splitbrain/log       standard output and standard error
     /splitbrain/events    events reported by the node
 """
@@ -40,6 +40,7 @@ from splitbrain.substrates.package_tree import tar_archive, unpack_tar
 from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
 from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.packets.testbed import PacketHost
+from splitbrain.substrates.real.assertion_files import LocalAssertionFile
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState, write_files
 from splitbrain.substrates.tools import procfs
@@ -316,6 +317,9 @@ class CreatedContainer(ContainerHost):
     ) -> None:
         super().__init__(name, paths, testbed)
         self.settings = settings
+        self.assertion_file = LocalAssertionFile(
+            name, f"{RUN_DIR}/assertions", f"{settings.files}/run/assertions"
+        )
         self._created_from: tuple[Program, Mapping[str, str]] | None = None
         self._act_numbers: dict[str, int] = {}
         self._starved = False

@@ -22,7 +22,12 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from splitbrain.contracts.substrate_capabilities import ExpectsExits, ReportsPanics
+from splitbrain.contracts.node_assertions import NodeAssertions
+from splitbrain.contracts.substrate_capabilities import (
+    ExpectsExits,
+    ReportsAssertions,
+    ReportsPanics,
+)
 from splitbrain.contracts.testbed import (
     ExecResult,
     LostData,
@@ -32,9 +37,11 @@ from splitbrain.contracts.testbed import (
     Program,
     RunInfo,
 )
+from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.env.control import control_call
 from splitbrain.errors import HarnessError, HostError, NodeFailed, Unsupported
 from splitbrain.substrates.clocks.client import ProgramClocks
+from splitbrain.substrates.real.assertion_files import AssertionFile
 from splitbrain.substrates.real.binaries import with_binaries
 from splitbrain.substrates.real.disk import NodeDisk
 from splitbrain.substrates.real.log_watch import LogWatch
@@ -178,6 +185,7 @@ class Host(abc.ABC):
     Attributes:
         disk: the node's lossy disk, if it has one.
         clocks: the node's clock agent, if it has one.
+        assertion_file: where the node's program writes its assertions.
     """
 
     disk: NodeDisk | None = None
@@ -186,6 +194,11 @@ class Host(abc.ABC):
     def __init__(self, name: str, paths: Paths) -> None:
         self.name = name
         self.paths = paths
+        self.assertion_file = AssertionFile(name)
+
+    def has_variable(self, program: Program, name: str) -> bool:
+        """Whether the user has set an environment variable for a program on this host."""
+        return name in program.environment
 
     def pids(self) -> tuple[int, ...]:
         """Return the node's known processes on this machine."""
@@ -266,7 +279,7 @@ def _not_written(node: str, path: object, error: OSError) -> HostError:
     )
 
 
-class RealNode(ReportsPanics, ExpectsExits, Generic[H]):
+class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
     """A node that runs as real processes. See ``contracts.testbed.Node``.
 
     If a node exits during a restart, ``NodeFailed`` is raised and the exit is also reported as a
@@ -568,6 +581,12 @@ class RealNode(ReportsPanics, ExpectsExits, Generic[H]):
         panics, self._panics = self._panics, []
         return panics
 
+    async def collect_assertions(self) -> None:
+        await self.host.assertion_file.collect()
+
+    def assertions(self) -> NodeAssertions:
+        return self.host.assertion_file.take()
+
     def _read_log(self, *, is_last: bool) -> None:
         """Collect logged failures. The last read precedes a stop or a kill, which may cause some."""
         if self._log_watch is None:
@@ -599,6 +618,7 @@ class RealNode(ReportsPanics, ExpectsExits, Generic[H]):
         self._end_torn_line()
         environment = {
             "SPLITBRAIN_POWER": "1" if self._run.power else "0",
+            **await self._prepare_assertions(program),
             **program.environment,
             **await self._clock_environment(program),
             "SPLITBRAIN_NODE": self.name,
@@ -612,6 +632,19 @@ class RealNode(ReportsPanics, ExpectsExits, Generic[H]):
         self._instance, self._status = instance, "running"
         instance.on_end(lambda: self._on_end(instance))
         return instance
+
+    async def _prepare_assertions(self, program: Program) -> Mapping[str, str]:
+        """Prepare the file for the next start's assertions, and return the variable that names it."""
+        file = self.host.assertion_file
+        if not (self._run.reads_assertions and file.path):
+            return {}
+        await file.before_start()
+        if self.host.has_variable(program, OUTPUT_VARIABLE):
+            file.skip(
+                f"the assertions of {program.name}, because {OUTPUT_VARIABLE} was already set"
+            )
+            return {}
+        return {OUTPUT_VARIABLE: file.path}
 
     async def _clock_environment(self, program: Program) -> Mapping[str, str]:
         """Start the clock agent if the program needs one, and return the variables that enable it."""

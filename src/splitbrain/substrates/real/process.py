@@ -21,6 +21,7 @@ from splitbrain.substrates.clocks.client import (
     choose_method,
     problems_here,
 )
+from splitbrain.substrates.real.assertion_files import LocalAssertionFile
 from splitbrain.substrates.real.disk import LocalDisk, needs_disk
 from splitbrain.substrates.real.node import Host, Instance, Paths, ProcessState, write_files
 from splitbrain.substrates.tools import data_cache, procfs
@@ -207,6 +208,12 @@ class ProcessHost(Host):
         self._run = run
         self.instance: ProcessInstance | None = None
         self.launcher: Callable[..., Awaitable[ProcessInstance]] = ProcessInstance.launch
+        assertions = f"{paths.control_file}.assertions"
+        self.assertion_file = LocalAssertionFile(name, assertions, assertions)
+
+    def has_variable(self, program: Program, name: str) -> bool:
+        """Local programs also inherit the environment of splitbrain."""
+        return name in program.environment or name in os.environ
 
     async def launch(self, program: Program, environment: Mapping[str, str]) -> ProcessInstance:
         """Start the program, in a separate cgroup if one can be created.

@@ -6,6 +6,7 @@ The run's directory on each host has mode 0700, and is removed after the run. It
     config/      the program's configuration files
     log          standard output and standard error
     events       events reported by the node
+    assertions   the outcomes of the program's assertions
     control      the control socket, which is forwarded to a local socket
     run/pid      the program's {"pid": ..., "start": ...}
     run/cgroup   the path of the program's cgroup
@@ -33,6 +34,7 @@ from splitbrain.substrates.clocks.client import ProgramClocks, choose_method
 from splitbrain.substrates.lossy_disk.client import LINE_BYTES_MAX, DiskClient, why_failed
 from splitbrain.substrates.package_tree import unpack_tar
 from splitbrain.substrates.packets.testbed import PacketHost, PacketTestbed
+from splitbrain.substrates.real.assertion_files import RemoteAssertionFile
 from splitbrain.substrates.real.disk import NodeDisk, needs_disk, synced_directory
 from splitbrain.substrates.real.node import Instance, Paths, ProcessState
 from splitbrain.substrates.real.testbed import RunFiles, gather_all
@@ -260,6 +262,9 @@ class SshHost(PacketHost):
             log=files.log(entry.name),
             events=files.events(entry.name),
             control_file=files.control(entry.name),
+        )
+        host.assertion_file = RemoteAssertionFile(
+            entry.name, f"{directory}/assertions", host.get
         )
         return host
 
