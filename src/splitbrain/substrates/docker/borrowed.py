@@ -66,6 +66,8 @@ BORROW, KILL, START = "borrow-container", "kill-container", "start-container"
 PAUSE = "pause"
 """The names of journal actions. ``PAUSE`` is recorded for every kind of node."""
 _STOP_S = 10
+_EARLIEST_S = 1.0
+"""Selects the whole log of a container, because Docker's client rejects the time 0."""
 
 PROJECT = "com.docker.compose.project"
 SERVICE = "com.docker.compose.service"
@@ -430,11 +432,14 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
 class BorrowedContainer(ContainerHost):
     """An existing container that hosts a node."""
 
-    def __init__(self, target: Target, paths: Paths, testbed: ContainerTestbed) -> None:
+    def __init__(
+        self, target: Target, paths: Paths, testbed: ContainerTestbed, *, is_new: bool = False
+    ) -> None:
         super().__init__(target.node, paths, testbed)
         self.target, self.ips = target, target.ips
         self.container = target.container
-        self._logs = LogCopy(self._engine, self.container, paths.log, time.time_ns() / 1e9)
+        since_s = _EARLIEST_S if is_new else time.time_ns() / 1e9
+        self._logs = LogCopy(self._engine, self.container, paths.log, since_s)
         self._start_times: set[str] = set()
         self._kill_act: int | None = None
         self._borrow_act: int | None = None
@@ -600,7 +605,7 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
     """A testbed of existing containers, which are restored to their original state at the end."""
 
     has_new_containers = False
-    """Whether they were created for this run, so that all of their failed assertions count."""
+    """Whether they were created for this run, so that their whole logs and all assertions count."""
 
     @property
     def key_prefix(self) -> str:
@@ -617,7 +622,7 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
                 log=self.files.log(name),
                 events=self.files.events(name),
             )
-            self.add(BorrowedContainer(target, paths, self))
+            self.add(BorrowedContainer(target, paths, self, is_new=self.has_new_containers))
         for node in self.nodes.values():
             await node.host.find_assertions(is_new=self.has_new_containers)
             await node.host.borrow(image=self._image)

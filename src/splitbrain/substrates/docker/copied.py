@@ -15,6 +15,7 @@ from docker import DockerClient
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.testbed import RunInfo
+from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import address_of
 from splitbrain.substrates.docker.borrowed import BorrowedTestbed, Target
@@ -32,6 +33,7 @@ from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import find_image
 
 _SETTLED_S: Final = 1.0
+_ASSERTIONS: Final = "/splitbrain-assertions"
 
 
 class CopiedTestbed(BorrowedTestbed):
@@ -40,6 +42,8 @@ class CopiedTestbed(BorrowedTestbed):
     Args:
         ports: the port at which each node serves clients.
     """
+
+    has_new_containers = True
 
     def __init__(
         self,
@@ -90,9 +94,22 @@ class CopiedTestbed(BorrowedTestbed):
         return {name: [mount["Source"] for mount in own] for name, own in replaced.items()}
 
     def _adapt(self, services: dict[str, Any]) -> None:
+        """Keep the client's service running, and give each node a file for its assertions."""
         for name, entry in services.items():
             if self._file.containers[name] == self._options.client_service:
                 entry["stdin_open"] = True  # its command may be the client, which then waits
+            if name in self._ports:
+                # The image may have no directory in which its user can write.
+                directory = Path(self.files.sockets) / f"assertions-{name}"
+                directory.mkdir()
+                directory.chmod(0o777)
+                mount = {"type": "bind", "source": str(directory), "target": _ASSERTIONS}
+                entry["volumes"].append(mount)
+                variables = entry.get("environment") or {}
+                entry["environment"] = {
+                    **variables,
+                    OUTPUT_VARIABLE: f"{_ASSERTIONS}/sdk.jsonl",
+                }
 
     async def _end_restart_policies(self, subnet: str) -> None:
         """Let Docker restart the nodes only until all of them stay up. A later exit is a crash.
