@@ -54,7 +54,7 @@ def run_failing(arguments: str, *more_arguments: str) -> tuple[int, str]:
         ("runn register", "unknown command 'runn'; did you mean run"),
         (
             "frobnicate",
-            "unknown command 'frobnicate'; choose from check, compare, completion, demo",
+            "unknown command 'frobnicate'; choose from check, check-client, compare",
         ),
         ("run", "Missing argument 'WORKLOAD'"),
         ("run registr", "unknown workload 'registr'; did you mean register"),

@@ -142,6 +142,9 @@ RUNS: dict[str, tuple[Script, dict[str, Any], str | None, str]] = {
     "never injected": (good_run(), {"faults": ("kill", "pause")}, "no-effect", "pause"),
     "any fault of a package": (run_with_clock_jump(), CLOCK, None, ""),
     "one worker stuck": (good_run(recovered=(0,)), {}, "no-progress", "worker 1"),
+    "stuck before a cas succeeded": (
+        good_run(recovered=(0,)), {"functions": ("read", "cas")}, "no-progress", "worker 1"
+    ),
     "silent since a power loss": (run_without_power(), {}, "no-progress", "shows: FATAL: no leader"),
     "hung operation": (
         run_with_hung_call(), {"ends": True}, "no-answer", "read invoked at 4.000 s never completed"

@@ -224,20 +224,18 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("shop")
 @pytest.mark.parametrize("command", ["run", "hunt"])
 @pytest.mark.parametrize("substrate", [(), ("--on", "docker")])
-def test_compose_path_is_rejected_where_a_project_is_expected(
+def test_compose_path_is_rejected_unless_it_is_a_file(
     command: str, substrate: tuple[str, ...], invoke: Invoke
 ) -> None:
-    kinds = {
-        "shop/docker-compose.yml": "file",
-        "missing.yaml": "file",
-        "shop/": "directory",
-        ".": "directory",
+    problems = {
+        "missing.yaml": "does not exist",
+        "shop/": "is a directory",
+        ".": "is a directory",
     }
-    for path, kind in kinds.items():
+    for path, problem in problems.items():
         result = invoke(command, "register", *substrate, "--compose", path)
         assert result.exit_code == 2
-        assert f"{path!r} is a {kind}" in result.stderr
-        assert "--on docker --compose NAME" in result.stderr
+        assert f"{path!r} {problem}" in result.stderr
 
 
 @pytest.mark.usefixtures("shop")

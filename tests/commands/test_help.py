@@ -48,7 +48,7 @@ def test_commands_are_grouped_with_the_main_ones_first_and_complete_summaries() 
         "check",
     ]
     for command in main.commands.values():
-        assert f"\n  {command.name:10}  {command.short_help}\n" in text
+        assert f"\n  {command.name:12}  {command.short_help}\n" in text
 
 
 @each_command

@@ -28,7 +28,8 @@ def test_code_blocks_are_copied_from_the_example():
 
 def test_documented_messages_and_error_codes_match_the_protocol():
     shown = [
-        decode(line.encode()) for line in re.findall(r"^\{.*\}$", PROTOCOL, flags=re.MULTILINE)
+        decode(line.encode())
+        for line in re.findall(r'^\{"src".*\}$', PROTOCOL, flags=re.MULTILINE)
     ]
     types = [message.type for message in shown]
     assert types == ["init", "init_ok", "write", "write_ok", "echo", "echo_ok"]

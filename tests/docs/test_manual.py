@@ -32,6 +32,7 @@ SERVERS = {
     "postgres": "psql",
     "minio": "minio",
     "curl": "curl",
+    "go build": "go",
 }
 
 
@@ -67,7 +68,7 @@ def missing_features(script):
             yield why_impossible()
         if re.search(r"--nemesis \S*clock", command):
             yield problems_here()["vdso"]
-        if "--on netns" in command:
+        if "--on netns" in command or "hunt --load splitbrain.toml" in command:
             yield NetnsSubstrate().missing.get(Fault.PARTITION)
 
 

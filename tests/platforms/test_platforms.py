@@ -57,6 +57,7 @@ ALSO_ON_MACOS = {
 ONLY_ON_LINUX = {
     "sweep": "--load shop.py --act true --check true",
     "image build": "",
+    "check-client": "--load splitbrain.toml",
     "heal": "",
     "up": "--stores 3",
 }

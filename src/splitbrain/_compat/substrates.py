@@ -58,6 +58,8 @@ class DockerSettings(msgspec.Struct, frozen=True, kw_only=True):
     packets: str = "auto"
     compose: str = ""
     containers: tuple[str, ...] = ()
+    node_services: tuple[str, ...] = ()
+    client_service: str = ""
     port: int = 0
 
     @property

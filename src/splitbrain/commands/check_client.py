@@ -12,14 +12,13 @@ from splitbrain.commands.flags import LOAD, STORE, setting_option
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import exit_with, print_finished
 from splitbrain.contracts.settings import SETTINGS
-from splitbrain.env.platforms import LINUX_AND_MACOS
 
 if TYPE_CHECKING:
     from splitbrain.runner.request import Request
 
 _SETTINGS: Final = ("client_program", "endpoints", "compose", "containers", "on", "options")
-_WORKLOADS: Final = (("kv", "register", "set"), ("append",), ("kafka",))
-"""The workloads of each vocabulary, starting with the one that sends the most operations."""
+_WORKLOADS: Final = ("register", "set", "append", "kafka")
+"""Their checkers name a write, a cas, a transaction and a send that failed but took effect."""
 _RUN: Final = {"time_limit": 10.0, "nemesis_interval": 2.0, "concurrency": 15}
 
 
@@ -33,7 +32,16 @@ def _cluster_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     "check-client",
     cls=Command,
     short_help="Check that your client program follows the protocol.",
-    platforms=LINUX_AND_MACOS,
+    groups={
+        "Client and servers": (
+            "--load",
+            "--client-program",
+            "--endpoints",
+            "--compose",
+            "--container",
+        ),
+        "Test": ("--on", "--option", "--results-dir"),
+    },
     exit_codes={
         0: "The replies were correct.",
         1: "The replies contradict each other, for example about a failed write.",
@@ -52,8 +60,8 @@ def _cluster_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 def command(store: Path, **arguments: Any) -> None:
     """Check a client program against your servers.
 
-    The program first receives requests whose replies are known. A short test then drops the
-    servers' responses, to find errors that claim no effect although the write happened.
+    The program first receives requests whose replies are known. The servers' responses are
+    then dropped, to find errors that claim no effect although the write happened.
     """
     from splitbrain.runner.checking.evaluation import worst_exit
 
@@ -65,34 +73,31 @@ def command(store: Path, **arguments: Any) -> None:
     }
     options = (*arguments["options"], "check-client-replies=true")
     codes = []
-    for request in _requests({**_RUN, **given, "options": options}):
+    requests = _requests({**_RUN, **given, "options": options})
+    operations = str(requests[0].spec.options["client-operations"]).replace(",", ", ")
+    click.echo(f"the client program declares: {operations}")
+    for request in requests:
         spec = request.spec
-        operations = str(spec.options["client-operations"]).replace(",", ", ")
-        click.echo(f"the client program declares: {operations}")
-        click.echo(
-            f"checking its replies, and then {spec.workload} with the fault {spec.nemesis[0]}"
-        )
+        fault = spec.nemesis[0]
+        click.echo(f"checking its replies, and then {spec.workload} with the fault {fault}")
         result = request.run(request.test(spec.seed), store=store)
         print_finished(result)
         codes.append(result.exit_code)
-        if result.interrupted:
+        if result.invalid or result.interrupted:
             break
     exit_with(worst_exit(codes))
 
 
 def _requests(settings: Mapping[str, Any]) -> list[Request]:
-    """Return a test for each vocabulary that the program declares."""
+    """Return a test for each of the workloads that the program can run."""
     from splitbrain.errors import Unsupported
 
     requests, errors = [], []
-    for workloads in _WORKLOADS:
-        for workload in workloads:
-            try:
-                requests.append(_request({**settings, "workload": workload}))
-            except Unsupported as error:
-                errors.append(error)
-            else:
-                break
+    for workload in _WORKLOADS:
+        try:
+            requests.append(_request({**settings, "workload": workload}))
+        except Unsupported as error:
+            errors.append(error)
     if not requests:
         raise errors[0]
     return requests

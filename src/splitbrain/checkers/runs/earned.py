@@ -442,7 +442,7 @@ class Earned:
             )
 
     def _never_sent(self, history: History) -> list[str]:
-        """Steps of sequences that prefer reads or writes skip deletes, so a run may have none."""
+        """Steps of sequences that prefer reads or writes can skip deletes, so a run may have none."""
         may_skip = self._expectation.sequences and "delete" in self._expectation.functions
         return ["delete"] if may_skip and all(op.f != "delete" for op in history) else []
 

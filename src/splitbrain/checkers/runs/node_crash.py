@@ -224,7 +224,7 @@ def _anomalies(
                 was_killed_since = any(
                     op.node in (kill.value.get("targets") or ())
                     for kill in kills
-                    if restarted_ns < kill.begin_ns <= op.time_ns
+                    if band.begin_ns < kill.begin_ns <= op.time_ns
                 )
                 yield _anomaly(op, panic, None if was_killed_since else band.begin_ns)
                 break

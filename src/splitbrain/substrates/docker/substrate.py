@@ -40,8 +40,8 @@ _LIMITS_UNCHANGEABLE = (
     "fault from --nemesis"
 )
 _RELIABLE_DISK = (
-    "splitbrain cannot inject faults into the disks of existing containers. Use --system so "
-    "that the test starts its own containers"
+    "splitbrain cannot inject faults into the disks of existing containers or a Compose "
+    "project. Use --system, or a system file with a command, so that the test starts the servers"
 )
 _MOUNTS_NEED_ROOT = (
     "mounting a fault-injecting disk for containers requires root privileges. Run "

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import copy
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from functools import partial
 from itertools import cycle
 from typing import Any, Final
@@ -23,7 +23,6 @@ from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Links, Node, Program, Testbed
 from splitbrain.errors import (
     Definite,
-    HarnessError,
     HostError,
     RequestError,
     Undetermined,
@@ -36,6 +35,7 @@ from splitbrain.systems.client_program.command import (
     argv_of,
     has_client_program,
 )
+from splitbrain.systems.client_program.conformance import ClientCheck
 from splitbrain.systems.client_program.operations import vocabularies_of
 from splitbrain.systems.client_program.process import (
     ClientProcess,
@@ -44,7 +44,6 @@ from splitbrain.systems.client_program.process import (
     LogSession,
     TxnSession,
 )
-from splitbrain.systems.client_program.replies import wrong_replies
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.jsonlines import Ask
 from splitbrain.systems.written_keys import LOG_WRITES, TrackedSession, delete_keys
@@ -86,7 +85,7 @@ class ProgramDeployment(Deployment):
                 raise HostError(
                     f"the client program cannot connect to {address}: {error}"
                 ) from None
-        await check_replies(self.spec, self._open, self.namespace, self._written_keys)
+        await ClientCheck(self, self._open, self.namespace, self._written_keys).run()
 
     async def open_session(self, node: str, vocabulary: str) -> Any:
         if vocabulary == "txn":
@@ -115,7 +114,7 @@ class ServedByProgram(Deployment):
         if self.spec.vocabulary in ("kv", "txn"):
             for node in self.spec.nodes:
                 await self.wait_until(partial(self._can_read, clients, node))
-        await check_replies(self.spec, clients.open, clients.prefix, set())
+        await ClientCheck(self, clients.open, clients.prefix, set()).run()
 
     async def _can_read(self, clients: NodeClients, node: str) -> bool:
         try:
@@ -125,9 +124,12 @@ class ServedByProgram(Deployment):
                 else:
                     await session.do([["r", f"{clients.prefix}ready", None]])
         except (Definite, Undetermined) as error:
+            rule = "reply with error 20, and follow any redirect to the leader"
+            if error.code == "timeout":
+                rule = "flush its output after each reply"
             self._awaited = (
-                f"a read of an absent key through {node} failed with '{error}'. The client "
-                "program must reply with error 20, and must follow any redirect to the leader"
+                f"a read of an absent key through {node} failed with '{error}'. If the server "
+                f"works, note that the client program must {rule}"
             )
             await asyncio.sleep(_READ_PAUSE_S)
             return False
@@ -231,31 +233,6 @@ class NodeClients:
 
     async def _session(self, kind: type[KvSession | TxnSession | LogSession], node: str) -> Any:
         return kind(*await self.open(node), self.prefix)
-
-
-async def check_replies(
-    spec: TestSpec,
-    open_process: Callable[[str], Awaitable[tuple[ClientProcess, Ask]]],
-    prefix: str,
-    keys: set[str],
-) -> None:
-    """If the test requests it, check the program's replies through each node.
-
-    Raises:
-        HarnessError: a reply is wrong.
-    """
-    if not ClientProgramOptions.of(spec).check_client_replies:
-        return
-    operations = OperationOptions.of(spec).client_operations
-    for node in spec.nodes:
-        process, ask = await open_process(node)
-        try:
-            problems = await wrong_replies(ask, operations, f"{prefix}check-{node}-", keys)
-        finally:
-            await process.end()
-        if problems:
-            headline = f"the client program sent wrong replies through {node}:"
-            raise HarnessError("\n    ".join([headline, *problems]))
 
 
 def reject_program_options(spec: TestSpec) -> None:

@@ -52,7 +52,7 @@ def argv_of(spec: TestSpec) -> list[str]:
         return argv
     problem = "does not exist" if argv and not os.path.exists(argv[0]) else "is not executable"
     raise RequestError(
-        f"invalid --client-program {command!r}: {argv[0] if argv else ''!r} {problem}. "
+        f"the client program {argv[0] if argv else ''!r} {problem}. "
         "Build the program, or make it executable with chmod +x."
     )
 

@@ -34,16 +34,28 @@ async def wrong_replies(
     ask: Ask, operations: Collection[str], prefix: str, keys: set[str]
 ) -> list[str]:
     """Describe each wrong reply. The keys that are used start with ``prefix``, and go in ``keys``."""
-    problems = []
+    problems: list[str] = []
+    first_type = ""
     for key, series in _all_series(prefix):
         if not all(exchange.request["type"] in operations for exchange in series):
             continue
+        if problems and series[0].request["type"] != first_type:
+            break  # the later series rely on the earlier operations
+        first_type = series[0].request["type"]
         keys.add(key)
         for exchange in series:
             if problem := await _problem_of(ask, exchange):
                 problems.append(problem)
                 break
     return problems
+
+
+async def unshared_write(writer: Ask, reader: Ask, key: str) -> list[str]:
+    """Write through one node, and describe the problem if another never returns the value."""
+    rule = "a read must return what another node has written. Check that the nodes form one cluster"
+    problem = await _problem_of(writer, _write(key, 1))
+    problem = problem or await _problem_of(reader, _read(key, 1, rule))
+    return [problem] if problem else []
 
 
 async def _problem_of(ask: Ask, exchange: _Exchange) -> str:
@@ -81,6 +93,7 @@ def _all_series(prefix: str) -> Iterator[tuple[str, Sequence[_Exchange]]]:
         key = f"{prefix}write{number}"
         rule = "a read must return the written value, with the same JSON type"
         yield key, [_write(key, 0), _write(key, value), _read(key, value, rule)]
+    for number, value in enumerate(_VALUES):
         key = f"{prefix}cas{number}"
         yield key, _cas_series(key, value)
     key = f"{prefix}delete"

@@ -25,7 +25,7 @@ from splitbrain.contracts.testbed import Testbed
 from splitbrain.contracts.variation import Variations
 from splitbrain.env import Pacer
 from splitbrain.env.random import Random
-from splitbrain.errors import RequestError
+from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, hunt_options
 from splitbrain.systems.minitikv.node_roles import (
@@ -201,6 +201,10 @@ class MinitikvSystem(SelfManaged, Instrumented):
     def validate(self, spec: TestSpec) -> None:
         """Raise RequestError for invalid options."""
         check_roles(spec)
+        if spec.vocabulary not in READ_FROM:  # a client program may declare further operations
+            raise Unsupported(
+                f"minitikv has no {spec.vocabulary} operations", setting="workload"
+            )
         mode, modes = ConsistencyOptions.of(spec).read_from, READ_FROM[spec.vocabulary]
         if mode not in modes:
             raise RequestError(

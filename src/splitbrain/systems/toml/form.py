@@ -125,6 +125,11 @@ def _misplaced_keys(table: str, entries: object) -> list[str]:
     """TOML puts a key that follows a table into that table, where it would have no effect."""
     if table in ("env", "files") and isinstance(entries, dict):
         return [name for name in entries if name in _FIELDS]
+    if table in ("settings", "presets") and isinstance(entries, dict):
+        kind = list if table == "settings" else dict
+        return [
+            name for name in entries if name in _FIELDS and not isinstance(entries[name], kind)
+        ]
     return []
 
 

@@ -175,6 +175,8 @@ class HuntScope:
             if kind in model and kind not in available
         ]
         undeclared = [kind for kind in kinds if kind not in (*model, *self.named_faults)]
+        if self.has_running_servers:
+            undeclared = [kind for kind in undeclared if kind in available]
         if undeclared and spec.system in self.catalog.plugin_systems:
             page = "guides/stacks" if services_of(test.system, spec) else "reference/systems"
             if isinstance(test.system, TomlSystem):

@@ -33,6 +33,8 @@ _FIRST_PLAYS = 2
 _LOG_PRESETS = frozenset({"snapshots", "small-batches", "leases", "long-timeouts"})
 _PLAIN = ("sleeping-leader", "fresh-leader", "deposed-leader", "blackout")
 """These pause, crash and isolate the leader, so they are the first run of their group."""
+_SUCCESSIONS = ("outdated-candidate", "returning-leader")
+"""These come next, because their bugs tend to leave a cluster stuck, which takes long to confirm."""
 _STACK_FAULTS = ("kill", "lost-reply", "partition", "pause", "late-request")
 _SMOKE_TOTAL_S, _SMOKE_RANGE_S = 20.0, (1.5, 3.0)
 """The workloads divide this time among themselves, within this range."""
@@ -177,7 +179,7 @@ def _runs(group: Sequence[str]) -> list[tuple[str, ...]]:
     >>> _runs([*"abcde", "blackout"])
     [('blackout', 'a', 'b'), ('c', 'd', 'e')]
     """
-    plain = [name for name in _PLAIN if name in group]
+    plain = [name for name in (*_PLAIN, *_SUCCESSIONS) if name in group]
     names = tuple(dict.fromkeys((*plain, *group)))
     count = math.ceil(len(names) / (PLAYS_PER_RUN + 1))
     size = math.ceil(len(names) / count)
