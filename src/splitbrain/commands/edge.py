@@ -16,7 +16,7 @@ from splitbrain.errors import RequestError
 @click.command(
     "edge",
     cls=Command,
-    short_help="Run a proxy that keeps working while the cluster is unreachable.",
+    short_help="Run a proxy that works while the cluster is unreachable.",
     platforms=LINUX_AND_MACOS,
     groups={
         "Cluster connection": ("--pd", "--ca", "--cert", "--key"),

@@ -19,10 +19,12 @@ class RunningSystem:
     Attributes:
         openers: the opener of each vocabulary. It is also an attribute, as in ``running.kv(node)``.
         has_leader_per_shard: see ``Server.sharded``.
+        leader_poll_s: the time between two calls of ``primaries`` that only record the leader.
     """
 
     openers: Mapping[str, Opener] = {}
     has_leader_per_shard = False
+    leader_poll_s = 0.25
 
     def __getattr__(self, vocabulary: str) -> Opener:
         if vocabulary in self.openers:

@@ -53,7 +53,6 @@ FAULT_LEADERS = "fault-leaders"
 
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
-_POLL_INTERVAL_S = 0.25
 
 _logger = logging.getLogger(__name__)
 
@@ -484,4 +483,4 @@ async def watch_leaders(
                 if kind == "follower" or previous_terms.get(node) != term:
                     report({"time_ns": time_ns(), "node": node, "kind": kind, "term": term})
         previous_terms = current_terms
-        await asyncio.sleep(_POLL_INTERVAL_S)
+        await asyncio.sleep(running.leader_poll_s)

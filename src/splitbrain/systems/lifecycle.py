@@ -15,6 +15,7 @@ from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.endpoints import Endpoint
 from splitbrain.systems.requirements import reject_unproxied, validate_deployment
 from splitbrain.systems.sql.database import SqlDatabase, validate_sql
+from splitbrain.systems.toml.deployment import DeploymentWithLeader
 
 
 def validate_system(system: SystemUnderTest, spec: TestSpec) -> None:
@@ -45,6 +46,8 @@ async def start_system(
         running = await system.start(spec, testbed, random, pacer)
     else:
         running = cluster = DeployedCluster(system, spec, testbed)
+        if isinstance(cluster.deployment, DeploymentWithLeader):
+            cluster.leader_poll_s = cluster.deployment.leader_poll_s
         await cluster.launch()
     if uses_program:
         running.openers = client_adapter.NodeClients(system, spec, testbed).openers

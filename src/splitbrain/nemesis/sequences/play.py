@@ -96,6 +96,7 @@ class Play:
     Attributes:
         nodes: the names of the nodes that store data.
         variant: a number that differs in each play of this sequence, counting from 0.
+        is_simulated: whether the nodes run in the simulator.
         election_ms: the system's election timeout in milliseconds.
         leader_roles: ``leader``, preceded by the roles of the system's other elected nodes.
         random: a ``random.Random`` that depends only on the seed, the sequence and the variant.
@@ -121,6 +122,7 @@ class Play:
         self._parts: dict[str, str] = {}
         self.nodes = stage.nodes
         self.variant = variant
+        self.is_simulated = self._run.spec.is_simulated
         self.leader_roles = stage.leader_roles
         self.election_ms = 1000 * self._run.election_s
 

@@ -43,6 +43,44 @@ async def returning_leader(play: Play) -> None:
     await play.writes(3)
 
 
+@sequence(needs=("partition", "one-way", "delay"), min_nodes=3)
+async def uninformed_successor(play: Play) -> None:
+    """Hides a leader's last commits from its successor, and reads before that can commit again."""
+    old = await play.leader("old leader")
+    laggards = play.minority("laggard", besides=old)
+    # Late acknowledgments leave time for a cut between the writes and the news of their commit.
+    late = await play.slow_links(0.25, to=old)
+    lag = await play.cut(old, laggards)
+    await play.send(play.pick(5, 2), old, of="writes")
+    await play.sleep(0.1)
+    await play.cut(old, play.others(old), both_ways=False)
+    await play.sleep(0.3)
+    await play.isolate(old)
+    await play.heal(lag, late)
+    # The successor needs a laggard to commit, whose log it must repair first.
+    slow = await play.slow_links(play.pick(0.2, 0.1), to=laggards)
+    new = await play.leader("new leader", besides=old)
+    await play.probe(10, new, of="reads")
+    await play.heal(slow)
+    await play.reads(count=3)
+
+
+@sequence(needs=("partition", "crash"), uses="transfer", min_nodes=3)
+async def replayed_repair(play: Play) -> None:
+    """Restarts a former leader after its log was repaired, and makes it serve what it replays."""
+    old = await play.leader("old leader")
+    cut = await play.isolate(old)
+    await play.burst(play.pick(10, 3), old, of="writes")
+    new = await play.leader("new leader", besides=old)
+    await play.writes(play.pick(3, 8), new)
+    await play.heal(cut)
+    await play.reads(old, count=3)
+    await play.sleep(0.5)
+    await play.crash(old)
+    await play.restart(old)
+    await _elect(play, old)
+
+
 @sequence(
     needs="crash",
     uses=("compact", "transfer", "partition"),
@@ -96,4 +134,10 @@ async def _swap_isolation(play: Play, cut: Started, nodes: Sequence[str]) -> Non
     await play.heal(cut)
 
 
-FAULT_SEQUENCES = by_name(outdated_candidate, returning_leader, interrupted_snapshot)
+FAULT_SEQUENCES = by_name(
+    outdated_candidate,
+    returning_leader,
+    uninformed_successor,
+    replayed_repair,
+    interrupted_snapshot,
+)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import os
 import signal
+import time
 from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
@@ -13,11 +14,15 @@ from typing import Final
 from splitbrain.contracts.deployment import accepts_connections, poll_leaders
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.substrate_capabilities import HasRunFiles, provides
+from splitbrain.contracts.system import election_s_of
 from splitbrain.errors import Definite, HostError
 from splitbrain.systems.client_program.client_adapter import ServedByProgram
 
 _QUERY_S: Final = 10.0
 _RETRY_S: Final = 0.1
+_POLL_T: Final = 0.4
+_FOLLOWER_T: Final = 0.1
+"""For how many election timeouts a negative result of the leader command is reused."""
 _EXCERPT_MAX: Final = 300
 
 
@@ -100,6 +105,14 @@ class TomlDeployment(ServedByProgram):
 
 
 class DeploymentWithLeader(TomlDeployment):
+    """Runs the command sparingly, because starting it can cost more CPU time than the servers use."""
+
+    def __init__(self) -> None:
+        election_s = election_s_of(self.system, self.spec)
+        self.leader_poll_s = _POLL_T * election_s
+        self._follower_s = _FOLLOWER_T * election_s
+        self._is_follower_until: dict[str, float] = {}
+
     async def wait_ready(self) -> None:
         """Also wait for a leader, so that a command with the wrong output is an error."""
         await super().wait_ready()
@@ -107,7 +120,7 @@ class DeploymentWithLeader(TomlDeployment):
 
     async def _has_leader(self) -> bool:
         previous = self._awaited
-        leaders = await poll_leaders(self.is_leader, self.spec.nodes)
+        leaders = await poll_leaders(self._names_itself, self.spec.nodes)
         if len(leaders) == 1:
             return True
         last_result = self._awaited
@@ -121,6 +134,15 @@ class DeploymentWithLeader(TomlDeployment):
         return False
 
     async def is_leader(self, node: str) -> bool:
+        if time.monotonic() < self._is_follower_until.get(node, 0.0):
+            return False
+        with contextlib.suppress(Definite):
+            if await self._names_itself(node):
+                return True
+        self._is_follower_until[node] = time.monotonic() + self._follower_s
+        return False
+
+    async def _names_itself(self, node: str) -> bool:
         """Whether the command prints ``true`` for a node, or anything that identifies that node."""
         output = (await self._output_of("leader", node)).strip().strip('"')
         location = output.rpartition("://")[2].rstrip("/")
