@@ -11,15 +11,13 @@ from splitbrain.harness import setup as leaders
 from splitbrain.results.report.roles import leader_terms
 
 
-def test_deposed_leader_that_still_claims_leadership_keeps_its_term(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(leaders, "_POLL_INTERVAL_S", 0)
+def test_deposed_leader_that_still_claims_leadership_keeps_its_term() -> None:
     answers = [["n1"], ["n1"], [], ["n2", "n1"], ["n2"], ["n2"], ["n1", "n2"]]
     events: list[Any] = []
 
     class Running:
         call_count = -1
+        leader_poll_s = 0
 
         async def primaries(self) -> list[str]:
             self.call_count += 1

@@ -66,6 +66,7 @@ def test_later_variants_raise_no_false_alarm(workload, nodes):
         ("expired-lease", "read-index-no-quorum", {}),
         ("forgetful-voter", "vote-not-durable", {}),
         ("rival-leaders", "commit-old-term", {"entries-per-append": 1, "inflight": 1}),
+        ("uninformed-successor", "read-index-before-noop", {}),
         ("unanswered-writes", "cas-retry", {}),
     ],
 )

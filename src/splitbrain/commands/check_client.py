@@ -44,10 +44,10 @@ def _cluster_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     },
     exit_codes={
         0: "The replies were correct.",
-        1: "The replies contradict each other, for example about a failed write.",
+        1: "The test with concurrent clients found an anomaly.",
         2: "The command line or an input file is malformed.",
         3: "The result is inconclusive.",
-        4: "A reply violates the protocol, or the check could not run.",
+        4: "A reply was wrong, or the check could not run.",
     },
     examples=(
         "splitbrain check-client --load splitbrain.toml",
@@ -78,13 +78,19 @@ def command(store: Path, **arguments: Any) -> None:
     click.echo(f"the client program declares: {operations}")
     for request in requests:
         spec = request.spec
-        fault = spec.nemesis[0]
-        click.echo(f"checking its replies, and then {spec.workload} with the fault {fault}")
+        faults = "with the fault lost-reply" if spec.nemesis else "without faults"
+        click.echo(f"checking its replies, and then {spec.workload} {faults}")
         result = request.run(request.test(spec.seed), store=store)
         print_finished(result)
         codes.append(result.exit_code)
         if result.invalid or result.interrupted:
             break
+    if not any(codes) and not requests[0].spec.nemesis:
+        click.echo(
+            "UNKNOWN: the error codes of a client in a container cannot be checked. Check the "
+            "program on this machine, without client-service"
+        )
+        codes.append(3)
     exit_with(worst_exit(codes))
 
 
@@ -108,6 +114,6 @@ def _request(settings: Mapping[str, Any]) -> Request:
 
     chooses = "on" not in settings
     calm = Request(settings, choose_substrate=chooses)
-    # A client in a container has no proxy, so only a kill can take its responses away.
-    fault = "lost-reply" if calm.test(calm.spec.seed).system.driver.proxied else "kill"
-    return Request({**settings, "nemesis": fault}, choose_substrate=chooses)
+    if not calm.test(calm.spec.seed).system.driver.proxied:  # a client in a container
+        return calm
+    return Request({**settings, "nemesis": "lost-reply"}, choose_substrate=chooses)

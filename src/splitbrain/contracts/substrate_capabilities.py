@@ -244,6 +244,20 @@ class RelaysClients(Protocol):
         """Describe the servers that the relay could not reach, or return ""."""
 
 
+class ChecksHealth(Protocol):
+    """A testbed of containers that may have their own health checks.
+
+    Attributes:
+        has_new_containers: whether they were created for this run.
+    """
+
+    has_new_containers: bool
+
+    @abstractmethod
+    async def passes_health_check(self, node: str) -> bool:
+        """Return whether a node's check passes now. A node without one always passes."""
+
+
 class ReportsReadiness(Protocol):
     """A testbed with its own health checks, which replace the system's after the start."""
 

@@ -40,7 +40,7 @@ from splitbrain.contracts.replicas import ReplicaReader
 from splitbrain.contracts.routine import deployment_routines
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_capabilities import ReportsReadiness, provides
+from splitbrain.contracts.substrate_capabilities import ChecksHealth, ReportsReadiness, provides
 from splitbrain.contracts.system import SystemUnderTest, op_timeout_of
 from splitbrain.contracts.testbed import Inhabited, Program, Testbed
 from splitbrain.errors import (
@@ -52,6 +52,7 @@ from splitbrain.errors import (
     Undetermined,
     describe_origin,
 )
+from splitbrain.systems.client_program.client_adapter import ServedByProgram
 from splitbrain.systems.clients import Prefixed
 from splitbrain.systems.common.sessions import closing
 from splitbrain.systems.deployment_calls import DeploymentCalls
@@ -194,6 +195,12 @@ class DeployedCluster(RunningSystem):
         is_new = not provides(testbed, Inhabited)
         if is_new:
             await self._initialize()
+        # For containers that already ran, a plugin alone decides when they are ready.
+        is_generic = isinstance(deployment, ServedByProgram)
+        if provides(testbed, ChecksHealth) and (is_generic or testbed.has_new_containers):
+            for node in self._spec.nodes:
+                awaited = f"the health check of {node} has not passed"
+                await deployment.wait_until(partial(testbed.passes_health_check, node), awaited)
         if isinstance(deployment, Startup):
             await self._calls.method("wait_ready")
         has_check = type(deployment).is_ready is not Deployment.is_ready

@@ -29,6 +29,7 @@ containers. A container that was selected by name keeps that name.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import posixpath
 import time
 from collections import Counter
@@ -39,10 +40,12 @@ import docker.errors
 import msgspec
 
 from docker import DockerClient
+from splitbrain.contracts.substrate_capabilities import ChecksHealth
 from splitbrain.contracts.testbed import Inhabited, Program
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
 from splitbrain.substrates.clocks.client import PATCH
+from splitbrain.substrates.docker.compose.container import health_command
 from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
 from splitbrain.substrates.docker.image.engine import engine_errors
 from splitbrain.substrates.docker.node import (
@@ -66,6 +69,7 @@ BORROW, KILL, START = "borrow-container", "kill-container", "start-container"
 PAUSE = "pause"
 """The names of journal actions. ``PAUSE`` is recorded for every kind of node."""
 _STOP_S = 10
+_HEALTH_S, _HEALTH_PAUSE_S = 30.0, 0.3
 _EARLIEST_S = 1.0
 """Selects the whole log of a container, because Docker's client rejects the time 0."""
 
@@ -601,7 +605,7 @@ class _BorrowedInstance(ContainerInstance):
         await self._host.complete_kill_record()
 
 
-class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
+class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited, ChecksHealth):
     """A testbed of existing containers, which are restored to their original state at the end."""
 
     has_new_containers = False
@@ -611,6 +615,19 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited):
     def key_prefix(self) -> str:
         """A key prefix that is unique to the run, so that data from earlier tests is ignored."""
         return f"sb_{self.run.label.rpartition('-')[2]}_"
+
+    async def passes_health_check(self, node: str) -> bool:
+        """Run the check, because Docker's own result can take a whole interval to arrive."""
+        host = self.nodes[node].host
+        if await host.is_healthy():
+            return True
+        config = (await self.engine.call("inspect_container", host.container))["Config"]
+        with contextlib.suppress(HostError, TimeoutError):
+            command = health_command(config["Healthcheck"], config)
+            if (await host.exec(command, timeout_s=_HEALTH_S)).code == 0:
+                return True
+        await asyncio.sleep(_HEALTH_PAUSE_S)
+        return False
 
     async def _open(self) -> None:
         """Borrow all containers, make sure that they are running, and set up the network."""

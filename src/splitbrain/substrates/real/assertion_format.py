@@ -48,7 +48,7 @@ class _Assertion(msgspec.Struct):
         text = f"{function}({self.message!r}) {outcome}".rstrip()
         if self.location and self.location.file:
             text += f" at {self.location.file}:{self.location.begin_line}"
-        return text
+        return _encodable(text)
 
     def describe_failure(self) -> str:
         text = self.describe("was false" if self.assert_type == "always" else "was reached")
@@ -125,7 +125,7 @@ class AssertionReader:
             return
         if assertion is None:
             return
-        name = assertion.message
+        name = _encodable(assertion.message)
         if assertion.must_hit:
             self.found.declared.setdefault(name, assertion.describe())
             if assertion.is_met:
@@ -133,6 +133,11 @@ class AssertionReader:
         if assertion.has_failed:
             violation = Violation(name, assertion.describe_failure(), (self._node,))
             self.found.violations.append(violation)
+
+
+def _encodable(text: str) -> str:
+    """Escape lone surrogates, which JSON allows but a history cannot store."""
+    return text.encode(errors="backslashreplace").decode()
 
 
 def _decode(line: bytes) -> _Assertion | None:

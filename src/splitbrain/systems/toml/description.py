@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import shutil
@@ -155,14 +156,16 @@ class TomlSystem(SystemUnderTest):
     def placeholders(
         self, spec: TestSpec, node: Node, address_of: Callable[[str, str], str]
     ) -> Placeholders:
-        defaults = {
-            name: setting_text(values[0]) for name, values in self.form.settings.items()
+        chosen = self.variations.settings_for(spec)
+        settings = {
+            name: _as_declared(chosen.get(name), values)
+            for name, values in self.form.settings.items()
         }
         return Placeholders(
             node=node,
             nodes=spec.nodes,
             member=self.form.member,
-            settings=defaults | self.variations.settings_for(spec),
+            settings=settings,
             address_of=address_of,
         )
 
@@ -201,3 +204,21 @@ class TomlSystem(SystemUnderTest):
         if remote[0] != argv[0]:
             remote = ["sh", "-c", _EXECUTE_COPY, *remote]
         return remote, copies
+
+
+def _as_declared(chosen: str | None, values: Sequence[Scalar]) -> str:
+    """Return a setting as the file spells it, because options convert numbers and booleans.
+
+    >>> _as_declared("1.1", ["1.9", "1.10"]), _as_declared(None, [True]), _as_declared("5", [1])
+    ('1.10', 'true', '5')
+    """
+    texts = list(map(setting_text, values))
+    if chosen is None:
+        return texts[0]
+    if chosen in texts:
+        return chosen
+    for text in texts:
+        with contextlib.suppress(ValueError):
+            if text.lower() == chosen or float(text) == float(chosen):
+                return text
+    return chosen

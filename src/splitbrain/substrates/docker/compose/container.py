@@ -23,6 +23,14 @@ _HEALTH_RETRIES: Final = 3
 _SHUTDOWN_S: Final = 30
 
 
+def health_command(health: Mapping[str, Any], config: Mapping[str, Any]) -> list[str]:
+    """Return the command of a health check in a container with this configuration."""
+    kind, *argv = health["Test"]
+    if kind == "CMD-SHELL":
+        return [*(config.get("Shell") or ["/bin/sh", "-c"]), *argv]
+    return list(argv)
+
+
 class Container:
     """A node of a copied project, or one of splitbrain's own containers.
 
@@ -178,10 +186,7 @@ class Container:
 
     async def is_healthy(self) -> bool:
         """Run the health check, which must exist."""
-        kind, *argv = self._health["Test"]
-        if kind == "CMD-SHELL":
-            shell = self.config.get("Shell") or ["/bin/sh", "-c"]
-            argv = [*shell, *argv]
+        argv = health_command(self._health, self.config)
         return await self.execute(argv, self._health_s("Timeout"))
 
     async def keep_files(self) -> None:
