@@ -33,6 +33,7 @@ func init() {
 """
 OVERRIDE = """
 services:
+  kv1: {healthcheck: {test: [CMD, /bin/client], interval: 1h}}
   kv2: {restart: on-failure, environment: {FAILS: "yes"}, volumes: ["./data:/data"]}
   client: {build: ., entrypoint: [/bin/client]}
 """
