@@ -63,6 +63,7 @@ def command(store: Path, **arguments: Any) -> None:
     The program first receives requests whose replies are known. The servers' responses are
     then dropped, to find errors that claim no effect although the write happened.
     """
+    from splitbrain.contracts.clients import OperationOptions
     from splitbrain.runner.checking.evaluation import worst_exit
 
     source_of = click.get_current_context().get_parameter_source
@@ -74,7 +75,7 @@ def command(store: Path, **arguments: Any) -> None:
     options = (*arguments["options"], "check-client-replies=true")
     codes = []
     requests = _requests({**_RUN, **given, "options": options})
-    operations = str(requests[0].spec.options["client-operations"]).replace(",", ", ")
+    operations = ", ".join(OperationOptions.of(requests[0].spec).client_operations)
     click.echo(f"the client program declares: {operations}")
     for request in requests:
         spec = request.spec
