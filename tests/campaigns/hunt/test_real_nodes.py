@@ -261,6 +261,30 @@ def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
     assert (free_after(4, 0.1), pool.running) == (0, [2])
 
 
+@pytest.mark.parametrize(("rate_hz", "free"), [(0.0, [0, 0, 1, 1]), (100.0, [1, 1, 1, 1])])
+def test_a_first_run_at_full_speed_gets_the_cpu_time_that_it_can_use(
+    monkeypatch, rate_hz, free
+):
+    monkeypatch.setattr(cluster_workers, "LocalWorkers", Pool)
+    monkeypatch.setattr(cluster_workers, "jobs_here", lambda *_, **__: 2)
+    now_s = busy_s = 0.0
+    workers = cluster_workers.ClusterWorkers(
+        None, usage=lambda: (busy_s, now_s), clock=lambda: now_s
+    )
+
+    def free_in(phase, load):
+        nonlocal now_s, busy_s
+        workers._pool.heartbeats[1] = Heartbeat(phase)
+        for _ in range(4):
+            now_s, busy_s = now_s + 1, busy_s + load
+            workers.replies(0)
+        return workers.free
+
+    workers.start(Run(1, TestSpec(workload="register", substrate="local", rate_hz=rate_hz)))
+    phases = [("start", 0.1), ("main", 0.9), ("main", 0.1), ("final", 0.9)]
+    assert [free_in(*phase) for phase in phases] == free
+
+
 def test_a_waiting_cluster_is_reported_once_and_holds_up_no_run(monkeypatch):
     monkeypatch.setattr(cluster_workers, "LocalWorkers", Pool)
     monkeypatch.setattr(cluster_workers, "jobs_here", lambda *_, **__: 2)

@@ -82,6 +82,7 @@ class _Job(msgspec.Struct):
     Attributes:
         heard_s, phase_s: when the heartbeat and its phase last changed.
         stopped_s: when the task was interrupted.
+        is_first: whether it is the first task of the hunt.
         is_hung: whether it was interrupted because it had no heartbeat.
         is_awaited: whether the hunt has ended, and waits for the cluster to recover.
         is_unrecovered: whether the hunt ended during a slow recovery, which may be a failure.
@@ -94,6 +95,7 @@ class _Job(msgspec.Struct):
     phase_s: float
     heartbeat: Heartbeat = Heartbeat()
     stopped_s: float | None = None
+    is_first: bool = False
     is_hung: bool = False
     is_awaited: bool = False
     is_unrecovered: bool = False
@@ -104,6 +106,17 @@ class _Job(msgspec.Struct):
     @property
     def is_waiting(self) -> bool:
         return self.heartbeat.slow_recovery_s > 0
+
+    @property
+    def is_opening_at_full_speed(self) -> bool:
+        """Whether the hunt's first run has no rate limit, and its main phase is not over.
+
+        Such a run is short, and what it finds depends on the number of its operations.
+        """
+        is_over = (
+            self.heartbeat.phase not in ("start", "main") or self.heartbeat.later_directories
+        )
+        return self.is_first and not self.task.spec.rate_hz and not is_over
 
     @property
     def extra_s(self) -> float:
@@ -142,6 +155,7 @@ class ClusterWorkers:
         self._lone_task: Task | None = None
         """A task that needs the machine to itself. It may not have started yet."""
         self._jobs: dict[int, _Job] = {}
+        self._has_started = False
 
     def __enter__(self) -> Self:
         return self
@@ -161,6 +175,8 @@ class ClusterWorkers:
             return 0
         if not active or self._has_room():
             return 1
+        if any(job.is_opening_at_full_speed for job in active):
+            return 0
         # Startups and recoveries have time limits, so they must not compete for busy CPUs.
         is_starting = any(job.heartbeat.phase == "start" for job in active)
         return int(len(active) < self._active_min and not (is_starting or self._is_any_slow()))
@@ -202,7 +218,9 @@ class ClusterWorkers:
 
     def _submit(self, task: Task) -> None:
         self._samples.clear()
-        self._jobs[task.number] = _Job(task, self._clock(), self._clock())
+        now_s = self._clock()
+        self._jobs[task.number] = _Job(task, now_s, now_s, is_first=not self._has_started)
+        self._has_started = True
         self._pool.submit(task.number, _perform_in_worker, task)
 
     def replies(self, timeout_s: float) -> list[Reply]:
@@ -254,6 +272,8 @@ class ClusterWorkers:
             job.phase_s = now_s
         if heartbeat != job.heartbeat:
             job.heartbeat, job.heard_s = heartbeat, now_s
+        if job.is_opening_at_full_speed and heartbeat.phase == "start":
+            self._samples.clear()  # a startup mostly waits, so it does not show the run's load
         job.longest_wait_s = max(job.longest_wait_s, self._waited_s(job))
         self._report_wait(job)
         is_silent = now_s - job.heard_s > silence_limit_s(job.task)
