@@ -133,7 +133,11 @@ def test_objects_that_the_program_froze_stay_frozen(unfrozen):
     ("period", "count", "expected"),
     [
         ((0.0502, 0.049), 100, (1.0, 200_000, "its CPU time limited the load")),
-        ((0.055, 0.0055), 40, (0.42, 4_000_000, "it ran for only 10% of that time")),
+        (
+            (0.055, 0.0055),
+            40,
+            (0.42, 4_000_000, "the process used only 10% of a core meanwhile"),
+        ),
         ((0.054, 0.053), 20, None),
         ((0.0512, 0.030), 100, None),
     ],

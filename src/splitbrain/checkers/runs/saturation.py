@@ -44,8 +44,8 @@ class Saturation(msgspec.Struct, frozen=True, kw_only=True):
         if self.cpu_share >= _OWN_CPU_SHARE:
             return "its CPU time limited the load; lower --rate or --concurrency"
         return (
-            f"it ran for only {self.cpu_share:.0%} of that time; stop other programs, avoid "
-            "blocking calls in async clients, or lower --rate or --concurrency"
+            f"the process used only {self.cpu_share:.0%} of a core meanwhile; stop other "
+            "programs, avoid blocking calls in async clients, or lower --rate or --concurrency"
         )
 
     def lines(self) -> list[tuple[str, str]]:
