@@ -22,6 +22,7 @@ from splitbrain.runner.catalog import builtin, with_faults
 from splitbrain.runner.draws import possible_faults
 from splitbrain.runner.faults import faults_of
 from splitbrain.runner.resolve import inside_model
+from splitbrain.runner.sequence_selection import SequenceSupport
 from splitbrain.systems.etcd.deployment import EtcdDeployment
 from splitbrain.systems.etcd.system import EtcdSystem
 from splitbrain.systems.lifecycle import validate_system
@@ -106,6 +107,21 @@ def test_operations_are_rejected_on_existing_servers():
             EtcdSystem(),
             spec_with(nemesis=("compact",), options={"endpoints": "http://127.0.0.1:1"}),
         )
+
+
+def test_sequences_take_a_snapshot_on_a_system_without_compactions():
+    class Snapshots(sb.Deployment):
+        @sb.maintenance(probe=lambda self, node: 0)
+        def snapshot(self, node):
+            pass
+
+    class Snapshotting(WithoutOperations):
+        faults = sb.FaultModel(also=["snapshot"])
+        Deployment = Snapshots
+
+    catalog = msgspec.structs.replace(builtin(), systems={"etcd": Snapshotting})
+    support = SequenceSupport(SPEC, catalog, all_withstood=True)
+    assert "snapshot" in support.faults_for(["promoted-laggard"])
 
 
 def test_decorators_reject_other_names_and_parameters():

@@ -9,6 +9,7 @@ from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.runs.node_crash import NodeCrashChecker
 from splitbrain.checkers.verdict import Anomaly, Result, Step
+from splitbrain.checkers.workloads.leased_keys import LeasedKeysChecker
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
@@ -294,6 +295,21 @@ def test_a_wrong_failure_points_to_the_node_that_waited_for_the_leader():
         "failed-write-visible", (invocation, invocation), run.call("n3", "cas", [0, 2], "fail")
     )
     assert str(run.text().suspect) == "n2 went wrong after pause on n1"
+
+
+def test_a_key_that_outlives_its_lease_points_to_a_crash_since_it_was_attached():
+    run = Recording()
+    run.call("n1", "grant")
+    run.call("n1", "put", 1)
+    run.fault("kill", "n2")
+    run.fault("pause", "n2")
+    run.call("n1", "revoke")
+    for _ in range(4):
+        run.call("n1", "read", [])
+        run.call("n3", "read", [])
+        run.call("n2", "read", [1])
+    run.anomalies += LeasedKeysChecker().check(History(run.ops), {}, Budget()).anomalies
+    assert str(run.text().suspect).startswith("n2 went wrong after kill on n2")
 
 
 def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):
