@@ -96,6 +96,7 @@ def timed_workers(seconds: Counter[str]) -> type[ClusterWorkers]:
 def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[str, object]:
     names = ("system", "on", "nemesis", "bugs", "options", *LOCATIONS)
     settings = {name: value for name in names if (value := getattr(arguments, name))}
+    settings["load"] = load = tuple(arguments.load)
     request = HuntRequest(
         directory=directory,
         seconds=60 * arguments.minutes,
@@ -105,7 +106,7 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
     catalogs, stopwatch = Catalogs(), Stopwatch(arguments.until)
     seconds: Counter[str] = Counter()
     with mock.patch(f"{run_hunt.__module__}.ClusterWorkers", timed_workers(seconds)):
-        result = run_hunt(Target((), settings, catalogs.of(())), request, catalogs, stopwatch)
+        result = run_hunt(Target((), settings, catalogs.of(load)), request, catalogs, stopwatch)
     output = hunt_output(request, result, ())
     return {
         "seed": seed,
@@ -125,6 +126,7 @@ def measure(arguments: argparse.Namespace, seed: int, directory: Path) -> dict[s
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--load", action="append", default=[])
     parser.add_argument("--system", default="minitikv")
     parser.add_argument("--on")
     parser.add_argument("--nemesis")
