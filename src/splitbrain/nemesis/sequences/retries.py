@@ -82,6 +82,22 @@ async def unanswered_forwarding(play: Play) -> None:
         await play.reads(count=4)
 
 
+@sequence(needs=("crash", "delay"), min_nodes=3, presets="long-timeouts")
+async def interrupted_forwarding(play: Play) -> None:
+    """Crashes a leader that has replicated forwarded writes, but has not yet responded to them."""
+    for delay in play.pick((0.1, 0.05), (0.03, 0.2)):
+        old = await play.leader("old leader")
+        # The followers store each write at once, but the leader commits it only after this delay.
+        late = await play.slow_links(delay, to=old)
+        await play.send(12, play.others(old), of="writes")
+        with play.load(of="writes"):
+            await play.sleep(2 * delay)
+            await play.crash(old)
+        await play.heal(late)
+        await play.restart(old)
+        await play.reads(count=8)
+
+
 async def _withhold_replies(play: Play, duration: float) -> Started:
     delay_ms = round(duration * play.election_ms)
     if play.has("lost-reply"):
@@ -99,4 +115,5 @@ FAULT_SEQUENCES = by_name(
     overtaking_retries,
     orphaned_writes,
     unanswered_forwarding,
+    interrupted_forwarding,
 )
