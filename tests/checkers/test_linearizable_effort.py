@@ -72,7 +72,7 @@ def invalid_histories(count):
 def test_a_diagnosis_of_appends_names_a_read_that_is_impossible_by_itself():
     diagnosed = 0
     for calls, _ in invalid_histories(1_000):
-        diagnosis = classify_appends(calls, calls, KV)
+        diagnosis = classify_appends(calls, calls, History([]), KV)
         if diagnosis is not None:
             diagnosed += 1
             read = diagnosis.calls[-1]

@@ -19,7 +19,7 @@ search:
 
 from __future__ import annotations
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from functools import cached_property
 from itertools import chain, compress, repeat, takewhile
@@ -433,8 +433,7 @@ class _Reader:
         reader, order = self._appends.read_by[read], self._appends.orders[key]
         distinct = _without_duplicates(elements)
         if len(distinct) < len(elements):
-            text = f"T1 read key {key} as {json_excerpt(elements)}, which has a duplicate"
-            self._add_violation("duplicate-elements", key, (reader,), text)
+            self._add_duplicate(reader, key, elements)
         pairs = enumerate(zip(distinct, order, strict=False))
         position = next(
             (position for position, (element, expected) in pairs if element != expected), None
@@ -450,6 +449,16 @@ class _Reader:
             self._add_violation(
                 "incompatible-order", key, (reader, self._longest_readers[key]), text
             )
+
+    def _add_duplicate(self, reader: int, key: Any, elements: Sequence[Any]) -> None:
+        element = next(each for each, count in Counter(elements).items() if count > 1)
+        writer = self._appends.writers.get(key, {}).get(element, _NOBODY)
+        text = f"T1 read key {key} as {json_excerpt(elements)}, which has a duplicate"
+        if writer == _NOBODY:
+            self._add_violation("duplicate-elements", key, (reader,), text)
+            return
+        text += f", although {second_name(reader, writer)} appended {json_excerpt(element)} only once"
+        self._add_violation("duplicate-elements", key, (reader, writer), text)
 
     def _find_dirty_updates(self, key: Any, start: int) -> None:
         """Find committed appends that follow failed ones.

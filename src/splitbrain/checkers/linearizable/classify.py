@@ -130,20 +130,21 @@ class _Key:
         overwrite = _Overwrite(origin, between(self.writes), between(self.reads))
         return overwrite if overwrite.newer_writes or overwrite.newer_reads else None
 
-    def failed_write(self, value: Any, before: int = OPEN) -> Op | None:
-        """Return the last failed write of ``value`` that was invoked before the event ``before``."""
-        failed = None
-        for invoke, completion in self.history.invocations():
-            if completion is None or completion.type != "fail" or invoke.f in ("read", "get"):
-                continue
-            if invoke.index >= before:
-                break
-            action = self.model.action(invoke, None)
-            if action == ("cas", value, value):  # it could not have introduced the value
-                continue
-            if action is not None and action[-1] == value:
-                failed = invoke
-        return failed
+
+def _failed_write(history: History, model: Model, value: Any, before: int = OPEN) -> Op | None:
+    """Return the last failed write of ``value`` that was invoked before the event ``before``."""
+    failed = None
+    for invoke, completion in history.invocations():
+        if completion is None or completion.type != "fail" or invoke.f in ("read", "get"):
+            continue
+        if invoke.index >= before:
+            break
+        action = model.action(invoke, None)
+        if action == ("cas", value, value):  # it could not have introduced the value
+            continue
+        if action is not None and action[-1] == value:
+            failed = invoke
+    return failed
 
 
 class _Overwrite(NamedTuple):
@@ -260,27 +261,32 @@ def acknowledged_step(write: Call, model: Model) -> Step:
     )
 
 
+def find_failed_write(observer: Call, history: History, model: Model) -> Diagnosis | None:
+    """Explain a value that no successful write has produced by a failed write of that value."""
+    value = observer.action[1]
+    failed = _failed_write(history, model, value, observer.end)
+    if failed is None:
+        return None
+    observation = call_step(observer, model)
+    attempt, failure = f"tried to write {show(value)}", f"but the {failed.f} failed"
+    times = TimeFormat.of(observer.last, failed)
+    text = (
+        f"at {times.when(observer.last)}, {observation.text}. That value was never written "
+        f"successfully: process {failed.process} {attempt} at {times.when(failed)}, {failure}"
+    )
+    steps = (process_step(failed, f"{attempt}, {failure}", stated_outcome=FAILED), observation)
+    return Diagnosis("failed-write-visible", text, (observer,), steps, FAILED)
+
+
 def _find_unwritten(observer: Call, key: _Key) -> Diagnosis | None:
     value = observer.action[1]
     invocations = [call.invoke for call in key.writers(value)]
     if value == key.initial or any(invoke.index < observer.end for invoke in invocations):
         return None
+    if diagnosis := find_failed_write(observer, key.history, key.model):
+        return diagnosis
     observation = call_step(observer, key.model)
-    steps: tuple[Step, ...]
-    failed = key.failed_write(value, observer.end)
-    if failed is not None:
-        attempt, failure = f"tried to write {show(value)}", f"but the {failed.f} failed"
-        times = TimeFormat.of(observer.last, failed)
-        text = (
-            f"at {times.when(observer.last)}, {observation.text}. That value was never written "
-            f"successfully: process {failed.process} {attempt} at {times.when(failed)}, {failure}"
-        )
-        steps = (
-            process_step(failed, f"{attempt}, {failure}", stated_outcome=FAILED),
-            observation,
-        )
-        return Diagnosis("failed-write-visible", text, (observer,), steps, FAILED)
-    later_failure = key.failed_write(value)
+    later_failure = _failed_write(key.history, key.model, value)
     first = min(
         [*invocations, *([later_failure] if later_failure else [])],
         key=lambda op: op.index,

@@ -2,7 +2,7 @@
 
 The rules apply to a read whose string has at most one origin (see ``lineage``):
 
-- No sequence of updates produces the string.
+- No sequence of updates produces the string, which may be that of a failed write.
 - The string contains one append twice.
 - The string has two updates in the opposite order of their times.
 - The string misses an update that ended before the read began, and that began after one of the
@@ -19,6 +19,7 @@ from splitbrain.checkers.linearizable.classify import (
     acknowledged_step,
     call_step,
     call_text,
+    find_failed_write,
     start_step,
 )
 from splitbrain.checkers.linearizable.lineage import Ambiguous, Lineage, LineageVersion
@@ -27,12 +28,15 @@ from splitbrain.checkers.linearizable.prepare import Call, Calls
 from splitbrain.checkers.result_text import show
 from splitbrain.checkers.time_text import TimeFormat, when
 from splitbrain.checkers.verdict import ACKNOWLEDGED
+from splitbrain.history.history import History
 
 _READS_MAX: Final = 10
 """How many of the last reads are tried.  Each costs O(calls)."""
 
 
-def classify_appends(shrunk: Calls, calls: Calls, model: Model) -> Diagnosis | None:
+def classify_appends(
+    shrunk: Calls, calls: Calls, history: History, model: Model
+) -> Diagnosis | None:
     """Describe one of the reads in ``shrunk``, or return None if no rule applies."""
     if model.family != "register" or not any(call.action[0] == "append" for call in calls):
         return None
@@ -44,11 +48,18 @@ def classify_appends(shrunk: Calls, calls: Calls, model: Model) -> Diagnosis | N
         lineage = Lineage(updates, model.init())
         for read in reads[:_READS_MAX]:
             if not lineage.trace(read):
-                return _impossible(read, model, "no sequence of updates produces that value")
+                return _unproduced(read, updates, history, model)
             diagnosis = _diagnose(read, lineage, updates, model)
             if diagnosis is not None:
                 return diagnosis
     return None
+
+
+def _unproduced(read: Call, updates: Calls, history: History, model: Model) -> Diagnosis:
+    is_written = any(call.action[-1] == read.action[1] for call in updates)
+    if not is_written and (diagnosis := find_failed_write(read, history, model)):
+        return diagnosis._replace(kind="not-linearizable")  # the only kind with appends
+    return _impossible(read, model, "no sequence of updates produces that value")
 
 
 def _diagnose(read: Call, lineage: Lineage, updates: Calls, model: Model) -> Diagnosis | None:

@@ -101,7 +101,9 @@ def explain(
         few = _shrunk_calls(
             calls, model, outcome, budget.effort(budget.remaining_cpu_s() * SHRINK_SHARE)
         )
-        diagnosis = classify_appends(few, calls, model) or classify(few, calls, history, model)
+        diagnosis = classify_appends(few, calls, history, model) or classify(
+            few, calls, history, model
+        )
         kind, explanation, named, steps, write_outcome = diagnosis
     else:
         few = renumbered(calls[number] for number in outcome.blamed)
