@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+import splitbrain as sb
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.checkers.budget import Budget
@@ -11,6 +12,7 @@ from splitbrain.checkers.runs.node_crash import NodeCrashChecker
 from splitbrain.checkers.verdict import Anomaly, Result, Step
 from splitbrain.checkers.workloads.leased_keys import LeasedKeysChecker
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import NodeFailed
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import bands_of
@@ -295,6 +297,56 @@ def test_a_wrong_failure_points_to_the_node_that_waited_for_the_leader():
         "failed-write-visible", (invocation, invocation), run.call("n3", "cas", [0, 2], "fail")
     )
     assert str(run.text().suspect) == "n2 went wrong after pause on n1"
+
+
+def test_a_leader_that_is_observed_late_is_named_instead_of_its_crashed_predecessor():
+    run = Recording()
+    run.event("phase")
+    first = run.election("n1")
+    run.fault("pause", "n3")
+    run.fault("kill", "n1")
+    run.report("garbage-read", *run.call("n2", "read", 7))
+    run.event("phase")
+    suspect = run.text(events=[first, run.election("n3")]).suspect
+    assert (suspect.node, suspect.faults[0].fault) == ("n3", "pause")
+
+
+def test_a_restart_that_failed_is_the_suspect_of_its_crash():
+    run = after_three_faults()
+    restart = {"fault": "restart", "targets": ["all"]}
+    run.event("start-restart", value=restart)
+    run.report("node-crash", run.event("node-crash", node="n1"), node="n1")
+    error = NodeFailed("n1", "exited with exit code 2 before it was ready")
+    run.event("start-restart", value=restart, error=f"NodeFailed: {error}")
+    assert str(run.text().suspect) == "n1 went wrong after restart on n1"
+
+
+def test_a_cas_that_finds_its_own_value_points_to_the_node_that_retried_it():
+    run = Recording()
+    run.call("n1", "append", "a")
+    fields = {"node": "n2", "key": 0, "value": ["a", "b"]}
+    run.event("cas", 1, "invoke", **fields)
+    run.fault("kill", "n1")
+    run.event("cas", 1, "fail", **fields)
+    run.call("n3", "read", "b")
+    run.anomalies += sb.check(run.ops, model="kv").anomalies
+    text = run.text()
+    assert 'tried to write "b", but the cas failed' in str(text)
+    assert str(text.suspect) == "n2 went wrong after kill on n1"
+
+
+def test_a_duplicate_list_element_points_to_the_node_that_received_its_append():
+    run = Recording()
+    fields = {"node": "n2", "value": [["append", 0, 1]]}
+    run.event("txn", 1, "invoke", **fields)
+    run.fault("kill", "n1")
+    run.event("txn", 1, "ok", **fields)
+    run.event("txn", 2, "invoke", node="n3", value=[["r", 0, None]])
+    run.event("txn", 2, "ok", node="n3", value=[["r", 0, [1, 1]]])
+    run.anomalies += sb.check(run.ops, txn="list-append").anomalies
+    text = run.text()
+    assert "T2 appended 1 only once" in str(text)
+    assert str(text.suspect) == "n2 went wrong after kill on n1"
 
 
 def test_a_key_that_outlives_its_lease_points_to_a_crash_since_it_was_attached():

@@ -7,6 +7,7 @@ has no nemesis operations, they come from the recorded schedule (``faults.jsonl`
 from __future__ import annotations
 
 import contextlib
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, cast
@@ -27,6 +28,9 @@ from splitbrain.history.history import History, Mispaired
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.stored_result import TriedFault
 from splitbrain.results.text import and_list, key_text, plural, span
+
+_FAILED_NODE: Final = re.compile(r"NodeFailed: node (\S+): ")
+"""The error of a fault that restarted a node, which then did not become ready."""
 
 
 class Application(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,6 +99,8 @@ class Application(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def has_struck(self) -> bool:
         """Whether the fault may have had an effect."""
+        if _FAILED_NODE.match(self.error or ""):
+            return True
         return self.effect != "no-effect" and not self.missed
 
     @property
@@ -137,6 +143,11 @@ def _application(band: Band, history: History) -> Application:
     completion = history.at(completion_index) if completion_index is not None else None
     parameters, targets = (band.value.get(name) for name in ("parameters", "targets"))
     targets = targets if isinstance(targets, list | tuple) else [targets] if targets else []
+    error = completion.error if completion is not None else None
+    if failed := _FAILED_NODE.match(
+        error or ""
+    ):  # the history then only has a role, such as "all"
+        targets = [failed[1]]
     applied_ns = completion.time_ns if completion is not None else None
     awaits_new_pod = removes_pod(band.fault, observations(band))
     return Application(
@@ -149,7 +160,7 @@ def _application(band: Band, history: History) -> Application:
         targets=tuple(map(key_text, targets)),
         parameters=parameters if isinstance(parameters, Mapping) else {},
         proof=tuple(observations(band)),
-        error=completion.error if completion is not None else None,
+        error=error,
         ops=(band.start,) if completion_index is None else (band.start, completion_index),
     )
 

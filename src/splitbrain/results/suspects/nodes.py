@@ -25,6 +25,7 @@ from splitbrain.results.suspects.symptoms import (
     Symptom,
     declared_node,
     is_divergence,
+    shows_failed_write,
     step_events,
     symptom_of,
 )
@@ -115,7 +116,7 @@ class NodeFinder:
         earlier_writes = [op for op in writes if op != wrong]  # a transaction also reads
         if kind == "duplicate-element" and earlier_writes:
             return self._by_interrupted_write(earlier_writes[0], "repeated-write", symptom)
-        if kind == "failed-write-visible" and wrong is not None and wrong in writes:
+        if shows_failed_write(anomaly) and wrong is not None and wrong in writes:
             return self._by_interrupted_write(wrong, "failed-write", symptom)
         return None
 

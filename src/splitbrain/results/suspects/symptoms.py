@@ -8,7 +8,7 @@ from typing import NamedTuple
 from splitbrain.checkers.first_write import is_known_write, is_write
 from splitbrain.checkers.kinds import LOST_WRITE, kind_id
 from splitbrain.checkers.runs.replica_comparison import key_entry
-from splitbrain.checkers.verdict import Anomaly
+from splitbrain.checkers.verdict import FAILED, Anomaly
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomalies import failing_operation, pick
 
@@ -47,7 +47,7 @@ def symptom_of(anomaly: Anomaly, history: Sequence[Op]) -> Symptom | None:
     steps = step_events(anomaly, history)
     # The operation that observed a failed write can itself be a failed compare-and-swap.
     writes = [op for op in steps if op.type != "ok" and is_known_write(op) and op != last]
-    if kind_id(anomaly.kind) == "failed-write-visible" and writes:
+    if shows_failed_write(anomaly) and writes:
         # The rejection was wrong, not the read. The evidence may only have its invocation.
         wrong = next((op for op in writes if op.type == "fail"), writes[0])
         return Symptom(wrong, (wrong,), wrong.time_ns, wrong.time_ns, wrong.time_ns)
@@ -88,6 +88,10 @@ def declared_node(anomaly: Anomaly) -> str:
         case {"node": str(node)}:
             return node
     return ""
+
+
+def shows_failed_write(anomaly: Anomaly) -> bool:
+    return kind_id(anomaly.kind) == "failed-write-visible" or anomaly.write_outcome == FAILED
 
 
 def is_divergence(anomaly: Anomaly) -> bool:

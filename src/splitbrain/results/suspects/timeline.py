@@ -58,9 +58,26 @@ class Timeline:
         return elections
 
     def last_election(self, time_ns: int) -> Election | None:
-        return next(
+        """Return the election of the node that was probably the leader at this time.
+
+        A leader is often observed late. If a crash had ended the term of the last known one, the next
+        one counts, unless a further outage preceded its observation.
+        """
+        known = next(
             (each for each in reversed(self.elections) if each.time_ns <= time_ns), None
         )
+        later = next((each for each in self.elections if each.time_ns > time_ns), None)
+        if known is None or later is None:
+            return known
+        has_crashed = any(
+            band.is_crash and band.start_ns > known.time_ns
+            for band in self.outages(known.node, known.time_ns, time_ns)
+        )
+        is_interrupted = any(
+            is_outage(band) and band.start_ns > time_ns
+            for band in self.during(time_ns, later.time_ns)
+        )
+        return Election(time_ns, later.node) if has_crashed and not is_interrupted else known
 
     def successor(self, band: Application) -> str | None:
         """Return the node that became the leader soon after a fault had begun."""
