@@ -157,6 +157,19 @@ def test_a_single_stuck_node_is_named_with_the_fault_that_stopped_it(stuck):
     assert suspect is None if stuck[1:] else str(suspect) == "n2 went wrong after kill on n2"
 
 
+@pytest.mark.parametrize(("leader", "suspect"), [("n3", "n3"), (None, "n2")])
+def test_a_cluster_that_serves_nothing_points_to_its_next_leader(leader, suspect):
+    run = Recording()
+    run.call("n1", "write", 1)
+    run.fault("kill", "n2")
+    elections = [run.election(leader)] if leader else []
+    run.event("phase", value={"phase": "final"})
+    for node in NODES:
+        run.call(node, "read", outcome="fail")
+    run.event("phase", value={"phase": "end", "stuck": {"n2": []}})
+    assert run.text("unknown", "no-progress", elections).suspect.node == suspect
+
+
 @pytest.mark.parametrize(
     ("log", "signature"),
     [

@@ -22,7 +22,7 @@ from splitbrain.results.suspects.faults import faults_of_cluster, faults_of_node
 from splitbrain.results.suspects.nodes import Culprit, NodeFinder
 from splitbrain.results.suspects.symptoms import Symptom, symptom_of
 from splitbrain.results.suspects.timeline import AFTERMATH_NS as AFTERMATH_NS
-from splitbrain.results.suspects.timeline import Timeline, struck_leader, victims
+from splitbrain.results.suspects.timeline import NEARBY_NS, Timeline, struck_leader, victims
 
 
 class Suspects:
@@ -61,14 +61,16 @@ class Suspects:
         return None
 
     def of_stuck_cluster(self) -> Suspect | None:
-        """Return the node that did not recover, if all others did."""
+        """Return the only node that did not recover, or the leader of a cluster in which none did."""
         phases = {value_of(op).get("phase"): op for op in self._history if op.f == "phase"}
         ends = [op for op in self._history if op.process != NEMESIS and op.type != "invoke"]
         stuck = set(value_of(phases["end"]).get("stuck") or ()) if "end" in phases else set()
-        if not stuck and "final" in phases and self._has_own_endpoints:
-            final = [op for op in ends if op.index > phases["final"].index]
-            if serving := {op.node for op in final if op.type == "ok"}:
-                stuck = {op.node for op in final} - serving
+        final = [op for op in ends if "final" in phases and op.index > phases["final"].index]
+        serving = {op.node for op in final if op.type == "ok"}
+        if final and not serving and (suspect := self._of_idle_leader(ends)):
+            return suspect
+        if not stuck and serving and self._has_own_endpoints:
+            stuck = {op.node for op in final} - serving
         if len(stuck) != 1 or (node := stuck.pop()) not in self._timeline.nodes:
             return None
         own = [op for op in ends if op.node == node]
@@ -76,6 +78,15 @@ class Suspects:
         failure = next((op for op in own if op.time_ns > served_ns), self._history[-1])
         symptom = Symptom(None, (), served_ns, failure.time_ns)
         return self._suspect(Culprit(node, "stuck", symptom))
+
+    def _of_idle_leader(self, ends: Sequence[Op]) -> Suspect | None:
+        """Return the first node that became the leader as the last operation succeeded, or later."""
+        served_ns = max((op.time_ns for op in ends if op.type == "ok"), default=0)
+        for time_ns, node in self._timeline.elections:
+            if served_ns and time_ns >= served_ns - NEARBY_NS:
+                symptom = Symptom(None, (), min(served_ns, time_ns), time_ns)
+                return self._suspect(Culprit(node, "idle-leader", symptom))
+        return None
 
     def _suspect(self, culprit: Culprit) -> Suspect:
         return Suspect(

@@ -29,7 +29,13 @@ from splitbrain.results.suspects.symptoms import (
     step_events,
     symptom_of,
 )
-from splitbrain.results.suspects.timeline import AFTERMATH_NS, Timeline, is_outage, victims
+from splitbrain.results.suspects.timeline import (
+    AFTERMATH_NS,
+    NEARBY_NS,
+    Timeline,
+    is_outage,
+    victims,
+)
 
 _MISSED_WRITES: Final = frozenset({LOST_WRITE, "stale-read", "not-linearizable"})
 _CONFLICTS: Final = frozenset({"version-order", "revision-conflict", "incompatible-order"})
@@ -42,8 +48,6 @@ _CHANCE_MAX: Final = 0.05
 """The probability up to which such a share is not considered a coincidence."""
 _REJOIN_NS: Final = 100_000_000
 """How long a former leader may take to hear from the other nodes after a fault."""
-_NEARBY_NS: Final = 500_000_000
-"""Traffic and elections this close to a wrong result count as simultaneous with it."""
 
 
 class Culprit(NamedTuple):
@@ -230,11 +234,11 @@ class NodeFinder:
         wrong = symptom.wrong
         if wrong is None or wrong in symptom.earlier or wrong.f in WATCH_FUNCTIONS:
             return None
-        election = self._timeline.last_election(symptom.end_ns + _NEARBY_NS)
+        election = self._timeline.last_election(symptom.end_ns + NEARBY_NS)
         if election is None or election.time_ns <= symptom.begin_ns:
             return None
         elected_ns, node = election
-        is_fresh = elected_ns >= symptom.invoked_ns - _NEARBY_NS
+        is_fresh = elected_ns >= symptom.invoked_ns - NEARBY_NS
         if self._differs(node) or self._was_absent(node, symptom):
             return node
         if self._is_contradicted(symptom):
@@ -267,9 +271,9 @@ class NodeFinder:
         total, own = len(wrong), sum(op.node == node for op in wrong)
         if not own or own < _MOST * total:
             return False
-        periods = {(op.f, op.time_ns // _NEARBY_NS) for op in wrong}
+        periods = {(op.f, op.time_ns // NEARBY_NS) for op in wrong}
         nearby = [
-            op.node for op in self._successes if (op.f, op.time_ns // _NEARBY_NS) in periods
+            op.node for op in self._successes if (op.f, op.time_ns // NEARBY_NS) in periods
         ]
         share = (
             max(nearby.count(node) / len(nearby), 1 / len(self._timeline.nodes))

@@ -10,6 +10,8 @@ from splitbrain.results.stored_result import SHARD_FIELD
 
 AFTERMATH_NS: Final = 5_000_000_000
 """A fault counts as recent for this long after its end."""
+NEARBY_NS: Final = 500_000_000
+"""Traffic and elections this close to a symptom count as simultaneous with it."""
 
 
 class Election(NamedTuple):

@@ -28,6 +28,7 @@ FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""
 _SIGNS: Final[Mapping[Sign | None, str]] = {
     "stuck": "stopped serving at {time}, and was the only node that did not recover",
+    "idle-leader": "had become the leader by {time}, and the cluster then stopped serving",
     "replica": "has different data than most nodes, which first showed at {time}",
     "wrong-results": "returned most or all of the wrong results, starting at {time}",
     "disagreement": "returned a wrong result at {time}, while another node was correct",
