@@ -79,6 +79,25 @@ async def uninformed_successor(play: Play) -> None:
     await play.reads(count=3)
 
 
+@sequence(needs="partition", uses="delay", min_nodes=3)
+async def divergent_quorum(play: Play) -> None:
+    """Makes a leader commit with a follower whose log is longer but wrong, and then replaces it."""
+    old = await play.leader("old leader")
+    first_cut = await play.isolate(old)
+    await play.burst(20, old, of="writes")
+    new = await play.leader("new leader", besides=old)
+    await play.probe(1, new, of="writes")
+    # A repair takes several round trips, but a response can be miscounted after the first one.
+    slow = await play.slow_links(play.pick(0.15, 0.08), to=old)
+    absent = play.minority("absent voter", besides=(old, new))
+    second_cut = await _swap_isolation(play, first_cut, absent)
+    await play.probe(1, new, of="writes")
+    await _swap_isolation(play, second_cut, [new, *play.others(old, new, absent)])
+    await play.heal(slow)
+    await play.leader("third leader", besides=new)
+    await play.reads(count=6)
+
+
 @sequence(needs=("partition", "crash"), uses="transfer", min_nodes=3)
 async def replayed_repair(play: Play) -> None:
     """Restarts a former leader after its log was repaired, and makes it serve what it replays."""
@@ -117,6 +136,25 @@ async def interrupted_snapshot(play: Play) -> None:
     await _elect(play, laggard)
 
 
+@sequence(
+    needs="partition",
+    uses=("compact", "transfer"),
+    min_nodes=3,
+    presets=("snapshots", "many-keys"),
+)
+async def restored_successor(play: Play) -> None:
+    """Cuts off a running follower until it needs a snapshot, and then makes it the leader."""
+    leader = await play.leader()
+    laggard = play.minority("laggard", besides=leader)[0]
+    await play.writes(20)  # the snapshot must replace this state
+    cut = await play.isolate(laggard)
+    await play.writes(play.pick(40, 80), play.others(laggard))
+    if play.has("compact"):
+        await play.inject("compact", leader)
+    await play.heal(cut)
+    await _elect(play, laggard)
+
+
 async def _catch_up(play: Play, node: str) -> None:
     await play.recover(node)
     await play.sleep(0.5)  # the leader may have served the reads
@@ -140,18 +178,21 @@ async def _elect(play: Play, node: str) -> None:
     await play.reads(node, count=15)
 
 
-async def _swap_isolation(play: Play, cut: Started, nodes: Sequence[str]) -> None:
+async def _swap_isolation(play: Play, cut: Started, nodes: Sequence[str]) -> Started:
     """Isolate nodes and end an earlier partition, in that order if the fault model allows it."""
     if not play.may_isolate(nodes):
         await play.heal(cut)
-    await play.isolate(nodes)
+    isolation = await play.isolate(nodes)
     await play.heal(cut)
+    return isolation
 
 
 FAULT_SEQUENCES = by_name(
     outdated_candidate,
     returning_leader,
     uninformed_successor,
+    divergent_quorum,
     replayed_repair,
     interrupted_snapshot,
+    restored_successor,
 )
