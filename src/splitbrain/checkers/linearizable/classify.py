@@ -426,7 +426,9 @@ def _find_applied_twice(observer: Call, key: _Key) -> Diagnosis | None:
     value = observer.action[1]
     origins = key.writers(value)
     witnesses = [read for read in key.reads if read.action[1] == value]
-    if len(origins) != 1 or value == key.initial or not witnesses or key.failed_write(value):
+    if len(origins) != 1 or value == key.initial or not witnesses:
+        return None
+    if _failed_write(key.history, key.model, value):
         return None
     first_read = min(witnesses, key=lambda read: read.end)
     between = [
