@@ -185,6 +185,7 @@ class LocalTestbed(RealTestbed[LocalHost], DiagnosesLinks):
             used_links=len(links) - len(await self.net.undialled(tuple(links))),
             closed_connections=sum(count.connections - count.open for count in link_counts),
             is_disturbed=self.net.has_had_faults
+            or any(node.has_been_paused for node in nodes.values())
             or any(state.incarnation > 1 or state.status != "running" for state in states),
         )
         return likely_cause(traffic)

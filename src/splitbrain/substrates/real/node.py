@@ -320,6 +320,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         self._log_watch: LogWatch | None = None
         self._panics: list[NodeCrash] = []
         self._pause_act: int | None = None
+        self.has_been_paused = False
         self._throttle_act: int | None = None
         self._launch_lock = asyncio.Lock()
         self._report_task: asyncio.Task[None] | None = None
@@ -445,6 +446,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
             "pause", self.name, undo="resume", **instance.journal_fields
         )
         self._status = "paused"
+        self.has_been_paused = True
         await instance.freeze()
         if self._pause_act is not None:  # the node may have exited during the freeze
             self._run.journal.done(self._pause_act)
