@@ -3,6 +3,7 @@
 import random
 
 import pytest
+from msgspec.structs import replace
 
 import splitbrain as sb
 from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
@@ -353,13 +354,32 @@ def test_a_duplicate_list_element_points_to_the_node_that_received_its_append():
     fields = {"node": "n2", "value": [["append", 0, 1]]}
     run.event("txn", 1, "invoke", **fields)
     run.fault("kill", "n1")
-    run.event("txn", 1, "ok", **fields)
     run.event("txn", 2, "invoke", node="n3", value=[["r", 0, None]])
     run.event("txn", 2, "ok", node="n3", value=[["r", 0, [1, 1]]])
+    run.event("txn", 1, "ok", **fields)
     run.anomalies += sb.check(run.ops, txn="list-append").anomalies
     text = run.text()
     assert "T2 appended 1 only once" in str(text)
     assert str(text.suspect) == "n2 went wrong after kill on n1"
+
+
+def test_a_lost_list_element_is_dated_by_the_first_read_that_missed_it():
+    run = Recording()
+    write = run.call("n1", "txn", [["append", 0, 1]])
+    run.fault("pause", "n1")
+    run.call("n2", "txn", [["r", 0, [1]]])
+    elections = []
+    for fault, old, new in (("kill", "n1", "n2"), ("power", "n2", "n3")):
+        run.fault(fault, old)
+        elections.append(run.election(new))
+        for _ in range(600):
+            run.event("phase")
+        read = run.call(new, "txn", [["r", 0, []]])
+        for _ in range(600):
+            run.event("phase")
+    run.report_calls("lost-write", write, read)
+    run.anomalies[0] = replace(run.anomalies[0], key=0)
+    assert str(run.text(events=elections).suspect) == "n2 went wrong after kill on n1"
 
 
 def test_a_key_that_outlives_its_lease_points_to_a_crash_since_it_was_attached():

@@ -172,7 +172,11 @@ class Explainer:
                     steps[source, target] = self._step(kind, key, txns, source, target)
         drawn = [*steps.values()]
         evidence = self._evidence(txns, [key], [text], drawn)
-        return self._anomaly(finding.kind, text, txns, evidence, [key], drawn, key=key)
+        # The write of a duplicate may still be pending when it is read.
+        blamed = txns[0].end if finding.kind == "duplicate-elements" else None
+        return self._anomaly(
+            finding.kind, text, txns, evidence, [key], drawn, key=key, blamed=blamed
+        )
 
     def _size(self, finding: Violation) -> int:
         """Return the number of micro-operations and elements in the explanation of a violation."""
@@ -227,8 +231,12 @@ class Explainer:
         cycle_name: str = "",
         drawn_count: int | None = None,
         orders: Mapping[Any, Sequence[Any]] | None = None,
+        blamed: Op | None = None,
     ) -> Anomaly:
-        """Build an anomaly whose diagram has the first ``drawn_count`` transactions (None: all)."""
+        """Build an anomaly whose diagram has the first ``drawn_count`` transactions (None: all).
+
+        By default, the last event is blamed.
+        """
         times = TimeFormat.of(*(op for txn in txns for op in (txn.begin, txn.end)))
         lines = [
             f"T{number} {self._summary(txn, times)}."
@@ -238,7 +246,7 @@ class Explainer:
             [f"{cycle_name}: {text}." if cycle_name else f"{text}.", *lines]
         )
         ops = {op.index for txn in txns for op in (txn.begin, txn.end) if op is not None}
-        picture: dict[str, Any] = {"op": max(ops)}
+        picture: dict[str, Any] = {"op": blamed.index if blamed else max(ops)}
         if drawn_count != 0:
             txns, key_names = txns[:drawn_count], list(dict.fromkeys(keys))
             reads = [self._elements(value) for txn in txns for _, value in txn.reads(key)]

@@ -22,7 +22,13 @@ from splitbrain.results.suspects.faults import faults_of_cluster, faults_of_node
 from splitbrain.results.suspects.nodes import Culprit, NodeFinder
 from splitbrain.results.suspects.symptoms import Symptom, symptom_of
 from splitbrain.results.suspects.timeline import AFTERMATH_NS as AFTERMATH_NS
-from splitbrain.results.suspects.timeline import NEARBY_NS, Timeline, struck_leader, victims
+from splitbrain.results.suspects.timeline import (
+    NEARBY_NS,
+    Timeline,
+    is_outage,
+    struck_leader,
+    victims,
+)
 
 
 class Suspects:
@@ -72,7 +78,7 @@ class Suspects:
         if not stuck and serving and self._has_own_endpoints:
             stuck = {op.node for op in final} - serving
         if len(stuck) != 1 or (node := stuck.pop()) not in self._timeline.nodes:
-            return None
+            return None if serving else self._of_last_outages(ends)
         own = [op for op in ends if op.node == node]
         served_ns = max((op.time_ns for op in own if op.type == "ok"), default=0)
         failure = next((op for op in own if op.time_ns > served_ns), self._history[-1])
@@ -82,10 +88,22 @@ class Suspects:
     def _of_idle_leader(self, ends: Sequence[Op]) -> Suspect | None:
         """Return the first node that became the leader as the last operation succeeded, or later."""
         served_ns = max((op.time_ns for op in ends if op.type == "ok"), default=0)
-        for time_ns, node in self._timeline.elections:
+        for time_ns, node in self._timeline.claims:
+            if time_ns < served_ns and self._timeline.outages(
+                node, served_ns, served_ns + NEARBY_NS
+            ):
+                continue  # it served until a fault struck it
             if served_ns and time_ns >= served_ns - NEARBY_NS:
                 symptom = Symptom(None, (), min(served_ns, time_ns), time_ns)
                 return self._suspect(Culprit(node, "idle-leader", symptom))
+        return None
+
+    def _of_last_outages(self, ends: Sequence[Op]) -> Suspect | None:
+        """Return the outage during which, or just before which, the last operation succeeded."""
+        served_ns = max((op.time_ns for op in ends if op.type == "ok"), default=0)
+        nearby = self._timeline.during(served_ns, served_ns + NEARBY_NS) if served_ns else []
+        if outages := list(filter(is_outage, nearby)):
+            return Suspect(time_ns=served_ns + NEARBY_NS, faults=_listed(outages[-1:]))
         return None
 
     def _suspect(self, culprit: Culprit) -> Suspect:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from splitbrain.checkers.first_write import is_known_write, is_write
 from splitbrain.checkers.kinds import LOST_WRITE, kind_id
@@ -56,6 +56,9 @@ def symptom_of(anomaly: Anomaly, history: Sequence[Op]) -> Symptom | None:
         return Symptom(None, (last,), first.time_ns, history[-1].time_ns)
     earlier = [op for op in evidence.values() if op.type == "ok" and op.index < first.index]
     earlier = [op for op in earlier if op in steps] or earlier
+    has_lost_write = kind_id(anomaly.kind) == LOST_WRITE and bool(earlier)
+    if has_lost_write and (symptom := _loss_of_append(earlier[-1], anomaly.key, history)):
+        return symptom
     if anomaly.kind == "stale-read" and anomaly.write_outcome == "acknowledged":
         # A correct read may have come from another replica.
         earlier = list(filter(is_known_write, earlier)) or earlier
@@ -69,6 +72,30 @@ def symptom_of(anomaly: Anomaly, history: Sequence[Op]) -> Symptom | None:
 def step_events(anomaly: Anomaly, history: Sequence[Op]) -> list[Op]:
     """Return the events that the lines of an anomaly's evidence describe."""
     return list(pick(history, (step.op for step in anomaly.steps if step.op >= 0)).values())
+
+
+def _loss_of_append(write: Op, key: Any, history: Sequence[Op]) -> Symptom | None:
+    """Return the period in which an element left a list. The evidence only has the final read."""
+    elements = _micro_values(write, "append", key)
+    seen, miss = write, None
+    for op in history if elements else ():
+        if op.type != "ok" or op.index <= write.index:
+            continue
+        for read in _micro_values(op, "r", key):
+            if isinstance(read, list | tuple) and all(each in read for each in elements):
+                seen, miss = op, None
+            else:
+                miss = miss or op
+    if miss is None:
+        return None
+    return Symptom(miss, (seen,), seen.time_ns, miss.time_ns, miss.time_ns)
+
+
+def _micro_values(op: Op, f: str, key: Any) -> list[Any]:
+    """Return the values of a transaction's reads or appends of one key."""
+    micros = op.value if op.f == "txn" and isinstance(op.value, list | tuple) else ()
+    triples = (micro for micro in micros if isinstance(micro, list | tuple) and len(micro) == 3)
+    return [value for name, its_key, value in triples if (name, its_key) == (f, key)]
 
 
 def _unrepaired_since_ns(divergence: Anomaly, history: Sequence[Op]) -> int:

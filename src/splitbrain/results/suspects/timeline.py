@@ -27,7 +27,8 @@ class Timeline:
     Attributes:
         nodes: the nodes that can be suspects. A single server has none.
         bands: the faults that struck, by their start.
-        elections: the changes of the leader. A system with several shards has none.
+        claims: each observation that a node had begun to lead. A system with several shards has none.
+        elections: the claims that show a change of the leader.
     """
 
     def __init__(
@@ -38,10 +39,10 @@ class Timeline:
     ) -> None:
         self.nodes = nodes if len(nodes) > 1 else ()
         self.bands = [band for band in bands if band.ops and band.has_struck]
-        self.elections = self._elections(events)
+        self.claims = self._claims(events)
+        self.elections = self._elections()
 
-    def _elections(self, events: Iterable[Mapping[str, Any]]) -> list[Election]:
-        """A leader that is observed again counts as new only if it has crashed in between."""
+    def _claims(self, events: Iterable[Mapping[str, Any]]) -> list[Election]:
         claims = [
             event
             for event in events
@@ -50,8 +51,12 @@ class Timeline:
         ]
         if len({str(event.get(SHARD_FIELD)) for event in claims}) > 1:
             return []
+        return sorted(Election(event["time_ns"], event["node"]) for event in claims)
+
+    def _elections(self) -> list[Election]:
+        """A leader that is observed again counts as new only if it has crashed in between."""
         elections: list[Election] = []
-        for claim in sorted(Election(event["time_ns"], event["node"]) for event in claims):
+        for claim in self.claims:
             if elections and elections[-1].node == claim.node:
                 outages = self.outages(claim.node, elections[-1].time_ns, claim.time_ns)
                 if not any(band.is_crash for band in outages):
@@ -62,7 +67,7 @@ class Timeline:
     def last_election(self, time_ns: int) -> Election | None:
         """Return the election of the node that was probably the leader at this time.
 
-        A leader is often observed late. If a crash had ended the term of the last known one, the next
+        A leader is often observed late. If the last known one had lost its majority since, the next
         one counts, unless a further outage preceded its observation.
         """
         known = next(
@@ -71,15 +76,15 @@ class Timeline:
         later = next((each for each in self.elections if each.time_ns > time_ns), None)
         if known is None or later is None:
             return known
-        has_crashed = any(
-            band.is_crash and band.start_ns > known.time_ns
+        is_deposed = any(
+            self.denies_quorum(band, known.node) and band.start_ns > known.time_ns
             for band in self.outages(known.node, known.time_ns, time_ns)
         )
         is_interrupted = any(
             is_outage(band) and band.start_ns > time_ns
             for band in self.during(time_ns, later.time_ns)
         )
-        return Election(time_ns, later.node) if has_crashed and not is_interrupted else known
+        return Election(time_ns, later.node) if is_deposed and not is_interrupted else known
 
     def successor(self, band: Application) -> str | None:
         """Return the node that became the leader soon after a fault had begun."""
