@@ -13,6 +13,7 @@ import splitbrain as sb
 from splitbrain.checkers.bands import fault_bands
 from splitbrain.checkers.first_write import is_read
 from splitbrain.checkers.runs.plays import NO_NEW_CALL, plays
+from splitbrain.cluster.store.peer import Peer
 from splitbrain.errors import HarnessError, RequestError, Unsupported
 from splitbrain.harness import driver
 from splitbrain.harness.load_gate import LoadGate
@@ -71,6 +72,7 @@ def test_later_variants_raise_no_false_alarm(workload, nodes):
         ("rival-leaders", "commit-old-term", {"entries-per-append": 1, "inflight": 1}),
         ("uninformed-successor", "read-index-before-noop", {}),
         ("unanswered-writes", "cas-retry", {}),
+        ("interrupted-forwarding", "cas-retry", {}),
     ],
 )
 def test_sequence_finds_its_bug_without_internal_invariants(
@@ -87,6 +89,20 @@ def test_an_outdated_candidate_gets_its_election():
     assert play(
         "outdated-candidate", load=plugin, bugs="longest-log-wins", options=options
     ).invalid
+
+
+def test_a_restored_successor_reveals_a_snapshot_that_was_not_applied(monkeypatch):
+    install = Peer._install_snapshot
+
+    def keep_old_state(peer, snapshot):
+        old_state = peer.view.state.snapshot()
+        install(peer, snapshot)
+        peer.view.state.restore(old_state)
+
+    monkeypatch.setattr(Peer, "_install_snapshot", keep_old_state)
+    monkeypatch.setattr(minitikv, "drawn_knobs", lambda _: {})
+    options = {"snapshot-every": 10, "snapshot-tail": 0, "outside": True}
+    assert play("restored-successor", options=options).invalid
 
 
 def test_on_real_nodes_the_keys_are_chosen_to_reveal_a_lost_write(monkeypatch, script):
