@@ -144,9 +144,8 @@ def _application(band: Band, history: History) -> Application:
     parameters, targets = (band.value.get(name) for name in ("parameters", "targets"))
     targets = targets if isinstance(targets, list | tuple) else [targets] if targets else []
     error = completion.error if completion is not None else None
-    if failed := _FAILED_NODE.match(
-        error or ""
-    ):  # the history then only has a role, such as "all"
+    if failed := _FAILED_NODE.match(error or ""):
+        # The history then only has a role, such as "all".
         targets = [failed[1]]
     applied_ns = completion.time_ns if completion is not None else None
     awaits_new_pod = removes_pod(band.fault, observations(band))
