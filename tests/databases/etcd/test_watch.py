@@ -102,3 +102,13 @@ def test_known_bug_is_named_only_if_the_evidence_fits(skipped, fault, fits):
     cause = EtcdSystem().explain(spec, anomaly.kind, {"version": "3.4.23"}, evidence=evidence)
     assert ("18089" in cause) == fits
     assert "19179" not in cause
+
+
+@pytest.mark.parametrize(("retention", "fits"), [("3s", True), ("0", False)])
+def test_automatic_compaction_can_trigger_a_known_bug(retention, fits):
+    options = {"etcd.auto-compaction-retention": retention}
+    spec = TestSpec(workload="watch", system="etcd", vocabulary="watch", options=options)
+    cause = EtcdSystem().explain(
+        spec, "lost-event", {"version": "3.4.23"}, evidence=Evidence(faults=frozenset())
+    )
+    assert ("18089" in cause) == fits

@@ -23,6 +23,7 @@ _BUGS: Final = {
     ),
 }
 """For each number in etcd's bug tracker, the symptom and the releases that fixed it."""
+_AUTO_COMPACTION: Final = "etcd.auto-compaction-retention"
 
 
 def watch_bugs_behind(
@@ -48,7 +49,8 @@ def _candidates(spec: TestSpec, kind: str, evidence: Evidence) -> Iterator[int]:
     may_be_delete = anomaly is None or (anomaly.picture or {}).get("skipped") == "delete"
     options = EtcdOptions.of(spec)
     is_replicated = len(spec.nodes) > 1
-    was_compacted = follows("compact")
+    compacts_itself = str(spec.options.get(_AUTO_COMPACTION, 0)) != "0"
+    was_compacted = compacts_itself or follows("compact")
     was_interrupted = was_compacted and follows("kill", "power")
     if kind in ("false-progress", "stale-progress") and options.watch_progress == "requested":
         yield 15220
