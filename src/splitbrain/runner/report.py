@@ -1,4 +1,4 @@
-"""Writes the HTML report of a run or a checked history, and explains its first anomaly."""
+"""Writes the HTML report of a run or a checked history, and explains its anomalies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import msgspec
 
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.pod_events import PODS
-from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.evidence import call_explain
 from splitbrain.contracts.instrumented import instruments_of
@@ -46,6 +46,7 @@ from splitbrain.runner.checking.evaluation import evaluate_run, stored_verdict
 from splitbrain.runner.checking.follower import Follower
 from splitbrain.runner.clients import with_retries
 from splitbrain.runner.faults import faults_of
+from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
 from splitbrain.version import full_version
 
@@ -53,7 +54,7 @@ _MERGED_LINES_MAX = 500
 
 
 def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
-    """Return the system's explanation of the first anomaly and the leaders at that time, or "".
+    """Return the system's explanation of the first anomaly, or "".
 
     If the verdict is unknown because the system did not work, return the likely reason why its
     nodes could not reach each other.
@@ -61,18 +62,23 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     anomalies = findings(result)
     if not anomalies:
         return _link_diagnosis(run, result)
+    return explanation_of(anomalies[0].anomaly, run, result, parts)
+
+
+def explanation_of(
+    anomaly: Anomaly, run: StoredRun | RunResult, result: Result, parts: Parts
+) -> str:
+    """Return the system's explanation of an anomaly and the leaders at that time, or ""."""
     settings_events = (event for event in run.events if event.get("kind") == "settings")
     settings = next((event["values"] for event in settings_events), None)
-    kind = anomalies[0].anomaly.kind
+    kind = anomaly.kind
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
-    evidence = Suspects(result, run.history, run.spec, bands, run.events).evidence(
-        anomalies[0].anomaly
-    )
+    evidence = Suspects(result, run.history, run.spec, bands, run.events).evidence(anomaly)
     explanation = call_explain(parts.system.explain, run.spec, kind, settings, evidence)
     explanation = with_retries(explanation, parts.spec, kind)
     if not explanation or len(run.spec.nodes) == 1:  # a single server is not a leader
         return explanation
-    times = [op.time_ns for op in pick(run.history, anomalies[0].anomaly.ops).values()]
+    times = [op.time_ns for op in pick(run.history, anomaly.ops).values()]
     terms_by_node = {
         term.node: term
         for term in reversed(leader_terms(run.events, bands, run.history[-1].time_ns))

@@ -50,6 +50,7 @@ from splitbrain.substrates.tools import procfs
 from splitbrain.systems.minitikv.faults.failpoint import FailPoint
 from splitbrain.systems.minitikv.garbage import GarbageCollector
 from splitbrain.systems.minitikv.sessions import TxnSession
+from splitbrain.systems.minitikv.system import MinitikvSystem
 
 STALE = Cause("stale-read", "linearizable", "register")
 FAILING = TestSpec(
@@ -446,6 +447,14 @@ def test_results_of_two_hunts_merge_in_either_order() -> None:
 
 def failure_of(task: Run) -> Finding | None:
     return finding_of(perform(task, Catalogs()).value, task.spec)
+
+
+def test_each_kind_of_anomaly_in_a_run_has_its_own_explanation(monkeypatch) -> None:
+    monkeypatch.setattr(MinitikvSystem, "explain", lambda self, spec, kind, *_: f"about {kind}")
+    reply = perform(Run(1, msgspec.structs.replace(FAILING, seed=4)), Catalogs())
+    assert list(reply.evidence) == ["lost-write", "stale-read"]
+    for kind, evidence in reply.evidence.items():
+        assert evidence.details[-1].startswith(f"cause   about {kind}")
 
 
 def test_run_that_raises_an_error_is_a_finding() -> None:

@@ -7,7 +7,8 @@ import msgspec
 from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
 from splitbrain.results.anomaly_kinds import kinds_of
 from splitbrain.results.stored_result import Suspect
-from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.catalog import Catalog, parts_of
+from splitbrain.runner.report import explanation_of
 from splitbrain.runner.result import RunResult
 
 
@@ -36,8 +37,11 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
         # The run's own verdict already describes the first kind.
         verdict = run if position == 0 else text
         details = verdict.details
-        if position == 0 and run.cause:
-            details = (*details, f"cause   {run.cause} (likely, but not certain)")
+        cause = run.cause
+        if position > 0:
+            cause = explanation_of(kind.example, run, run.result, parts_of(run.spec, catalog))
+        if cause:
+            details = (*details, f"cause   {cause} (likely, but not certain)")
         repeats = (
             ()
             if run.spec.is_simulated
