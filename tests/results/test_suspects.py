@@ -215,6 +215,7 @@ def test_a_leader_that_is_observed_again_is_not_new():
     run.report("stale-read", *write, *run.call("n2", "read", 0))
     suspect = run.text(events=[*elections, run.election("n1")]).suspect
     assert (suspect.node, suspect.sign) == ("n2", "recent-fault")
+    assert str(suspect).startswith("n2 may have gone wrong")
 
 
 @pytest.mark.parametrize(
@@ -238,7 +239,7 @@ def test_a_leader_is_named_if_it_acknowledged_a_write_without_a_majority(
     ("fault", "target", "suspect"),
     [
         ("pause", "n1", "n2 went wrong after pause on n1"),
-        ("kill", "n2", "n3 went wrong after kill on n3"),
+        ("kill", "n2", "n3 may have gone wrong after kill on n3"),
     ],
 )
 def test_a_repeated_write_points_to_its_node_unless_that_crashed(fault, target, suspect):
@@ -259,7 +260,7 @@ def test_either_of_two_conflicting_results_can_be_wrong(restarted):
     run.fault("kill", restarted)
     run.fault("pause", "n1")
     run.report_calls("version-order", run.call("n2", "read", 1), run.call("n3", "read", 1))
-    assert str(run.text().suspect).startswith(f"{restarted} went wrong after kill")
+    assert str(run.text().suspect).startswith(f"{restarted} may have gone wrong after kill")
 
 
 @pytest.mark.parametrize(("last", "fits"), [("pause", True), ("kill", False)])
@@ -297,7 +298,7 @@ def test_replicas_that_all_differ_are_explained_by_the_first_anomaly():
     run.report("replica-divergence", run.event("phase"))
     text = run.text()
     assert "diverged" in text.headline
-    assert str(text.suspect).startswith("n2 went wrong after kill on n2")
+    assert str(text.suspect).startswith("n2 may have gone wrong after kill on n2")
 
 
 def test_a_wrong_failure_points_to_the_node_that_waited_for_the_leader():
@@ -394,7 +395,7 @@ def test_a_key_that_outlives_its_lease_points_to_a_crash_since_it_was_attached()
         run.call("n3", "read", [])
         run.call("n2", "read", [1])
     run.anomalies += LeasedKeysChecker().check(History(run.ops), {}, Budget()).anomalies
-    assert str(run.text().suspect).startswith("n2 went wrong after kill on n2")
+    assert str(run.text().suspect).startswith("n2 may have gone wrong after kill on n2")
 
 
 def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):

@@ -152,7 +152,8 @@ class Suspect(msgspec.Struct, frozen=True, kw_only=True):
     faults: tuple[SuspectFault, ...] = ()
 
     def __str__(self) -> str:
-        subject = f"{self.node} went wrong" if self.node else "failed"
+        verb = "may have gone" if self.sign == "recent-fault" else "went"
+        subject = f"{self.node} {verb} wrong" if self.node else "failed"
         faults = " or ".join(
             f"{each.fault} on {', '.join(each.nodes)}" if each.nodes else each.fault
             for each in self.faults
