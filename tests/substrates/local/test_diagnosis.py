@@ -30,7 +30,7 @@ class Client:
     put = cas = delete = get
 
 
-def run(directory: Path, mode: str, options: dict[str, Any], **attributes: Any) -> Any:
+def run(directory, mode, options, faults=None, **attributes):
     def program(self: Any, spec: Any, node: Any, links: Any) -> Program:
         script = str(Path(__file__).with_name("peer.py"))
         argv = (sys.executable, "-I", "-S", script, mode, node.address, *links.values())
@@ -43,6 +43,7 @@ def run(directory: Path, mode: str, options: dict[str, Any], **attributes: Any) 
         system=system,
         on="local",
         nodes=2,
+        faults=faults,
         time_limit=0.5,
         options={"recovery-seconds": 0.1, **options},
         results_dir=directory,
@@ -67,6 +68,15 @@ def test_an_unknown_verdict_names_the_likely_cause(
     assert hint in result.cause
     assert bool(result.cause) == bool(hint)
     assert ("same_addresses=True" in result.cause) == (mode in ("strict", "deaf"))
+
+
+@pytest.mark.deep
+def test_a_pause_explains_closed_connections(tmp_path: Path) -> None:
+    faults = [{"time_ns": 0, "f": "start-pause", "targets": ["n1"], "id": "p"}]
+    faults.append({"time_ns": 100_000_000, "f": "stop-pause", "id": "p"})
+    result = run(tmp_path, "strict", {}, faults)
+    assert any(op.f == "start-pause" for op in result.history)
+    assert (result.verdict, result.cause) == ("unknown", "")
 
 
 class NeedsQuorum(Deployment):
