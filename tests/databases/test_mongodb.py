@@ -478,7 +478,9 @@ def test_failover_loses_writes_only_without_a_majority(tmp_path, write_concern):
         assert "lost-element" in kinds
         assert "write-concern=1" in run.cause
     else:
-        assert run.result.verdict == "valid", run.sentence
+        # A local read may return an unacknowledged write, which the failover then rolls back.
+        assert not run.unknown, run.sentence
+        assert {anomaly.write_outcome for anomaly in run.anomalies} <= {"unknown"}, str(run)
 
 
 @pytest.mark.parametrize("steps", range(1, 5))
