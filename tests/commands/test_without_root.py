@@ -213,8 +213,10 @@ def test_forbidden_user_namespaces_are_reported_with_the_remedy(user):
 
 @pytest.mark.deep
 def test_the_workloads_of_a_hunt_share_a_cluster(user):
-    arguments = ("--time-limit", 0.5, "--jobs", 1, "--minutes", 0.05, "--json")
-    completed = user.call("hunt", "register", "set", *SERVICE, *arguments, timeout_s=200)
+    arguments = ("--nemesis", "none", "--time-limit", 0.5, "--jobs", 1, "--minutes", 0.05)
+    completed = user.call(
+        "hunt", "register", "set", *SERVICE, *arguments, "--json", timeout_s=200
+    )
     tried = json.loads(completed.stdout)["tried"]
     assert tried["workloads"].keys() == {"register", "set"}, completed.stderr
     assert not user.labelled()
