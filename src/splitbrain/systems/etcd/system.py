@@ -145,8 +145,13 @@ class EtcdSystem(SystemUnderTest):
             )
         if EtcdOptions.of(spec).unsafe_no_fsync and may_have_fault(spec, "power"):
             return "with unsafe-no-fsync, etcd acknowledges writes before they reach the disk"
-        if settings and (bugs := watch_bugs_behind(spec, kind, settings["version"], evidence)):
-            return bugs
+        if settings:
+            retention = self.variations.settings_for(spec).get("auto-compaction-retention", "0")
+            bugs = watch_bugs_behind(
+                spec, kind, settings["version"], evidence, compacts_itself=retention != "0"
+            )
+            if bugs:
+                return bugs
         if kind == "version-order" and spec.vocabulary == "kv":
             kind = (
                 "stale-read"  # if values repeat, only the revision shows that a read is stale

@@ -23,17 +23,20 @@ _BUGS: Final = {
     ),
 }
 """For each number in etcd's bug tracker, the symptom and the releases that fixed it."""
-_AUTO_COMPACTION: Final = "etcd.auto-compaction-retention"
 
 
 def watch_bugs_behind(
-    spec: TestSpec, kind: str, version: str, evidence: Evidence | None = None
+    spec: TestSpec,
+    kind: str,
+    version: str,
+    evidence: Evidence | None = None,
+    compacts_itself: bool = False,
 ) -> str:
     """Describe the bugs of this version that fit the test and the evidence, or return ""."""
     numbers = numbers_of(version)
     causes = [
         f"{symptom} (etcd bug {bug}, fixed in {fix})"
-        for bug in _candidates(spec, kind, evidence or Evidence())
+        for bug in _candidates(spec, kind, evidence or Evidence(), compacts_itself)
         for symptom, *fixes in [_BUGS[bug]]
         for fix in fixes
         if numbers[:2] == numbers_of(fix)[:2] and numbers < numbers_of(fix)
@@ -41,7 +44,9 @@ def watch_bugs_behind(
     return f"etcd {version} may {', or '.join(causes)}" if causes else ""
 
 
-def _candidates(spec: TestSpec, kind: str, evidence: Evidence) -> Iterator[int]:
+def _candidates(
+    spec: TestSpec, kind: str, evidence: Evidence, compacts_itself: bool
+) -> Iterator[int]:
     def follows(*faults: str) -> bool:
         return may_have_fault(spec, *faults) and evidence.may_follow(*faults)
 
@@ -49,7 +54,6 @@ def _candidates(spec: TestSpec, kind: str, evidence: Evidence) -> Iterator[int]:
     may_be_delete = anomaly is None or (anomaly.picture or {}).get("skipped") == "delete"
     options = EtcdOptions.of(spec)
     is_replicated = len(spec.nodes) > 1
-    compacts_itself = str(spec.options.get(_AUTO_COMPACTION, 0)) != "0"
     was_compacted = compacts_itself or follows("compact")
     was_interrupted = was_compacted and follows("kill", "power")
     if kind in ("false-progress", "stale-progress") and options.watch_progress == "requested":
