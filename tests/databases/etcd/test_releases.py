@@ -26,9 +26,9 @@ def test_revision_of_the_created_response_is_not_progress(invoke, monkeypatch):
             return response
 
     monkeypatch.setattr(pb, "WatchResponse", Late)
-    result = invoke(
-        "run", "watch", "--system", "etcd", "--nodes", 1, "--time-limit", 2, "--seed", 1
-    )
+    # With the default share, such a short run sometimes draws no resume, and is unknown.
+    flags = ("--nodes", 1, "--time-limit", 2, "--option", "reconnect-share=0.7", "--seed", 1)
+    result = invoke("run", "watch", "--system", "etcd", *flags)
     assert result.exit_code == 0, result.output
 
 
