@@ -6,6 +6,7 @@ import json
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.substrates.tools.procfs import find_program
@@ -51,6 +52,23 @@ def test_a_plain_read_behind_a_partition_is_stale(tool):
     assert (completed.returncode, result["verdict"]) == (1, "invalid"), result["summary"]
 
 
+@needs_zookeeper
+@pytest.mark.processes
+@pytest.mark.deep
+@pytest.mark.parametrize(
+    ("options", "verdict"), [((), "valid"), (("--option", "confirm-reads=false"), "invalid")]
+)
+def test_a_replaced_leader_answers_sync_but_cannot_confirm_the_read(tool, options, verdict):
+    completed = tool.call(
+        "run", "register", "--system", "zookeeper", "--nodes", 3, "--sequence", "sleeping-leader",
+        "--nemesis", "pause", "--option", "sequence-rounds=12", "--time-limit", 90,
+        "--option", "zookeeper.tickTime=250", "--stop-on-anomaly", "--seed", 1, "--json", *options,
+        timeout_s=200,
+    )  # fmt: skip
+    result = json.loads(completed.stdout)
+    assert result["verdict"] == verdict, result["summary"]
+
+
 @pytest.mark.parametrize(
     ("fault", "kind", "is_explained"),
     [
@@ -60,8 +78,10 @@ def test_a_plain_read_behind_a_partition_is_stale(tool):
         ("kill", "stale-read", False),
     ],
 )
-def test_an_isolated_leader_explains_only_stale_reads(fault, kind, is_explained):
+def test_an_isolated_leader_explains_only_unconfirmed_stale_reads(fault, kind, is_explained):
     spec = TestSpec(workload="set", system="zookeeper", nemesis=(fault,))
+    assert ZooKeeperSystem().explain(spec, kind) == ""
+    spec = replace(spec, options={"confirm-reads": False})
     assert bool(ZooKeeperSystem().explain(spec, kind)) == is_explained
 
 

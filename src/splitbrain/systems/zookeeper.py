@@ -27,6 +27,7 @@ from splitbrain import (
     FaultModel,
     Links,
     Node,
+    Options,
     Program,
     Server,
     Setting,
@@ -39,6 +40,7 @@ from splitbrain import (
     decode_value,
     encode_value,
     may_have_fault,
+    option,
     outcome,
     protocols,
     reads_own_node,
@@ -71,6 +73,21 @@ _STATUS_TIMEOUT_S: Final = 3.0
 logging.getLogger("kazoo").addHandler(logging.NullHandler())
 
 
+class ZooKeeperOptions(Options, owner="zookeeper"):
+    confirm_reads: bool | None = option(
+        None,
+        "Whether each ZooKeeper read is followed by a transaction that changes nothing, to prove "
+        "that the leader has a quorum. By default, it is if the test has faults other than kills.",
+    )
+
+
+def _confirms_reads(spec: TestSpec) -> bool:
+    wanted = ZooKeeperOptions.of(spec).confirm_reads
+    if wanted is None:
+        wanted = any(name != "kill" for name in spec.fault_names)
+    return wanted and not reads_own_node(spec)
+
+
 class Session(Versioned):
     """Stores each key in a znode.
 
@@ -80,7 +97,13 @@ class Session(Versioned):
     """
 
     def __init__(
-        self, address: str, timeout_s: float, *, synced: bool = True, retries: bool = False
+        self,
+        address: str,
+        timeout_s: float,
+        *,
+        synced: bool = True,
+        retries: bool = False,
+        confirms_reads: bool = False,
     ) -> None:
         from kazoo.client import KazooClient
 
@@ -91,6 +114,12 @@ class Session(Versioned):
             connection_retry={"max_tries": -1 if retries else 1},
             command_retry={"max_tries": -1, "deadline": 2 * timeout_s},
         )
+        self._confirms_reads = confirms_reads
+        self._connection_changes = 0
+        self._zk.add_listener(self._count_connection_change)
+
+    def _count_connection_change(self, state: str) -> None:
+        self._connection_changes += 1
 
     def _connect(self) -> None:
         """Reconnect if necessary. kazoo's ``start`` would idle after a failed attempt."""
@@ -113,14 +142,34 @@ class Session(Versioned):
     def read(self, key: str) -> tuple[Any, int]:
         from kazoo.exceptions import NoNodeError
 
+        data, version = None, 0  # an absent znode reads like a new, empty one
         with outcome(Definite):
             self._connect()
+            changes = self._connection_changes
             if self._synced:
                 self._call(self._zk.sync_async, key)
             with contextlib.suppress(NoNodeError):
                 data, stat = self._call(self._zk.get_async, key)
-                return decode_value(data or None, key), stat.version
-        return None, 0  # the same as a new, empty znode
+                version = stat.version
+            if self._confirms_reads:
+                self._confirm_leader(changes)
+            return decode_value(data or None, key), version
+
+    def _confirm_leader(self, connection_changes: int) -> None:
+        """Fail unless the leader that answered ``sync`` can still commit.
+
+        A server closes its connections when it loses its leader. The transaction comes after the
+        read, because an earlier one would bring the server up to date and hide a broken ``sync``.
+        """
+
+        def send() -> Any:
+            transaction = self._zk.transaction()
+            transaction.check("/", -1)  # any version
+            return transaction.commit_async()
+
+        self._call(send)
+        if self._connection_changes != connection_changes:
+            raise ConnectionError("the connection was lost during the read")
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
         with outcome(Definite):
@@ -157,7 +206,13 @@ class ZooKeeperDeployment(
     def open_client(self, address: str, vocabulary: str) -> Session:
         synced = not reads_own_node(self.spec)
         retries = DriverOptions.of(self.spec).driver_retries
-        return Session(address, self.timeout_s, synced=synced, retries=retries)
+        return Session(
+            address,
+            self.timeout_s,
+            synced=synced,
+            retries=retries,
+            confirms_reads=_confirms_reads(self.spec),
+        )
 
     async def is_ready(self, node: str) -> bool:
         return b"Mode: " in await _server_status(self.address(node))
@@ -193,7 +248,7 @@ class ZooKeeperSystem(SystemUnderTest):
         native=True,
     )
     driver = Driver(requires={"kazoo": "splitbrain[zookeeper]"}, retries=("kv",), sticky=True)
-    faults = FaultModel((Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), also=("clock",))
+    options = ZooKeeperOptions
     Deployment = ZooKeeperDeployment
     variations = Variations(
         # ZooKeeper turns unknown keys into Java system properties, so every version accepts these.
@@ -218,6 +273,14 @@ class ZooKeeperSystem(SystemUnderTest):
         },
     )
 
+    def faults(self, spec: TestSpec) -> FaultModel:
+        """A read that is not confirmed can be stale whenever a replaced leader keeps running."""
+        if reads_own_node(spec) or ZooKeeperOptions.of(spec).confirm_reads is False:
+            return FaultModel(
+                (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), also=("clock",)
+            )
+        return FaultModel(also=("clock",))
+
     def timeouts(self, spec: TestSpec) -> Timeouts:
         tick_ms = self.variations.milliseconds(spec, "tickTime", _TICK_MS)
         return replace(super().timeouts(spec), election_s=self.election_s * tick_ms / _TICK_MS)
@@ -237,6 +300,8 @@ class ZooKeeperSystem(SystemUnderTest):
             return (
                 "a server serves reads from its local state unless the client calls sync first"
             )
+        if _confirms_reads(spec):
+            return ""
         evidence = evidence or Evidence()
         faults = "partition", "pause"
         if may_have_fault(spec, *faults) and evidence.may_follow(*faults, on_leader=True):
