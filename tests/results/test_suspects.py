@@ -218,6 +218,19 @@ def test_a_leader_that_is_observed_again_is_not_new():
     assert str(suspect).startswith("n2 may have gone wrong")
 
 
+def test_a_leader_that_wakes_up_in_its_old_term_is_not_new():
+    run = Recording()
+    run.fault("pause", "n1", verbs=("start",))
+    successor = run.election("n2") | {"term": 2}
+    missed_write = run.call("n2", "write", 1)
+    run.fault("pause", "n1", verbs=("stop",))
+    run.report("stale-read", *missed_write, *run.call("n1", "read", 0))
+    outdated_claim = run.election("n1") | {"term": 1}
+    run.report("stale-read", *run.call("n1", "write", 2), *run.call("n2", "read", 1))
+    suspect = run.text(events=[successor, outdated_claim]).suspect
+    assert (suspect.node, suspect.sign) == ("n1", "recent-fault")
+
+
 @pytest.mark.parametrize(
     ("unreachable", "node", "sign"),
     [(["n2", "n3"], "n1", "no-quorum"), (["n2"], "n3", "new-leader")],

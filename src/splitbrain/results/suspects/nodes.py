@@ -180,9 +180,11 @@ class NodeFinder:
             return Culprit(node, sign, self._first_on(node, symptom))
         if node not in self._timeline.nodes or not self._has_own_endpoints:
             return None
-        is_alone = self._is_alone(node, anomaly, symptom) and not self._clients_fail_over
+        # If two nodes lead at once, each side misses the writes of the other.
+        stands_out = self._is_alone(node, anomaly, symptom) or self._was_absent(node, symptom)
+        is_local = not (self._clients_fail_over or self._is_repeated_elsewhere(symptom))
         culprit = self._last_affected([node], symptom)
-        if culprit and is_alone and not self._is_repeated_elsewhere(symptom):
+        if culprit and stands_out and is_local:
             return culprit
         election = self._timeline.last_election(symptom.end_ns)
         return self._last_affected([election.node], symptom) if election else None

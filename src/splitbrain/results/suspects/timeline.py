@@ -51,7 +51,15 @@ class Timeline:
         ]
         if len({str(event.get(SHARD_FIELD)) for event in claims}) > 1:
             return []
-        return sorted(Election(event["time_ns"], event["node"]) for event in claims)
+        current, newest_term = [], 0
+        for event in sorted(claims, key=lambda event: event["time_ns"]):
+            term = event.get("term")
+            if isinstance(term, int):
+                if term < newest_term:
+                    continue  # a replaced leader that has not noticed it yet
+                newest_term = term
+            current.append(Election(event["time_ns"], event["node"]))
+        return current
 
     def _elections(self) -> list[Election]:
         """A leader that is observed again counts as new only if it has crashed in between."""
