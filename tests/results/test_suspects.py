@@ -69,11 +69,11 @@ class Recording:
     def election(self, node):
         return {"kind": "leader", "node": node, "time_ns": self.ops[-1].time_ns}
 
-    def text(self, verdict="invalid", reason=None, events=()):
+    def text(self, verdict="invalid", reason=None, events=(), spec=SPEC):
         result = Result(
             verdict=verdict, summary="", reason=reason, anomalies=tuple(self.anomalies)
         )
-        return verdict_text(result, History(self.ops), SPEC, events=events)
+        return verdict_text(result, History(self.ops), spec, events=events)
 
 
 def after_three_faults():
@@ -337,6 +337,51 @@ def test_a_leader_that_is_observed_late_is_named_instead_of_its_crashed_predeces
     run.event("phase")
     suspect = run.text(events=[first, run.election("n3")]).suspect
     assert (suspect.node, suspect.faults[0].fault) == ("n3", "pause")
+
+
+def test_a_leader_that_crashes_just_after_its_wrong_result_is_still_named():
+    run = Recording()
+    write = run.call("n1", "write", 1)
+    run.fault("kill", "n1")
+    first = run.election("n2")
+    run.report("stale-read", *write, *run.call("n3", "read", 0))
+    run.fault("kill", "n2")
+    second = run.election("n3") | {"time_ns": 10**9}
+    assert run.text(events=[first, second]).suspect.node == "n2"
+
+
+@pytest.mark.parametrize(("leader", "suspect"), [("n2", "n2"), ("n3", "n3")])
+def test_a_differing_replica_is_not_named_if_the_wrong_results_came_from_others(
+    leader, suspect
+):
+    run = Recording()
+    write = run.call("n1", "write", 1)
+    run.fault("kill", "n1")
+    election = run.election(leader)
+    run.report("stale-read", *write, *run.call("n2", "read", 0))
+    run.report("replica-divergence", run.event("phase"), node="n3")
+    text = run.text(events=[election])
+    assert "diverged" in text.headline
+    assert text.suspect.node == suspect
+
+
+def test_a_fault_of_an_earlier_play_is_shown_if_it_damaged_the_next_leader():
+    run = Recording()
+    write = run.call("n1", "write", 1)
+    for fault, node in (("kill", "n2"), ("pause", "n1")):
+        run.event("sequence-step", value={"sequence": fault, "variant": 0})
+        run.fault(fault, node)
+        run.event("sequence-step", value={"sequence": fault, "problem": ""})
+    election = run.election("n2")
+    run.report("stale-read", *write, *run.call("n3", "read", 0))
+    lines = run.text(
+        events=[election], spec=replace(SPEC, sequences=("kill", "pause"))
+    ).evidence
+    faults = [text for label, text in lines if label == "fault"]
+    assert [text.split()[:3] for text in faults] == [
+        ["n2", "was", "killed"],
+        ["n1", "was", "paused"],
+    ]
 
 
 def test_a_restart_that_failed_is_the_suspect_of_its_crash():

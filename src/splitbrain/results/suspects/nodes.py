@@ -89,7 +89,7 @@ class NodeFinder:
         if node in self._timeline.nodes and anomaly.kind == NODE_CRASH:
             return Culprit(node, "crash", symptom)
         if node in self._timeline.nodes and is_divergence(anomaly):
-            if self._has_verified_keys(node, anomaly):  # so the majority is wrong
+            if self._is_majority_wrong(node, anomaly):
                 return None
             return Culprit(node, "replica", self._first_on(node, symptom))
         if culprit := self._by_write(anomaly, symptom):
@@ -236,7 +236,7 @@ class NodeFinder:
         wrong = symptom.wrong
         if wrong is None or wrong in symptom.earlier or wrong.f in WATCH_FUNCTIONS:
             return None
-        election = self._timeline.last_election(symptom.end_ns + NEARBY_NS)
+        election = self._timeline.last_election(symptom.end_ns, NEARBY_NS)
         if election is None or election.time_ns <= symptom.begin_ns:
             return None
         elected_ns, node = election
@@ -250,8 +250,13 @@ class NodeFinder:
         misses_write = kind_id(anomaly.kind) in _MISSED_WRITES
         return node if is_connected and misses_write and symptom.earlier else None
 
-    def _has_verified_keys(self, node: str, divergence: Anomaly) -> bool:
-        """Whether a node is the last leader, and no client got a wrong value of its keys."""
+    def _is_majority_wrong(self, node: str, divergence: Anomaly) -> bool:
+        """Whether a node has no part in the wrong results, or clients have verified its keys."""
+        if wrong := _wrong_results(symptom for _, symptom in self._symptoms):
+            election = self._timeline.last_election(wrong[0].time_ns, NEARBY_NS)
+            is_follower = election is not None and election.node != node
+            has_answered = any(op.node == node for op in wrong) or not self._has_own_endpoints
+            return is_follower and not has_answered
         elections = self._timeline.elections
         is_leader = bool(elections) and elections[-1].node == node
         entries = (divergence.picture or {}).get("entries", ())

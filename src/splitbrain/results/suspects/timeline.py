@@ -72,16 +72,18 @@ class Timeline:
             elections.append(claim)
         return elections
 
-    def last_election(self, time_ns: int) -> Election | None:
+    def last_election(self, time_ns: int, lag_ns: int = 0) -> Election | None:
         """Return the election of the node that was probably the leader at this time.
 
-        A leader is often observed late. If the last known one had lost its majority since, the next
-        one counts, unless a further outage preceded its observation.
+        A leader is often observed late, so one from up to ``lag_ns`` later counts. If the last known
+        one had lost its majority by this time, the next one counts, unless a further outage
+        preceded its observation.
         """
+        until_ns = time_ns + lag_ns
         known = next(
-            (each for each in reversed(self.elections) if each.time_ns <= time_ns), None
+            (each for each in reversed(self.elections) if each.time_ns <= until_ns), None
         )
-        later = next((each for each in self.elections if each.time_ns > time_ns), None)
+        later = next((each for each in self.elections if each.time_ns > until_ns), None)
         if known is None or later is None:
             return known
         is_deposed = any(

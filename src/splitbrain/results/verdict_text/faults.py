@@ -72,7 +72,8 @@ def context_lines(
     suspect = suspect_of(anomaly, history, plays, bands, culprit)
     if suspect is None:
         return lines + _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
-    own_bands = faults_in(suspect.play, plays, bands)
+    # A node that an earlier play damaged may become the leader only in this one.
+    own_bands = [*faults_in(suspect.play, plays, bands), *suspect_bands(culprit, bands)]
     bands = [band for band in bands if band in own_bands or (band.tried and band.tried.clean)]
     lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
     position = f" (play {suspect.number} of {len(plays)})" if len(plays) > 1 else ""
@@ -115,6 +116,9 @@ def _fault_lines(
     if operation is None:
         return []
     first_ns, last_ns = (op.time_ns for op in operation)
+    step_times_ns = [step.time_ns for step in anomaly.steps if step.op >= 0]
+    if operation[-1].f == "phase" and step_times_ns:  # the marker only stores the evidence
+        first_ns = last_ns = max(step_times_ns)
 
     def fault_text(band: Application) -> str:
         # If the injection never completed, its targets are still roles such as ``leader``.
