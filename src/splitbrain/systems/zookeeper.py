@@ -48,7 +48,7 @@ from splitbrain import (
     undetermined_after_retry,
 )
 
-_LAUNCH: Final = """cd "$2" && echo "$1" >myid || exit
+_LAUNCH: Final = """cd "$2" && { [ -s myid ] || echo "$1" >myid; } || exit
 PATH="$PATH:/usr/share/zookeeper/bin" exec zkServer.sh start-foreground "$3/zoo.cfg" """
 _JVM_FLAGS: Final = "-Xmx128m -XX:+UseSerialGC -XX:TieredStopAtLevel=1 -Xbootclasspath/a:"
 _LOG_CLASSES: Final = "/usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-simple.jar"
@@ -104,6 +104,7 @@ class Session(Versioned):
         synced: bool = True,
         retries: bool = False,
         confirms_reads: bool = False,
+        follower_proves_quorum: bool = False,
     ) -> None:
         from kazoo.client import KazooClient
 
@@ -115,7 +116,9 @@ class Session(Versioned):
             command_retry={"max_tries": -1, "deadline": 2 * timeout_s},
         )
         self._confirms_reads = confirms_reads
+        self._follower_proves_quorum = follower_proves_quorum
         self._connection_changes = 0
+        self._is_follower_by_connection: dict[int, bool] = {}
         self._zk.add_listener(self._count_connection_change)
 
     def _count_connection_change(self, state: str) -> None:
@@ -145,31 +148,34 @@ class Session(Versioned):
         data, version = None, 0  # an absent znode reads like a new, empty one
         with outcome(Definite):
             self._connect()
-            changes = self._connection_changes
+            connection = self._connection_changes
+            needs_commit = self._confirms_reads and not self._sync_proves_quorum(connection)
             if self._synced:
                 self._call(self._zk.sync_async, key)
             with contextlib.suppress(NoNodeError):
                 data, stat = self._call(self._zk.get_async, key)
                 version = stat.version
-            if self._confirms_reads:
-                self._confirm_leader(changes)
+            # An earlier commit would bring the server up to date, and hide a broken sync.
+            if needs_commit:
+                self._call(self._commit_nothing)
+            # A server closes its connections whenever its role or its leader changes.
+            if self._confirms_reads and self._connection_changes != connection:
+                raise ConnectionError("the connection was lost during the read")
             return decode_value(data or None, key), version
 
-    def _confirm_leader(self, connection_changes: int) -> None:
-        """Fail unless the leader that answered ``sync`` can still commit.
+    def _sync_proves_quorum(self, connection: int) -> bool:
+        """Whether the server is a follower that forms a quorum with the leader that answers it."""
+        if not self._follower_proves_quorum:
+            return False
+        if connection not in self._is_follower_by_connection:
+            is_follower = "Mode: follower" in self._zk.command(b"srvr")
+            self._is_follower_by_connection = {connection: is_follower}
+        return self._is_follower_by_connection[connection]
 
-        A server closes its connections when it loses its leader. The transaction comes after the
-        read, because an earlier one would bring the server up to date and hide a broken ``sync``.
-        """
-
-        def send() -> Any:
-            transaction = self._zk.transaction()
-            transaction.check("/", -1)  # any version
-            return transaction.commit_async()
-
-        self._call(send)
-        if self._connection_changes != connection_changes:
-            raise ConnectionError("the connection was lost during the read")
+    def _commit_nothing(self) -> Any:
+        transaction = self._zk.transaction()
+        transaction.check("/", -1)  # any version
+        return transaction.commit_async()
 
     def write(self, key: str, value: Any, version: int | None = None) -> None:
         with outcome(Definite):
@@ -212,6 +218,7 @@ class ZooKeeperDeployment(
             synced=synced,
             retries=retries,
             confirms_reads=_confirms_reads(self.spec),
+            follower_proves_quorum=len(self.spec.nodes) <= 3 and not self.spec.has_endpoints,
         )
 
     async def is_ready(self, node: str) -> bool:
