@@ -54,6 +54,12 @@ class RunOptions(Options, owner="run"):
         "keys. The mean rate is still --rate. Scripts and fault sequences have their own timing.",
         between=(1, 1000),
     )
+    spare_clients: bool = option(
+        False,
+        "Whether half of a node's clients are held back while it does not respond. They send one "
+        "read at a time, so that new requests reach it throughout a pause or a partition. Scripts "
+        "and fault sequences have their own timing.",
+    )
     served_clients: Literal["work", "rest"] = option(
         "work",
         "After the last fault is healed, the test waits until every client has completed an "

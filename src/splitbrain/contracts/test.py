@@ -140,6 +140,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
         ends_at_crash: whether the run ends as soon as a crash has made it invalid.
         log_failures: recognizes the failures in the logs of programs.
         burst_size: the option ``burst-size``.
+        has_spare_clients: the option ``spare-clients``.
         served_rest: whether clients stop after their first success in the final phase.
         named: the kinds of all faults that the spec names, including those in its schedule.
         binaries: the directories from which the nodes run their server, if the test selects any.
@@ -159,6 +160,7 @@ class Test(msgspec.Struct, frozen=True, kw_only=True):
     serving: tuple[str, ...] = ()
     served_rest: bool = False
     burst_size: int = 1
+    has_spare_clients: bool = False
     checks_restarts: bool = False
     checks_failovers: bool = False
     comparison: ComparisonPlan | None = None

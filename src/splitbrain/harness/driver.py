@@ -37,6 +37,7 @@ from splitbrain.checkers.workloads.final_reads import FINAL_READS
 from splitbrain.contracts.director import ClientLoad, Director
 from splitbrain.contracts.generator import Generator
 from splitbrain.contracts.spec import ScheduledFault
+from splitbrain.contracts.system import election_s_of
 from splitbrain.contracts.test import FaultPackage, Recorder, Test
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.env.tasks import end_tasks
@@ -69,6 +70,7 @@ from splitbrain.harness.phases import (
 from splitbrain.harness.recovery_wait import RecoveryWait
 from splitbrain.harness.saturation import SaturationMeter
 from splitbrain.harness.setup import Interrupted, Setup
+from splitbrain.harness.spare_clients import with_spare_clients
 from splitbrain.harness.validate import MistakeDetector
 from splitbrain.harness.waker import Waker
 from splitbrain.harness.witness_keys import WitnessKeys
@@ -271,10 +273,9 @@ class _Driver:
         self._stopper: asyncio.Task[None] | None = None
         self._director: asyncio.Task[None] | None = None
         nodes = setup.test.client_nodes
+        self._worker_nodes = [nodes[i % len(nodes)] for i in range(self._spec.concurrency)]
         self._gate = LoadGate(
-            [nodes[i % len(nodes)] for i in range(self._spec.concurrency)],
-            workload.answers,
-            is_simulated=self._spec.is_simulated,
+            self._worker_nodes, workload.answers, is_simulated=self._spec.is_simulated
         )
         self._fault_results: dict[int, asyncio.Future[Op]] = {}
         """The completions that the director awaits, by the index of the invocation."""
@@ -357,6 +358,9 @@ class _Driver:
         else:
             size = self.setup.test.burst_size
             work, min_end_ns = limit_rate(spec.rate_hz, lift(workload.generator), size), 0
+            if self.setup.test.has_spare_clients:
+                election_s = election_s_of(self.setup.test.system, spec)
+                work = with_spare_clients(work, self._worker_nodes, election_s)
         campaign = Campaign(
             work=work,
             faults=any_of(*faults, scheduled_faults(spec.schedule, shift_ns)),

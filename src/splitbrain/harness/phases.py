@@ -18,6 +18,7 @@ from splitbrain.harness.generator.lift import DONE, Wrapper, lift
 from splitbrain.harness.generator.pace import Bursts, Stagger
 from splitbrain.harness.generator.threads import on_threads
 from splitbrain.harness.load_gate import Gated
+from splitbrain.harness.spare_clients import SpareClients
 from splitbrain.history.op import NEMESIS, Op
 
 _RELIEF_PERIOD_NS: Final = 4_000_000_000
@@ -33,6 +34,8 @@ def limit_rate(rate_hz: float, generator: Generator, burst_size: int = 1) -> Gen
 
 def without_rate(generator: Generator) -> Generator:
     """Return the generator that was passed to ``limit_rate`` or ``Gated``."""
+    if isinstance(generator, SpareClients):
+        generator = generator.generator
     return generator.generator if isinstance(generator, Stagger | Bursts | Gated) else generator
 
 

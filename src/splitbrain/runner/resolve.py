@@ -240,6 +240,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
         binaries=binaries,
         served_rest=run_options.served_clients == "rest",
         burst_size=run_options.burst_size,
+        has_spare_clients=run_options.spare_clients,
         checks_restarts=run_options.strict_nodes and not spec.is_simulated,
         checks_failovers=_checks_failovers(spec),
         comparison=comparison_plan(

@@ -21,7 +21,7 @@ from splitbrain.nemesis.rotation import RotationOptions
 from splitbrain.workloads.keys import KeyWindow
 
 CLIENTS_PER_NODE: Final = 5
-"""Some must still be free when their node returns, although others wait for a timeout."""
+"""A run with spare clients has twice as many."""
 _LENGTH_S: Final = 10.0
 _STARTUPS_MIN: Final = 3
 """A run lasts at least this many times as long as its startup."""
@@ -41,6 +41,11 @@ class Timing(msgspec.Struct, frozen=True, kw_only=True):
     interval_s: float
     quiet_s: float
     length_s: float
+
+
+def has_spare_clients(goal: DenseFaults, node_count: int) -> bool:
+    """Whether a node may fall silent while the others continue."""
+    return node_count > 1 and not SILENT.isdisjoint(goal.names)
 
 
 def key_options(goal: DenseFaults, choices: SettingChoices) -> Mapping[str, Scalar]:

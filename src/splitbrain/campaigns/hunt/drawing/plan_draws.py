@@ -165,7 +165,9 @@ class PlanDraws(Draws):
             elif isinstance(goal, FullLoad) and attempt < _ATTEMPTS // 2:
                 drawn["nodes"] = counts[0]
             per_node = self._values.sequence_clients if presets else 1
-            if isinstance(goal, DenseFaults):
+            if isinstance(goal, DenseFaults) and not dense.has_spare_clients(
+                goal, drawn["nodes"]
+            ):
                 per_node = min(per_node, dense.CLIENTS_PER_NODE)
             drawn["concurrency"] = max(10, per_node * drawn["nodes"])
             if isinstance(goal, Smoke) and goal.has_two_clients:
@@ -303,6 +305,8 @@ class PlanDraws(Draws):
         options |= RunOptions.named(
             burst_size=choices.choice("burst", self._values.burst_sizes)
         )
+        if dense.has_spare_clients(goal, len(spec.nodes)):
+            options |= RunOptions.named(spare_clients=True)
         if RotationOptions.of(spec).rotation == "turns":
             options |= RotationOptions.named(quiet=timing.quiet_s)
         spec = replace(self._with_defaults(spec, options), nemesis_interval_s=timing.interval_s)
