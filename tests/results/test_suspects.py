@@ -183,6 +183,15 @@ def test_a_cluster_that_serves_nothing_points_to_its_next_leader(leader, suspect
         (["[7] 2024/01/02 03:04:05.6 [FTL] bad"], "bad"),
         (["FATAL:  bad", "FATAL:  the database system is starting up"], "bad"),
         (["2024/01/02 03:04:05 ready", "2024/01/02 03:04:05 bad"], "bad"),
+        (
+            [
+                "java.lang.RuntimeException: cannot start",
+                "Caused by: java.io.IOException: bad epoch in /a/b",
+                "\tat a.B.load(B.java:9)",
+                "[main] ERROR a.B - Exiting JVM",
+            ],
+            "java.io.IOException: bad epoch in #",
+        ),
         (["FATAL: old", "-- start 2 of db", "2024/01/02 03:04:05 [INF] bad"], "exit code 1"),
     ],
 )
@@ -382,6 +391,21 @@ def test_a_fault_of_an_earlier_play_is_shown_if_it_damaged_the_next_leader():
         ["n2", "was", "killed"],
         ["n1", "was", "paused"],
     ]
+
+
+@pytest.mark.parametrize(("readers", "is_named"), [(["n1"], True), (["n3", "n1"], False)])
+def test_a_former_leader_is_named_if_it_alone_returned_its_uncommitted_write(readers, is_named):
+    run = Recording()
+    run.partition("start", "n1", ["n2", "n3"])
+    write = run.call("n1", "write", 1, "info")
+    run.partition("stop", "n1", ["n2", "n3"])
+    run.fault("pause", "n2")
+    reads = [run.call(node, "read", 1) for node in readers]
+    run.report_calls("stale-read", write, reads[-1], run.call("n2", "read", 0))
+    suspect = run.text().suspect
+    assert (suspect.node == "n1") == is_named
+    if is_named:
+        assert (suspect.sign, suspect.faults[0].fault) == ("uncommitted-write", "partition")
 
 
 def test_a_restart_that_failed_is_the_suspect_of_its_crash():

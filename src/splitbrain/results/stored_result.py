@@ -119,6 +119,7 @@ class TriedFault(msgspec.Struct, frozen=True, kw_only=True):
 Sign = Literal[
     "crash", "stuck", "replica", "wrong-results", "disagreement", "unreachable", "new-leader",
     "no-quorum", "repeated-write", "failed-write", "recent-fault", "idle-leader",
+    "uncommitted-write",
 ]  # fmt: skip
 
 

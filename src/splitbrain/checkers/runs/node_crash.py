@@ -57,6 +57,10 @@ SUPERVISED_EXIT = "-- restarting after exit status"
 LOG_LINES_MAX = 20
 _START_MARKER = "-- start "
 _SEVERE_WORDS = ("panic", "fatal", "corrupt", "error")
+_JAVA_EXCEPTION = re.compile(
+    r'(?:Caused by: |Exception in thread ".*?" |(?=javax?\.|org\.|com\.|io\.))'
+    r"((?:\w+\.)+[\w$]*(?:Exception|Error)(?:: .*)?)$"
+)
 _FATAL_LEVEL = re.compile(
     r"""
       \d\ C\ \|\ (.*)                               # capnslog, as in etcd 3.4
@@ -273,6 +277,10 @@ def _anomaly(op: Op, panic: Op | None, lost_power_ns: int | None = None) -> Anom
             status_text = f" ({reason})"
             reason = fatal = message
             signature = _IDENTIFIERS.sub("#", message)
+        elif exceptions := list(filter(None, map(_JAVA_EXCEPTION.match, lines))):
+            cause = exceptions[-1][1][:_LINE_MAX]
+            last_lines = (step(op, f"its last logged exception was: {cause}"),)
+            signature = _IDENTIFIERS.sub("#", cause)
         elif lines and lost_power_ns is None and _TRACEBACK not in "".join(lines):
             last_lines = (step(op, f"its last log line was: {lines[-1][:_LINE_MAX]}"),)
     if lost_power_ns is None:

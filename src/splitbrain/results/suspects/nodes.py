@@ -18,7 +18,7 @@ from splitbrain.checkers.runs.replica_comparison import key_entry
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.checkers.watch.feed import WATCH_FUNCTIONS
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.anomalies import findings
+from splitbrain.results.anomalies import findings, pick
 from splitbrain.results.bands import Application, affected_nodes
 from splitbrain.results.stored_result import Sign
 from splitbrain.results.suspects.symptoms import (
@@ -116,6 +116,10 @@ class NodeFinder:
             if write.type == "ok" and (band := self._fault_without_quorum(write)):
                 period = Symptom(write, (), band.start_ns, write.time_ns)
                 return Culprit(write.node or "", "no-quorum", period, (band,))
+        for op in pick(self._history, anomaly.ops).values():
+            is_open_write = op.type == "info" and is_known_write(op)
+            if is_open_write and (culprit := self._by_uncommitted_write(op, events)):
+                return culprit
         kind, wrong = kind_id(anomaly.kind), symptom.wrong
         earlier_writes = [op for op in writes if op != wrong]  # a transaction also reads
         if kind == "duplicate-element" and earlier_writes:
@@ -140,14 +144,35 @@ class NodeFinder:
                 return band
         return None
 
-    def _by_interrupted_write(self, write: Op, sign: Sign, symptom: Symptom) -> Culprit | None:
-        """Return the node that received a write, if an outage held up its response."""
-        own = [op for op in self._history if op.process == write.process]
-        position = own.index(write)
-        if write.type != "invoke" and position:
+    def _by_uncommitted_write(self, write: Op, events: Sequence[Op]) -> Culprit | None:
+        """Return the leader that alone returned a write which it had been unable to commit."""
+        node, value = write.node or "", _written_value(write)
+        reads = [
+            op
+            for op in self._successes
+            if (op.f, op.key) == ("read", write.key) and value is not None and _shows(op, value)
+        ]
+        if {op.node for op in reads} != {node} or not any(op in events for op in reads):
+            return None
+        begin_ns, _ = self._period_of(write)
+        for band in self._timeline.during(begin_ns, begin_ns + _REJOIN_NS):
+            if node in band.leaders and self._timeline.denies_quorum(band, node):
+                period = Symptom(reads[0], (), begin_ns, reads[0].time_ns)
+                return Culprit(node, "uncommitted-write", period, (band,))
+        return None
+
+    def _period_of(self, event: Op) -> tuple[int, int]:
+        """Return when the operation of an invocation or a completion began and ended."""
+        own = [op for op in self._history if op.process == event.process]
+        position = own.index(event)
+        if event.type != "invoke" and position:
             position -= 1
         call = own[position : position + 2]
-        begin_ns, end_ns = call[0].time_ns, call[-1].time_ns
+        return call[0].time_ns, call[-1].time_ns
+
+    def _by_interrupted_write(self, write: Op, sign: Sign, symptom: Symptom) -> Culprit | None:
+        """Return the node that received a write, if an outage held up its response."""
+        begin_ns, end_ns = self._period_of(write)
         if sign == "repeated-write":
             end_ns = min(end_ns, symptom.end_ns)
         outages = list(filter(is_outage, self._timeline.during(begin_ns, end_ns)))
@@ -299,9 +324,7 @@ class NodeFinder:
         wrong = symptom.wrong
         if wrong is None or wrong.f != "read" or not symptom.earlier:
             return False
-        missed = symptom.earlier[-1].value
-        if symptom.earlier[-1].f == "cas" and isinstance(missed, list | tuple) and missed:
-            missed = missed[-1]
+        missed = _written_value(symptom.earlier[-1])
         if missed is None or _shows(wrong, missed):
             return False
         readers = set()
@@ -394,6 +417,12 @@ def _wrong_results(symptoms: Iterable[Symptom]) -> list[Op]:
     """Return the first distinct ones. A read that misses many writes counts once."""
     by_index = {each.wrong.index: each.wrong for each in symptoms if each.wrong}
     return [by_index[index] for index in sorted(by_index)[:_RESULTS_MAX]]
+
+
+def _written_value(op: Op) -> Any:
+    if op.f == "cas" and isinstance(op.value, list | tuple) and op.value:
+        return op.value[-1]
+    return op.value
 
 
 def _shows(op: Op, value: Any) -> bool:
