@@ -10,6 +10,7 @@ import asyncio
 import contextlib
 import logging
 import re
+import socket
 import time
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final
@@ -77,14 +78,14 @@ class ZooKeeperOptions(Options, owner="zookeeper"):
     confirm_reads: bool | None = option(
         None,
         "Whether each ZooKeeper read is followed by a transaction that changes nothing, to prove "
-        "that the leader has a quorum. By default, it is if the test has faults other than kills.",
+        "that the leader has a quorum. By default, it is if the servers get faults other than kills.",
     )
 
 
 def _confirms_reads(spec: TestSpec) -> bool:
     wanted = ZooKeeperOptions.of(spec).confirm_reads
     if wanted is None:
-        wanted = any(name != "kill" for name in spec.fault_names)
+        wanted = bool(set(spec.fault_names) - {"kill", *spec.client_faults})
     return wanted and not reads_own_node(spec)
 
 
@@ -115,6 +116,7 @@ class Session(Versioned):
             connection_retry={"max_tries": -1 if retries else 1},
             command_retry={"max_tries": -1, "deadline": 2 * timeout_s},
         )
+        self._address = address
         self._confirms_reads = confirms_reads
         self._follower_proves_quorum = follower_proves_quorum
         self._connection_changes = 0
@@ -168,7 +170,10 @@ class Session(Versioned):
         if not self._follower_proves_quorum:
             return False
         if connection not in self._is_follower_by_connection:
-            is_follower = "Mode: follower" in self._zk.command(b"srvr")
+            # kazoo's ``command`` leaves its socket open after an error.
+            with socket.create_connection(split_address(self._address), self._timeout_s) as own:
+                own.sendall(b"srvr")
+                is_follower = b"Mode: follower" in own.recv(8192)
             self._is_follower_by_connection = {connection: is_follower}
         return self._is_follower_by_connection[connection]
 
