@@ -9,6 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.errors import RequestError
 from splitbrain.substrates.tools.procfs import find_program
 from splitbrain.systems.zookeeper import ZooKeeperSystem
 
@@ -83,6 +84,13 @@ def test_an_isolated_leader_explains_only_unconfirmed_stale_reads(fault, kind, i
     assert ZooKeeperSystem().explain(spec, kind) == ""
     spec = replace(spec, options={"confirm-reads": False})
     assert bool(ZooKeeperSystem().explain(spec, kind)) == is_explained
+
+
+def test_reads_without_sync_cannot_be_confirmed():
+    options = {"confirm-reads": True, "read-from": "eventual"}
+    spec = TestSpec(workload="register", system="zookeeper", options=options)
+    with pytest.raises(RequestError, match="confirm-reads"):
+        ZooKeeperSystem().validate(spec)
 
 
 def test_missing_zookeeper_error_names_its_package(invoke, one_line, monkeypatch):

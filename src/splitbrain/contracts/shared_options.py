@@ -56,9 +56,9 @@ class RunOptions(Options, owner="run"):
     )
     spare_clients: bool = option(
         False,
-        "Whether half of a node's clients are held back while it does not respond. They send one "
-        "read at a time, so that new requests reach it throughout a pause or a partition. Scripts "
-        "and fault sequences have their own timing.",
+        "Whether half of a node's clients are held back while it does not respond. One of them "
+        "sends a read every half election timeout, so that new requests reach the node during a "
+        "pause or a partition. Scripts and fault sequences have their own timing.",
     )
     served_clients: Literal["work", "rest"] = option(
         "work",

@@ -30,6 +30,7 @@ from splitbrain import (
     Node,
     Options,
     Program,
+    RequestError,
     Server,
     Setting,
     SystemUnderTest,
@@ -292,6 +293,15 @@ class ZooKeeperSystem(SystemUnderTest):
                 (Fault.KILL, Fault.CLIENT_LINKS, Fault.DISK_SLOW), also=("clock",)
             )
         return FaultModel(also=("clock",))
+
+    def validate(self, spec: TestSpec) -> None:
+        super().validate(spec)
+        if ZooKeeperOptions.of(spec).confirm_reads and reads_own_node(spec):
+            raise RequestError(
+                "option confirm-reads=true does not work with read-from=eventual, which skips "
+                "sync; remove one of the options",
+                option="confirm-reads",
+            )
 
     def timeouts(self, spec: TestSpec) -> Timeouts:
         tick_ms = self.variations.milliseconds(spec, "tickTime", _TICK_MS)

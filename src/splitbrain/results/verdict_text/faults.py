@@ -35,7 +35,7 @@ _SIGNS: Final[Mapping[Sign | None, str]] = {
     "new-leader": "had become the leader by {time}, and its data may have been out of date",
     "unreachable": "was unreachable while the others continued, and returned a wrong result at {time}",
     "no-quorum": "acknowledged a write at {time}, while or just after it could not reach a majority",
-    "uncommitted-write": "alone returned, at {time}, a write that it had received without a majority",
+    "uncommitted-write": "was the only node to return a possibly uncommitted write, first at {time}",
     "repeated-write": "received the repeated write; this node or its client may have retried it",
     "failed-write": "received the write that took effect; this node or its client reported a failure",
     "recent-fault": "had a fault before the wrong result at {time}; this is weak evidence",
