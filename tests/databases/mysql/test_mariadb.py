@@ -203,9 +203,14 @@ def test_lagging_replicas_are_stale_but_serializable(tool: Any) -> None:
 @pytest.mark.timeout(600)
 def test_galera_reads_are_stale_without_wsrep_sync_wait(tool: Any) -> None:
     galera = "--nodes", 3, "--option", "replication=galera", "--option", "ready-seconds=200"
-    result = result_of(tool, "register", *galera, "--time-limit", 5, timeout_s=250)
+    # The race is rare at the default rate, and a single stale read can look like a lost write.
+    result = result_of(
+        tool, "register", *galera, "--time-limit", 10, "--rate", 0, timeout_s=250
+    )
     assert result["verdict"] == "invalid", result["summary"]
-    assert "stale read" in result["summary"]
+    assert "stale-read" in [
+        each["kind"] for each in result["checkers"]["linearizable"]["anomalies"]
+    ]
     result = result_of(
         tool, "register", *galera, "--nemesis", "kill", "--time-limit", 20, "--rate", 50,
         "--option", "wsrep-sync-wait=1", "--option", "innodb-snapshot-isolation=on",
