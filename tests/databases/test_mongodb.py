@@ -39,6 +39,7 @@ pymongo = pytest.importorskip("pymongo", reason="pip install pymongo")
 
 from splitbrain.systems.mongodb import driver  # noqa: E402
 from splitbrain.systems.mongodb.change_streams import WatchSession  # noqa: E402
+from splitbrain.systems.mongodb.cluster import drop_collection  # noqa: E402
 from splitbrain.systems.mongodb.session import Session  # noqa: E402
 
 SECRET = "p@ss/word-of-the-test"
@@ -356,6 +357,33 @@ def test_transaction_after_a_reconnect_follows_the_previous_one(server):
     assert "afterClusterTime" in read["command"]["readConcern"]
 
 
+@pytest.mark.processes
+def test_cleanup_aborts_only_the_transactions_of_the_test(server):
+    async def main():
+        settings = Settings.of(spec_of("append", {}, vocabulary="txn"))
+        names = ("data", "orders")
+        ours, theirs = (Session(server.url, name, settings, 30.0) for name in names)
+        admin = driver.Admin(timeout_s=20)
+
+        async def drop_during_ours(txn):
+            await txn.append("x", 1)
+            await drop_collection(admin, server.url, "data")
+
+        async def their_transaction(txn):
+            await txn.get("kept")
+            assert await outcome_of(transact(ours, drop_during_ours)) == "fail"
+            await txn.get("kept")
+
+        try:
+            await transact(theirs, their_transaction)
+        finally:
+            await asyncio.gather(ours.close(), theirs.close(), admin.close())
+
+    server.client.shop.create_collection("data")
+    asyncio.run(main())
+    assert server.client.shop.list_collection_names() == ["orders"]
+
+
 def run_on(server, workload, store, **fields):
     options = {"endpoints": server.url, "op-timeout": 4 if "nemesis" in fields else 30}
     spec = spec_of(workload, options, **{"time_limit_s": 3.0, "concurrency": 3} | fields)
@@ -438,6 +466,7 @@ def test_client_faults_are_tolerated(server, tmp_path, workload):
     faults = {"nemesis": ("lost-reply", "late-request"), "nemesis_interval_s": 2.0}
     run = run_on(server, workload, tmp_path, time_limit_s=15.0, **faults)
     assert run.result.verdict == "valid", run.sentence
+    assert server.client.shop.list_collection_names() == ["orders"]
 
 
 # --- clusters that the test starts ----------------------------------------------------------------

@@ -85,7 +85,27 @@ async def await_collection(admin: Admin, address: str, name: str) -> None:
             await asyncio.sleep(_POLL_S)
 
 
+async def _abort_transactions(admin: Admin, address: str, application: str) -> None:
+    """Abort the transactions that the clients with this application name have left open."""
+    pipeline: list[dict[str, Any]] = [
+        {"$currentOp": {"idleSessions": True, "localOps": True}},
+        {"$match": {"appName": application, "transaction": {"$exists": True}}},
+    ]
+    reply = await admin.run(
+        address, "aggregate", pipeline=pipeline, cursor={"batchSize": 10_000}
+    )
+    sessions = [{"id": each["lsid"]["id"]} for each in reply["cursor"]["firstBatch"]]
+    if sessions:  # an empty list would select all sessions of the user
+        await admin.run(address, "killSessions", sessions)
+
+
 async def drop_collection(admin: Admin, address: str, name: str) -> None:
+    """Drop a collection, whose name is also the application name of its clients.
+
+    A transaction outlives its connection, and by default blocks the drop for up to a minute.
+    """
+    with contextlib.suppress(Undetermined):  # hosted services may forbid these commands
+        await _abort_transactions(admin, address, name)
     with writing():
         await admin.client(address).get_default_database(DATABASE).drop_collection(name)
 

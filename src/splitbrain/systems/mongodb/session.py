@@ -136,6 +136,7 @@ class Session(WithoutTimestamps):
         return driver.client_of(
             address,
             self._timeout_s,
+            appname=self._name,  # identifies abandoned transactions
             w=settings.write_concern,
             readConcernLevel=settings.read_concern,
             readPreference=settings.read_preference,
