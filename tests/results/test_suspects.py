@@ -323,6 +323,29 @@ def test_replicas_that_all_differ_are_explained_by_the_first_anomaly():
     assert str(text.suspect).startswith("n2 may have gone wrong after kill on n2")
 
 
+@pytest.mark.parametrize("readers", [("n2", "n1"), ("n1", "n2")])
+def test_a_replica_was_damaged_before_its_first_conflicting_result(readers):
+    run = after_three_faults()
+    run.report_calls("version-order", *(run.call(node, "read", 1) for node in readers))
+    run.call("n1", "write", 2)
+    run.fault("pause", "n2")
+    run.report("replica-divergence", run.event("phase"), node="n2", entries=["key 0"])
+    assert str(run.text().suspect) == "n2 went wrong after kill on n2"
+
+
+def test_the_leader_is_not_blamed_for_the_watches_of_other_nodes():
+    run = Recording()
+    run.event("phase")
+    election = run.election("n1")
+    run.fault("kill", "n1")
+    write = run.call("n1", "write", 1)
+    run.fault("compact", "n1")
+    for node in ("n2", "n3"):
+        run.report("lost-event", *write, *run.call(node, "poll"))
+    suspect = run.text(events=[election]).suspect
+    assert (suspect.node, suspect.faults[0].fault) == (None, "compact")
+
+
 def test_a_wrong_failure_points_to_the_node_that_waited_for_the_leader():
     run = after_three_faults()
     fields = {"node": "n2", "key": 0, "value": 1}

@@ -211,6 +211,8 @@ class NodeFinder:
         culprit = self._last_affected([node], symptom)
         if culprit and stands_out and is_local:
             return culprit
+        if symptom.wrong and symptom.wrong.f in WATCH_FUNCTIONS:  # it needs no leader
+            return None
         election = self._timeline.last_election(symptom.end_ns)
         return self._last_affected([election.node], symptom) if election else None
 
@@ -409,8 +411,19 @@ class NodeFinder:
         ]
 
     def _first_on(self, node: str, symptom: Symptom) -> Symptom:
-        own = (each for _, each in self._symptoms if each.wrong and each.wrong.node == node)
+        """Return the first symptom in which the node may have been wrong."""
+        own = [
+            each
+            for anomaly, each in self._symptoms
+            if node in self._doubted_nodes(anomaly, each)
+        ]
         return min((symptom, *own), key=lambda each: each.end_ns)
+
+    def _doubted_nodes(self, anomaly: Anomaly, symptom: Symptom) -> list[str | None]:
+        doubted = [symptom.wrong] if symptom.wrong else []
+        if kind_id(anomaly.kind) in _CONFLICTS:
+            doubted += step_events(anomaly, self._history)
+        return [op.node for op in doubted]
 
 
 def _wrong_results(symptoms: Iterable[Symptom]) -> list[Op]:
