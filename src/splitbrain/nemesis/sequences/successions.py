@@ -127,11 +127,13 @@ async def interrupted_snapshot(play: Play) -> None:
     laggard = play.minority("laggard", besides=leader)[0]
     await play.writes(10)
     await play.crash(laggard)
-    for _ in range(2):
+    for crashes in range(1, 5):  # the first crash points belong to the startup
         await play.writes(play.pick(30, 60))
         if play.has("compact"):
             await play.inject("compact", leader)
-        await play.crash_during(laggard, _catch_up(play, laggard))
+        point = await play.crash_during(laggard, _catch_up(play, laggard))
+        if crashes >= 2 and not point:
+            break
     await play.restart(laggard)
     await _elect(play, laggard)
 
