@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from unittest import mock
 
 import msgspec
 import pytest
@@ -18,6 +19,7 @@ from splitbrain.systems.etcd import etcd_pb2 as pb
 from splitbrain.systems.etcd.member import Access, Member
 from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
 from splitbrain.systems.etcd.status import status_of
+from splitbrain.systems.etcd.whole import WholeTxnSession
 from tests.databases.etcd.server import ETCD, MISSING, etcd
 
 pytestmark = [pytest.mark.processes, pytest.mark.skipif(ETCD is None, reason=MISSING)]
@@ -107,6 +109,29 @@ def test_transaction_reads_its_own_writes(address):
 
         await session.transact(fill, TxnOptions(), Footprint())
         await session.transact(body, TxnOptions(), Footprint())
+        await member.close()
+
+    asyncio.run(main())
+
+
+def test_a_transaction_has_the_same_result_in_one_request_and_in_several(address, monkeypatch):
+    async def main():
+        member = connect(address)
+        ask = mock.AsyncMock(wraps=member.ask)
+        monkeypatch.setattr(member, "ask", ask)
+        session = WholeTxnSession(member, "whole:")
+        counts = []
+        for value in (1, 2):
+            ask.reset_mock()
+            steps = [["r", 0, None], ["w", 0, value], ["r", 0, None], ["r", 1, None]]
+            results = await session.whole(steps)
+            assert [result[2] for result in results] == [value - 1 or None, value, value, None]
+            counts.append(ask.call_count)
+        assert counts == [1, 3]
+        for steps in ([["w", 0, 3], ["w", 0, 4]], [["append", 1, 5], ["append", 1, 6]]):
+            assert await session.whole(steps) == steps
+        reads = await session.whole([["r", 0, None], ["r", 1, None]])
+        assert reads == [["r", 0, 4], ["r", 1, [5, 6]]]
         await member.close()
 
     asyncio.run(main())

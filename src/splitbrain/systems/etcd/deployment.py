@@ -94,11 +94,14 @@ class EtcdDeployment(Deployment):
         from splitbrain.systems.etcd.leases import LeaseSession
         from splitbrain.systems.etcd.session import KvSession, LockSession, TxnSession
         from splitbrain.systems.etcd.watch import WatchSession
+        from splitbrain.systems.etcd.whole import WholeTxnSession
 
         member = self._connect(node)
         options = StandardOptions.of(self.spec)
-        if vocabulary == "txn":
+        if vocabulary == "txn" and reads_own_node(self.spec):
             return TxnSession(member, self.namespace)
+        if vocabulary == "txn":
+            return WholeTxnSession(member, self.namespace)
         if vocabulary == "watch":
             return WatchSession(member, EtcdOptions.of(self.spec))
         if vocabulary == "leased-keys":

@@ -45,7 +45,7 @@ class KvSession:
         response = await self._member.ask(request, leaderless=self._serializable)
         if response.kvs:
             self._report(response.kvs[0].mod_revision)
-        return _value_in(response, key)
+        return value_in(response, key)
 
     async def put(self, key: str, value: Any) -> None:
         response = await self._member.ask(
@@ -70,7 +70,7 @@ class KvSession:
             pb.TxnRequest(compare=[comparison], success=[change_of(name, new)], failure=[read])
         )
         if not response.succeeded:
-            current = _value_in(response.responses[0].response_range, key)
+            current = value_in(response.responses[0].response_range, key)
             raise Definite("cas-mismatch", f"found {current}", observed=current)
         if (old, new) != (None, None):
             self._report(response.header.revision)
@@ -95,7 +95,7 @@ def end_of(prefix: str) -> bytes:
     return prefix.encode() + b"\xff"
 
 
-def _value_in(response: pb.RangeResponse, key: str) -> Any:
+def value_in(response: pb.RangeResponse, key: str) -> Any:
     return decode_value(response.kvs[0].value if response.kvs else None, key)
 
 
