@@ -171,6 +171,20 @@ def test_a_cluster_that_serves_nothing_points_to_its_next_leader(leader, suspect
     assert run.text("unknown", "no-progress", elections).suspect.node == suspect
 
 
+def test_a_leader_is_not_idle_if_a_fault_struck_it_before_clients_tried_again():
+    run = Recording()
+    run.event("phase")
+    elections = [run.election("n3")]
+    run.call("n3", "write", 1)
+    for _ in range(1000):
+        run.event("sequence-step", value={})
+    run.fault("kill", "n3")
+    elections.append(run.election("n2"))
+    run.event("phase", value={"phase": "final"})
+    run.call("n2", "read", outcome="fail")
+    assert run.text("unknown", "no-progress", elections).suspect.node == "n2"
+
+
 @pytest.mark.parametrize(
     ("log", "signature"),
     [
@@ -331,6 +345,17 @@ def test_a_replica_was_damaged_before_its_first_conflicting_result(readers):
     run.fault("pause", "n2")
     run.report("replica-divergence", run.event("phase"), node="n2", entries=["key 0"])
     assert str(run.text().suspect) == "n2 went wrong after kill on n2"
+
+
+def test_a_weak_sign_gives_way_to_an_earlier_anomaly():
+    run = Recording()
+    run.fault("pause", "n2")
+    run.report_calls("version-order", run.call("n1", "read", 1), run.call("n2", "read", 1))
+    run.fault("kill", "n3")
+    run.report_calls("incompatible-order", run.call("n1", "read", 2), run.call("n3", "read", 3))
+    text = run.text()
+    assert "version" not in text.headline
+    assert str(text.suspect).startswith("n2 may have gone wrong after pause on n2")
 
 
 def test_the_leader_is_not_blamed_for_the_watches_of_other_nodes():

@@ -58,9 +58,11 @@ class Suspects:
         if symptom is None:
             return None
         clues = [(anomaly, symptom), *self._finder.best_clues()]
-        for clue in clues:
-            if culprit := self._finder.find(*clue):
-                return self._suspect(culprit)
+        culprits = [culprit for clue in clues if (culprit := self._finder.find(*clue))]
+        if strong := [culprit for culprit in culprits if culprit.sign != "recent-fault"]:
+            return self._suspect(strong[0])
+        if culprits:
+            return self._suspect(min(culprits, key=lambda culprit: culprit.symptom.end_ns))
         for _, period in clues:
             if bands := faults_of_cluster(period, self._timeline):
                 return Suspect(time_ns=symptom.end_ns, faults=_listed(bands))
@@ -88,11 +90,14 @@ class Suspects:
     def _of_idle_leader(self, ends: Sequence[Op]) -> Suspect | None:
         """Return the first node that became the leader as the last operation succeeded, or later."""
         served_ns = max((op.time_ns for op in ends if op.type == "ok"), default=0)
+        attempts = (
+            op for op in self._history if op.type == "invoke" and op.time_ns > served_ns
+        )
+        tried_ns = next((op.time_ns for op in attempts), served_ns)
         for time_ns, node in self._timeline.claims:
-            if time_ns < served_ns and self._timeline.outages(
-                node, served_ns, served_ns + NEARBY_NS
-            ):
-                continue  # it served until a fault struck it
+            outages = self._timeline.outages(node, served_ns, tried_ns + NEARBY_NS)
+            if time_ns < served_ns and outages:
+                continue  # it may have worked until a fault struck it
             if served_ns and time_ns >= served_ns - NEARBY_NS:
                 symptom = Symptom(None, (), min(served_ns, time_ns), time_ns)
                 return self._suspect(Culprit(node, "idle-leader", symptom))
