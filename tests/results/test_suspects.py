@@ -513,17 +513,18 @@ def test_a_lost_list_element_is_dated_by_the_first_read_that_missed_it():
     assert str(run.text(events=elections).suspect) == "n2 went wrong after kill on n1"
 
 
-def test_a_key_that_outlives_its_lease_points_to_a_crash_since_it_was_attached():
+@pytest.mark.parametrize(("write", "right", "wrong"), [("put", [], [1]), ("detach", [1], [])])
+def test_a_wrong_revocation_points_to_a_crash_since_the_key_was_written(write, right, wrong):
     run = Recording()
     run.call("n1", "grant")
-    run.call("n1", "put", 1)
+    run.call("n1", write, 1)
     run.fault("kill", "n2")
     run.fault("pause", "n2")
     run.call("n1", "revoke")
     for _ in range(4):
-        run.call("n1", "read", [])
-        run.call("n3", "read", [])
-        run.call("n2", "read", [1])
+        run.call("n1", "read", right)
+        run.call("n3", "read", right)
+        run.call("n2", "read", wrong)
     run.anomalies += LeasedKeysChecker().check(History(run.ops), {}, Budget()).anomalies
     assert str(run.text().suspect).startswith("n2 may have gone wrong after kill on n2")
 

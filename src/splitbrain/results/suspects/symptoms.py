@@ -62,9 +62,10 @@ def symptom_of(anomaly: Anomaly, history: Sequence[Op]) -> Symptom | None:
     if anomaly.kind == "stale-read" and anomaly.write_outcome == "acknowledged":
         # A correct read may have come from another replica.
         earlier = list(filter(is_known_write, earlier)) or earlier
-    if anomaly.kind == "revoked-key" and earlier:  # the key may have left its lease at any time
-        attached_ns = earlier[0].time_ns
-        return Symptom(last, earlier, attached_ns, last.time_ns, first.time_ns, is_latent=True)
+    if earlier and (anomaly.kind == "revoked-key" or earlier[0].f == "detach"):
+        # Only a revocation shows which keys a node associates with the lease.
+        written_ns = earlier[0].time_ns
+        return Symptom(last, earlier, written_ns, last.time_ns, first.time_ns, is_latent=True)
     begin = earlier[-1] if earlier else first
     return Symptom(last, earlier, begin.time_ns, last.time_ns, first.time_ns)
 
