@@ -261,12 +261,12 @@ def test_clusters_are_added_while_the_cpu_has_room(monkeypatch):
     assert (free_after(4, 0.1), pool.running) == (0, [2])
 
 
-@pytest.mark.parametrize(("rate_hz", "free"), [(0.0, [0, 0, 1, 1]), (100.0, [1, 1, 1, 1])])
+@pytest.mark.parametrize(("rate_hz", "free"), [(0.0, [0, 0, 1, 0]), (100.0, [1, 0, 1, 0])])
 def test_a_first_run_at_full_speed_gets_the_cpu_time_that_it_can_use(
     monkeypatch, rate_hz, free
 ):
     monkeypatch.setattr(cluster_workers, "LocalWorkers", Pool)
-    monkeypatch.setattr(cluster_workers, "jobs_here", lambda *_, **__: 2)
+    monkeypatch.setattr(cluster_workers, "jobs_here", lambda *_, **__: 3)
     now_s = busy_s = 0.0
     workers = cluster_workers.ClusterWorkers(
         None, usage=lambda: (busy_s, now_s), clock=lambda: now_s
@@ -281,6 +281,8 @@ def test_a_first_run_at_full_speed_gets_the_cpu_time_that_it_can_use(
         return workers.free
 
     workers.start(Run(1, TestSpec(workload="register", substrate="local", rate_hz=rate_hz)))
+    assert free_in("start", 0.1) == 1
+    workers.start(Run(2, TestSpec(workload="register", substrate="local")))
     phases = [("start", 0.1), ("main", 0.9), ("main", 0.1), ("final", 0.9)]
     assert [free_in(*phase) for phase in phases] == free
 

@@ -173,9 +173,12 @@ class ClusterWorkers:
             or len(active) >= self._active_max
         ):
             return 0
+        opening = next((job for job in active if job.is_opening_at_full_speed), None)
+        if opening and opening.heartbeat.phase == "start" and len(active) > 1:
+            return 0  # a startup mostly waits, so it does not show the run's load
         if not active or self._has_room():
             return 1
-        if any(job.is_opening_at_full_speed for job in active):
+        if opening:
             return 0
         # Startups and recoveries have time limits, so they must not compete for busy CPUs.
         is_starting = any(job.heartbeat.phase == "start" for job in active)
@@ -270,10 +273,10 @@ class ClusterWorkers:
         heartbeat = self._pool.status(number) or job.heartbeat
         if heartbeat.phase != job.heartbeat.phase:
             job.phase_s = now_s
+            if job.is_opening_at_full_speed:
+                self._samples.clear()  # they show the load of its previous phase
         if heartbeat != job.heartbeat:
             job.heartbeat, job.heard_s = heartbeat, now_s
-        if job.is_opening_at_full_speed and heartbeat.phase == "start":
-            self._samples.clear()  # a startup mostly waits, so it does not show the run's load
         job.longest_wait_s = max(job.longest_wait_s, self._waited_s(job))
         self._report_wait(job)
         is_silent = now_s - job.heard_s > silence_limit_s(job.task)
