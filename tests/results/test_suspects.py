@@ -526,7 +526,21 @@ def test_a_wrong_revocation_points_to_a_crash_since_the_key_was_written(write, r
         run.call("n3", "read", right)
         run.call("n2", "read", wrong)
     run.anomalies += LeasedKeysChecker().check(History(run.ops), {}, Budget()).anomalies
-    assert str(run.text().suspect).startswith("n2 may have gone wrong after kill on n2")
+    suspect = run.text().suspect
+    assert (suspect.node, suspect.faults[0].fault) == ("n2", "kill")
+
+
+@pytest.mark.parametrize(
+    ("observed", "first"), [("the node exited: I/O error", "disk-error"), ("3 errors", "pause")]
+)
+def test_a_disk_fault_counts_as_a_crash_if_the_node_exited(observed, first):
+    run = Recording()
+    proof = [{"target": "n2", "effective": True, "observed": observed}]
+    for verb in ("start", "start", "stop", "stop"):
+        run.event(f"{verb}-disk-error", value={"targets": ["n2"], "proof": proof})
+    run.fault("pause", "n2")
+    run.report("replica-divergence", run.event("phase"), node="n2")
+    assert run.text().suspect.faults[0].fault == first
 
 
 def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):

@@ -22,6 +22,9 @@ MARKED: Final = "marked"
 NO_TRIGGER: Final = "no-moment"
 """The mask of a fault whose trigger point was never reached."""
 
+NODE_EXITED: Final = "the node exited"
+"""The beginning of the proof that a disk fault made its target exit."""
+
 REJECTED: Final = "disruption-budget"
 """The mask of an eviction that Kubernetes did not permit."""
 

@@ -18,7 +18,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from splitbrain.checkers.bands import IDLENESS
+from splitbrain.checkers.bands import IDLENESS, NODE_EXITED
 from splitbrain.checkers.runs.node_crash import DISK_ERROR_TEXTS, lines_since_start
 from splitbrain.contracts.fault import Fault, Injection, Proof
 from splitbrain.env.random import Stream
@@ -285,7 +285,7 @@ class DiskError(_DiskFault):
             error_text = DISK_ERROR_TEXTS[str(self.kind)]
             log = lines_since_start(await node.log_tail(_LOG_LINES))
             line = next((line for line in reversed(log) if error_text in line.lower()), error)
-            observed = "the node exited" + (f": {line.strip()[:200]}" if line else "")
+            observed = NODE_EXITED + (f": {line.strip()[:200]}" if line else "")
             return Proof(target=name, effective=True if line else None, observed=observed)
         if is_hidden or report is None:
             return Proof(

@@ -13,6 +13,7 @@ from splitbrain.results.suspects.symptoms import Symptom
 from splitbrain.results.suspects.timeline import (
     AFTERMATH_NS,
     Timeline,
+    causes_restart,
     is_outage,
     struck_leader,
     victims,
@@ -32,10 +33,9 @@ def faults_of_node(culprit: Culprit, timeline: Timeline) -> list[Application]:
     own = [band for band in own if band.until_ns(end_ns) >= begin_ns] or own[:1]
     # Outages come first, and among them, those that hid the write.
     own.sort(key=lambda band: (not is_outage(band), band.start_ns > begin_ns))
-    if (
-        symptom.is_latent
-    ):  # a recovery rebuilds more of a node's state than a pause or a partition
-        own.sort(key=lambda band: not band.is_crash)
+    if symptom.is_latent:
+        # A recovery rebuilds more of a node's state than a pause or a partition.
+        own.sort(key=lambda band: not causes_restart(band))
     since_ns = max([begin_ns - AFTERMATH_NS, *(band.start_ns for band in own[:1])])
     indirect = [
         band
@@ -57,7 +57,7 @@ def faults_of_cluster(symptom: Symptom, timeline: Timeline) -> list[Application]
     """Choose the first faults on the leader, then those on the writer's node or the cluster."""
     if symptom.is_latent:
         outages = filter(is_outage, timeline.during(symptom.begin_ns, symptom.end_ns))
-        return _first_of_kinds(sorted(outages, key=lambda band: not band.is_crash))
+        return _first_of_kinds(sorted(outages, key=lambda band: not causes_restart(band)))
     if not symptom.earlier:
         return []
     writers = [op.node for op in symptom.earlier if is_known_write(op)][-1:]

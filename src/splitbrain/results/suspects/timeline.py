@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from splitbrain.checkers.bands import NODE_EXITED
 from splitbrain.results.bands import Application, affected_nodes, cut_links
 from splitbrain.results.stored_result import SHARD_FIELD
 
@@ -136,8 +137,17 @@ def victims(band: Application) -> Sequence[str]:
     return () if band.fault == "compact" else affected_nodes(band)
 
 
+def causes_restart(band: Application) -> bool:
+    """Whether a node had to rebuild its state from its disk."""
+    has_exited = any(
+        item.get("effective") and str(item.get("observed")).startswith(NODE_EXITED)
+        for item in band.proof
+    )
+    return band.is_crash or band.fault in ("restart", "upgrade") or has_exited
+
+
 def is_outage(band: Application) -> bool:
-    return band.is_crash or band.fault in ("pause", "partition", "restart", "upgrade")
+    return causes_restart(band) or band.fault in ("pause", "partition")
 
 
 def struck_leader(band: Application) -> bool:
