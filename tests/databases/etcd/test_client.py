@@ -12,7 +12,7 @@ import pytest
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
-from splitbrain.errors import Definite, HostError, Undetermined
+from splitbrain.errors import Definite, HostError, Undecodable, Undetermined
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.etcd import EtcdSystem
 from splitbrain.systems.etcd import etcd_pb2 as pb
@@ -132,6 +132,8 @@ def test_a_transaction_has_the_same_result_in_one_request_and_in_several(address
             assert await session.whole(steps) == steps
         reads = await session.whole([["r", 0, None], ["r", 1, None]])
         assert reads == [["r", 0, 4], ["r", 1, [5, 6]]]
+        with pytest.raises(Undecodable):
+            await session.whole([["append", 0, 7]])
         await member.close()
 
     asyncio.run(main())

@@ -12,7 +12,7 @@ from functools import partial
 from typing import Any
 
 import splitbrain.systems.etcd.etcd_pb2 as pb
-from splitbrain import Definite, Footprint, Txn, TxnOptions, Undetermined
+from splitbrain import Definite, Footprint, Txn, TxnOptions, Undecodable, Undetermined
 from splitbrain.systems.etcd.member import Member
 from splitbrain.systems.etcd.session import TxnSession, change_of, value_in
 
@@ -68,8 +68,10 @@ async def _step_by_step(micros: Micros, txn: Txn) -> list[Any]:
     for kind, key, value in micros:
         name = str(key)
         if kind == "append":
-            elements = await txn.get(name) or []
-            await txn.put(name, [*elements, value])
+            elements = await txn.get(name)
+            if not isinstance(elements, list | None):
+                raise Undecodable(repr(elements), key=name)
+            await txn.put(name, [*(elements or []), value])
         elif kind == "w":
             await txn.put(name, value)
         values.append(await txn.get(name) if kind == "r" else value)
