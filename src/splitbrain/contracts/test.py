@@ -14,6 +14,7 @@ from splitbrain.contracts.clients import ClientProxy
 from splitbrain.contracts.director import Director
 from splitbrain.contracts.fault import CLOCK_FAULTS, DISK_FAULTS, Fault, Limit
 from splitbrain.contracts.generator import Generator
+from splitbrain.contracts.known_leaders import KnownLeaders
 from splitbrain.contracts.replicas import ComparisonPlan
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import ScheduledFault, TestSpec
@@ -91,6 +92,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
         election_s: the system's election timeout.
         journal: the run's journal, for changes that do not go through the testbed.
         client_proxy: the proxies through which clients connect, if a fault of the test needs them.
+        known_leaders: the leaders that the run has observed so far.
     """
 
     spec: TestSpec
@@ -105,6 +107,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     data_files: tuple[str, ...] = ()
     journal: Journal = msgspec.field(default_factory=NullJournal)
     client_proxy: ClientProxy | None = None
+    known_leaders: KnownLeaders = msgspec.field(default_factory=KnownLeaders)
 
     @property
     def client_nodes(self) -> tuple[str, ...]:

@@ -14,6 +14,7 @@ import msgspec
 from splitbrain.checkers.runs.failovers import LeaderChange
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.clients import RELAY, ClientProxy
+from splitbrain.contracts.known_leaders import KnownLeaders
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.services import ready_seconds_of, services_of
 from splitbrain.contracts.shared_options import RunOptions
@@ -50,7 +51,10 @@ LINK_DIAGNOSIS = "link-diagnosis"
 """The kind of the event with the likely reason why the nodes could not reach each other."""
 FAULT_LEADERS = "fault-leaders"
 """The kind of the event with the leaders just before a fault, and its key in a completion's ``ext``."""
+ROLE_FALLBACK = "role-fallback"
+"""The kind of the event with a fault's ``Fallback``, and its key in a completion's ``ext``."""
 
+_EVENT_KEYS = frozenset({FAULT_LEADERS, ROLE_FALLBACK})
 _NEMESIS_TIMEOUT_S = 120.0
 _STEP_TIMEOUT_S = 15.0
 
@@ -75,8 +79,8 @@ class ComposedNemesis:
     """Combines several nemeses, routing each operation to the one that handles its ``f``.
 
     Args:
-        record: records an event. The leaders that a completion reports become one, because a replay
-            must reproduce the histories of earlier releases.
+        record: records an event. The leaders and the fallback that a completion reports become
+            events, because a replay must reproduce the histories of earlier releases.
 
     Raises:
         HarnessError: two nemeses handle the same function.
@@ -120,8 +124,11 @@ class ComposedNemesis:
             )
         completion = await nemesis.invoke(op)
         match completion:
-            case Op(ext=dict(ext)) if FAULT_LEADERS in ext and self._record is not None:
-                self._record(FAULT_LEADERS, op=op.index, leaders=ext[FAULT_LEADERS])
+            case Op(ext=dict(ext)) if ext.keys() & _EVENT_KEYS and self._record is not None:
+                if FAULT_LEADERS in ext:
+                    self._record(FAULT_LEADERS, op=op.index, leaders=ext[FAULT_LEADERS])
+                if ROLE_FALLBACK in ext:
+                    self._record(ROLE_FALLBACK, op=op.index, **ext[ROLE_FALLBACK])
                 return msgspec.structs.replace(completion, ext=None)
         return completion
 
@@ -170,6 +177,7 @@ class Setup:
         self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
         self.leader_changes: list[LeaderChange] = []
+        self._known_leaders = KnownLeaders()
 
     def seconds(self) -> float:
         """Return the time since the test began."""
@@ -203,8 +211,17 @@ class Setup:
         if polls_leaders or RunOptions.of(test.spec).failover_seconds:
             report = self._recorder.event if polls_leaders else lambda _: None
             self._leader_watcher = asyncio.create_task(
-                watch_leaders(self.running, self.testbed.time_ns, report, self.leader_changes)
+                watch_leaders(
+                    self.running,
+                    self.testbed.time_ns,
+                    report,
+                    self.leader_changes,
+                    self._remember_leaders,
+                )
             )
+
+    def _remember_leaders(self, reported: Sequence[str]) -> None:
+        self._known_leaders.update(self.test.spec.nodes, reported, self.testbed)
 
     async def _record_server(self) -> None:
         """Record the distinct names and versions of the servers."""
@@ -316,6 +333,7 @@ class Setup:
             data_files=tuple(test.system.server.data_files),
             journal=self.run.journal,
             client_proxy=self._client_proxy,
+            known_leaders=self._known_leaders,
         )
         self.packages = tuple(test.packages(run_context))
         self.nemesis = ComposedNemesis(
@@ -455,6 +473,7 @@ async def watch_leaders(
     time_ns: Callable[[], int],
     report: Callable[[Mapping[str, Any]], None],
     changes: list[LeaderChange],
+    remember: Callable[[Sequence[str]], None] = lambda _: None,
 ) -> None:
     """Poll for the leader and report each change as a node event, until canceled.
 
@@ -469,6 +488,7 @@ async def watch_leaders(
     newest_leader = ""
     while True:
         primaries = await running.primaries()
+        remember(primaries)
         if primaries and (not changes or set(primaries) != set(changes[-1][1])):
             changes.append((time_ns(), tuple(primaries)))
         if primaries and primaries[0] != newest_leader:

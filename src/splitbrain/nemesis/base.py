@@ -35,7 +35,13 @@ from splitbrain.errors import HarnessError, describe_origin
 from splitbrain.harness.validate import check_awaitable, proof_problems, short_repr
 from splitbrain.history.op import unwritable
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm, Ledger, Undo
-from splitbrain.nemesis.targets import SystemFaults, ask_all, current_leaders, resolve_roles
+from splitbrain.nemesis.targets import (
+    SystemFaults,
+    ask_all,
+    current_leaders,
+    leaders_for_roles,
+    resolve_roles,
+)
 
 T = TypeVar("T")
 
@@ -314,6 +320,7 @@ class FaultContext:
         urgent = self.urgent.get(injection.id)
         if urgent is not None and urgent.leaders is not None:
             leaders = urgent.leaders
+            leaders_for_roles(self.run, leaders)  # a later fault may need them
         else:
             leaders = await current_leaders(self.run, injection)
         self.leaders[injection.id] = leaders

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import nullcontext, suppress
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 
@@ -20,7 +20,7 @@ from splitbrain.harness.generator.lift import DONE, One
 from splitbrain.harness.heal import HEAL_ALL, heal_and_restart
 from splitbrain.harness.phases import scheduled_id
 from splitbrain.harness.restarts import RestartCheck
-from splitbrain.harness.setup import FAULT_LEADERS
+from splitbrain.harness.setup import FAULT_LEADERS, ROLE_FALLBACK
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.nemesis.base import (
     FaultContext,
@@ -31,7 +31,9 @@ from splitbrain.nemesis.base import (
 )
 from splitbrain.nemesis.chains import chain_schedule
 from splitbrain.nemesis.faults.nodes import Kill, PowerLoss
+from splitbrain.nemesis.faults.partition import SHAPES, PartitionOptions
 from splitbrain.nemesis.ledger import HOLDS
+from splitbrain.nemesis.parameters import settable_parameters
 from splitbrain.nemesis.rotation import (
     Overrides,
     RotationOptions,
@@ -40,7 +42,7 @@ from splitbrain.nemesis.rotation import (
 )
 from splitbrain.nemesis.sequences.faults import SequenceFaults
 from splitbrain.nemesis.sequences.player import Player, SequenceProgram
-from splitbrain.nemesis.targets import follow_leader
+from splitbrain.nemesis.targets import ROLES, follow_leader
 from splitbrain.nemesis.triggers.call_actions import CALL_FAULTS
 from splitbrain.nemesis.triggers.call_faults import strike_call
 from splitbrain.nemesis.triggers.points import WITHIN_S_MAX, WaitingFaults, missed
@@ -126,8 +128,10 @@ class FaultNemesis:
             )
         injector, key = self._injectors[injection.fault], (injection.fault, injection.id)
         proofs: Sequence[Proof] = ()
+        ext: dict[str, Any] = {}
         if op.f.startswith("start-"):
             proofs = await self._start(injector, injection)
+            ext |= self._report_fallback(injector, injection)
         elif await self._was_never_injected(injection):
             injection.targets = ()
         else:
@@ -143,9 +147,35 @@ class FaultNemesis:
         if injector.one_shot and injection.fault not in ONE_SHOT:
             completion.value["over"] = True
         leaders = self._context.leaders.pop(injection.id, None)
-        if leaders is None:
-            return completion
-        return msgspec.structs.replace(completion, ext={FAULT_LEADERS: list(leaders)})
+        if leaders is not None:
+            ext[FAULT_LEADERS] = list(leaders)
+        return msgspec.structs.replace(completion, ext=ext or None)
+
+    def _report_fallback(self, injector: FaultInjector, injection: Injection) -> dict[str, Any]:
+        """Add a fault's ``Fallback`` to its parameters, and return the ``ext`` for its event.
+
+        A role that splitbrain drew for a system without leaders was never more than a random node.
+        """
+        known, spec = self._run.known_leaders, self._run.spec
+        fallback = known.fallbacks.pop(injection.id, None)
+        if fallback is None:
+            return {}
+        named = (
+            *(RotationOptions.of(spec).targets or ()),
+            *(PartitionOptions.of(spec).shapes or ()),
+        )
+        is_requested = fallback.role in named or injection.id in map(
+            scheduled_id, spec.schedule
+        )
+        if not (is_requested or known.has_any()):
+            return {}
+        fields = msgspec.to_builtins(fallback)
+        # Other faults give a meaning to any parameter, and a simulation must keep its history.
+        if settable_parameters(type(injector)) is not None and not spec.is_simulated:
+            injection.parameters["fallback"] = fields
+            if fallback.last_leader and fallback.role in (*ROLES, *SHAPES):
+                injection.parameters["leader"] = fallback.last_leader
+        return {ROLE_FALLBACK: {"fault": injection.fault, **fields}}
 
     async def _await_restarts(self) -> None:
         """Delay the next fault, because a node that is starting still counts toward a minority."""

@@ -15,7 +15,7 @@ from splitbrain.errors import UnknownName
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.triggers.points import TRIGGER_PARAMETERS
 
-_RECORDED_FOR_ALL: Final = ("leader", "service")
+_RECORDED_FOR_ALL: Final = ("leader", "service", "fallback")
 _NEEDS_TRIGGER: Final = ("within_s", "delay_s")
 
 

@@ -3,15 +3,20 @@
 The leader is not known in advance, so a schedule can name a role such as ``leader`` or
 ``minority``. Random targets depend only on the run's seed and the fault's id, so a replayed fault
 affects the same nodes.
+
+While no node reports being the leader, a role refers to the last known one, or else to a random node.
+Either is recorded as a ``Fallback``. A simulation always takes a random node, so that its seed keeps
+its history.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Hashable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar
 
 from splitbrain.contracts.fault import Injection
+from splitbrain.contracts.known_leaders import Fallback
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
@@ -61,7 +66,35 @@ async def current_leaders(run: RunContext, injection: Injection) -> Sequence[str
     """
     if "event" in injection.parameters and LEADER_ROLES.isdisjoint(injection.targets):
         return ()
-    return await run.running.primaries()
+    reported = await run.running.primaries()
+    leaders_for_roles(run, reported)  # a later fault may need them
+    return reported
+
+
+def leaders_for_roles(
+    run: RunContext, reported: Sequence[str], group: Hashable = None
+) -> Sequence[str]:
+    """Return the leaders to which roles refer, given the nodes that now report being one."""
+    known = run.known_leaders.update(group or run.spec.nodes, reported, run.testbed)
+    is_reported_enough = reported and run.running.has_leader_per_shard
+    return reported if run.spec.is_simulated or is_reported_enough else known
+
+
+def is_fallback(leaders: Sequence[str], reported: Sequence[str]) -> bool:
+    """Whether the newest of ``leaders`` is unknown, or does not itself report being one."""
+    return not leaders or leaders[0] not in reported
+
+
+def record_fallback(
+    run: RunContext,
+    injection: Injection,
+    role: str,
+    nodes: Iterable[str],
+    leaders: Sequence[str],
+) -> None:
+    """Record the nodes that got a role while ``is_fallback`` was true."""
+    fallback = Fallback(role=role, nodes=tuple(nodes), last_leader="".join(leaders[:1]))
+    run.known_leaders.fallbacks[injection.id] = fallback
 
 
 def resolve_roles(
@@ -87,11 +120,13 @@ def resolve_roles(
         elif target in ROLES:
             stores = [name for name in nodes if name in run.client_nodes]
             candidates = stores if target in _STORE_ROLES else nodes
+            leaders = leaders_for_roles(run, primaries) if target in LEADER_ROLES else ()
             if target == "follower" and run.running.has_leader_per_shard:
-                candidates = [name for name in candidates if name not in primaries]
-            target_names += _nodes_with_role(
-                target, candidates, len(started_nodes), primaries, stream
-            )
+                candidates = [name for name in candidates if name not in leaders]
+            chosen = _nodes_with_role(target, candidates, len(started_nodes), leaders, stream)
+            if target in LEADER_ROLES and len(stores) > 1 and is_fallback(leaders, primaries):
+                record_fallback(run, injection, target, chosen, leaders)
+            target_names += chosen
         else:
             names = ", ".join([*run.spec.nodes, *ROLES])
             raise HarnessError(
@@ -212,7 +247,7 @@ class SystemFaults:
         """Resolve the roles that depend on the status of the nodes."""
         if "busy" in injection.targets:
             node = await self._wait_for_busy_node(run, injection.id)
-            node = node or await _leader_or_running_node(run, injection.id)
+            node = node or await _leader_or_running_node(run, injection)
             injection.targets = tuple(
                 node if name == "busy" else name for name in injection.targets
             )
@@ -234,7 +269,7 @@ class SystemFaults:
         return None
 
 
-async def _leader_or_running_node(run: RunContext, id_: str) -> str:
+async def _leader_or_running_node(run: RunContext, injection: Injection) -> str:
     """Return the leader if it is running, or else a random node, preferably a running one."""
     running = [
         name for name in run.client_nodes if run.testbed.node(name).state().status == "running"
@@ -242,7 +277,10 @@ async def _leader_or_running_node(run: RunContext, id_: str) -> str:
     leaders = [name for name in await run.running.primaries() if name in running]
     if leaders:
         return leaders[0]
-    return run.random.stream("alive", id_).choice(running or list(run.client_nodes))
+    node = run.random.stream("alive", injection.id).choice(running or list(run.client_nodes))
+    if len(run.client_nodes) > 1:
+        record_fallback(run, injection, "busy", [node], ())
+    return node
 
 
 async def follow_leader(run: RunContext, injection: Injection) -> None:
@@ -253,7 +291,8 @@ async def follow_leader(run: RunContext, injection: Injection) -> None:
     """
     recorded_leader = injection.parameters.get("leader")
     if recorded_leader in run.spec.nodes:
-        leader = next(iter(await run.running.primaries()), recorded_leader)
+        leaders = leaders_for_roles(run, await run.running.primaries())
+        leader = next(iter(leaders), recorded_leader)
         injection.targets = tuple(exchange_names(injection.targets, recorded_leader, leader))
         injection.parameters = exchange_names(injection.parameters, recorded_leader, leader)
 

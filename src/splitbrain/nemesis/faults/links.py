@@ -24,7 +24,7 @@ from splitbrain.env.random import Stream
 from splitbrain.nemesis.base import FaultInjector
 from splitbrain.nemesis.faults.partition import CLIENT, UNDIALLED, undialled
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
-from splitbrain.nemesis.targets import resolve_roles
+from splitbrain.nemesis.targets import LEADER_ROLES, resolve_roles
 
 _TIMED_FAULTS = (Fault.DELAY, Fault.RATE)
 _EXPECTED_MIN = 20
@@ -691,6 +691,8 @@ class _ClientLinkFault(_LinkFault):
         given = injection.targets
         names = await self.resolve_targets(injection)
         if given and all(name in self.run.spec.nodes for name in given):
+            return names
+        if not (self.run.spec.is_simulated or LEADER_ROLES.isdisjoint(given)):
             return names
         active_nodes = await self._active_nodes()
         active_targets = [name for name in names if name in active_nodes]

@@ -28,12 +28,18 @@ from splitbrain.contracts.substrate_capabilities import (
     FindsUnusedLinks,
     provides,
 )
+from splitbrain.contracts.test import RunContext
 from splitbrain.contracts.testbed import LinkCount, Net
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, UnknownName
 from splitbrain.nemesis.base import FaultInjector, Urgent
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
-from splitbrain.nemesis.targets import resolve_roles
+from splitbrain.nemesis.targets import (
+    is_fallback,
+    leaders_for_roles,
+    record_fallback,
+    resolve_roles,
+)
 
 
 def cut_between(group: Sequence[str], others: Sequence[str], *, both_ways: bool = True) -> Cut:
@@ -185,6 +191,20 @@ MINORITY_SHAPES = ONE_WAY_SHAPES | {"isolate-one", "isolate-leader", "leader-in-
 """The shapes that affect only a minority, in a cluster of any size."""
 FOUR_NODE_SHAPES = frozenset({"bridge", "majorities-ring"})
 """The shapes that need at least four nodes."""
+_LEADER_SHAPES = frozenset({"isolate-leader", _NEXT_LEADER, "leader-in-minority"})
+"""The shapes that cut off the leader. It is the source of their first link."""
+
+
+def shaped_cut(
+    run: RunContext, injection: Injection, shape: str, reported: Sequence[str]
+) -> Cut:
+    """Return the links of a shape, given the nodes that report being the leader."""
+    leaders = leaders_for_roles(run, reported) if shape in _LEADER_SHAPES else reported
+    stream = run.random.stream("partition", injection.id)
+    cut = SHAPES[shape](run.spec.nodes, stream, next(iter(leaders), None))
+    if shape in _LEADER_SHAPES and cut and is_fallback(leaders, reported):
+        record_fallback(run, injection, shape, cut[0][:1], leaders)
+    return cut
 
 
 class PartitionOptions(Options, owner="nemesis"):
@@ -345,8 +365,7 @@ class Partition(FaultInjector):
         shape = injection.parameters.get("shape", "random-halves")
         if shape not in SHAPES:
             raise HarnessError(str(UnknownName("partition shape", str(shape), SHAPES)))
-        leader = primaries[0] if primaries else None
-        return SHAPES[shape](nodes, self.run.random.stream("partition", injection.id), leader)
+        return shaped_cut(self.run, injection, shape, primaries)
 
     def _outer_links(self, injection: Injection, cut: Cut, primaries: Sequence[str]) -> Cut:
         """Choose the pods that lose more than their peers, and record them in the parameters."""

@@ -20,9 +20,9 @@ from splitbrain.nemesis.faults.clients import ActiveFault, LateRequest, LostRepl
 from splitbrain.nemesis.faults.partition import (
     FOUR_NODE_SHAPES,
     ONE_WAY_SHAPES,
-    SHAPES,
     Partition,
     cut_between,
+    shaped_cut,
     undialled,
 )
 from splitbrain.nemesis.rotation import RotationOptions
@@ -131,10 +131,7 @@ class StackPartition(Partition, _BetweenServices):
         run = narrowed(self.run, clusters[name])
         if shape in FOUR_NODE_SHAPES and len(run.spec.nodes) < 4:
             shape = "isolate-leader"
-        leader = next(iter(await run.running.primaries()), None)
-        return SHAPES[shape](
-            run.spec.nodes, run.random.stream("partition", injection.id), leader
-        )
+        return shaped_cut(run, injection, shape, await run.running.primaries())
 
 
 class _CallTraps(ActiveFault):

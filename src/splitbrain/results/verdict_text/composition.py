@@ -40,7 +40,12 @@ from splitbrain.results.verdict_text.evidence import (
     traceback_lines,
 )
 from splitbrain.results.verdict_text.faults import context_lines, stuck_lines
-from splitbrain.results.verdict_text.injected import injected_lines, leader_lines, skipped_lines
+from splitbrain.results.verdict_text.injected import (
+    fallback_lines,
+    injected_lines,
+    leader_lines,
+    skipped_lines,
+)
 from splitbrain.results.verdict_text.kinds import (
     keys_of,
     kinds_lines,
@@ -141,6 +146,9 @@ def verdict_text(
         lines += failover_lines
         lines += note_lines(result)
         lines += [("advice", advice_for(result, spec))]
+    # The cause of an anomaly in a simulation was found by experiment, and names its nodes.
+    if not (anomalies and spec and spec.is_simulated):
+        lines += fallback_lines(events)
     lines += skipped_lines(spec, history)
     lines += note_lines(result, footnotes=True)
     lines += saturation_lines(history)

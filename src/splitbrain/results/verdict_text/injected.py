@@ -62,6 +62,22 @@ def leader_lines(events: Sequence[Mapping[str, Any]]) -> list[Line]:
     return [("leader", f"changed at least {times}")]
 
 
+def fallback_lines(events: Sequence[Mapping[str, Any]]) -> list[Line]:
+    """Name the faults that struck a random node, because their role needed an unknown leader."""
+    fallbacks = [event for event in events if event.get("kind") == "role-fallback"]
+    at_random = [event for event in fallbacks if not event.get("last_leader")]
+    if not at_random:
+        return []
+    first, *others = at_random
+    text = (
+        f"no leader was known for the {first['fault']} fault ({first['role']}) at "
+        f"{first['time_ns'] / 1e9:.3f} s, so it struck {and_list(first['nodes'])} at random"
+    )
+    if others:
+        text += f"; this also happened to {plural(len(others), 'later fault')}"
+    return [("note", text)]
+
+
 _FAULT_NOUNS: Final = {
     "power": "power loss",
     "oom": "out-of-memory kill",

@@ -16,7 +16,14 @@ from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.test import RunContext
-from splitbrain.nemesis.targets import REPLY_TIMEOUT_S, SystemFaults, ask_all
+from splitbrain.nemesis.targets import (
+    REPLY_TIMEOUT_S,
+    SystemFaults,
+    ask_all,
+    is_fallback,
+    leaders_for_roles,
+    record_fallback,
+)
 from splitbrain.systems.minitikv.node_roles import has_pd
 from splitbrain.systems.minitikv.options import PdOptions, StoreOptions
 
@@ -197,7 +204,7 @@ class MinitikvFaults(SystemFaults):
         return sorted({region.leader for region in (await regions(run)).values()})
 
     async def resolve(self, run: RunContext, injection: Injection) -> None:
-        """Resolve the placement driver roles. If it has no leader, use any of its members."""
+        """Resolve the placement driver roles. If no leader is known, use any of its members."""
         await super().resolve(run, injection)
         shape = str(injection.parameters.get("shape", ""))
         targets = injection.targets or ((self.shapes[shape],) if shape in self.shapes else ())
@@ -210,11 +217,15 @@ class MinitikvFaults(SystemFaults):
         # Fall back to a store if there is no member or none responds.
         stream = run.random.stream("pd-leader", injection.id)
         member = stream.choice(member_nodes or list(run.client_nodes))
+        reported = [leader] if (leader := pd_leader(statuses)) else []
+        leaders = leaders_for_roles(run, reported, "pd")
         nodes = {
-            "pd-leader": [pd_leader(statuses) or member],
+            "pd-leader": list(leaders[:1]) or [member],
             "pd": [member],
             "pds": member_nodes or [member],
         }
+        if "pd-leader" in targets and is_fallback(leaders, reported):
+            record_fallback(run, injection, "pd-leader", nodes["pd-leader"], leaders)
         injection.targets = tuple(
             dict.fromkeys(node for target in targets for node in nodes.get(target, [target]))
         )
