@@ -173,6 +173,7 @@ class Setup:
         self.recovery_s = RunOptions.of(spec).recovery_seconds
         self.awaits_writes = test.checks_failovers
         self._testbed_open = self._system_started = self._nemesis_ready = False
+        self._is_system_stopped = False
         self._clients: list[ClientWorker] = []
         self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
@@ -428,8 +429,15 @@ class Setup:
 
     async def close(self, *, failed: bool) -> None:
         """Stop the system and close the testbed, undoing all changes to the environment."""
-        if not self._testbed_open:
+        if self._testbed_open:
+            await self.stop_system(failed=failed)
+            await self.testbed.close()
+
+    async def stop_system(self, *, failed: bool) -> None:
+        """Stop the nemesis and the system. Only the first call has an effect."""
+        if self._is_system_stopped:
             return
+        self._is_system_stopped = True
         if self._nemesis_ready and not failed:
             if cause := await self._diagnose_links():
                 self._record(LINK_DIAGNOSIS, text=cause)
@@ -442,7 +450,6 @@ class Setup:
             )
         if self._system_started:
             await self._clean_up("stopping the system", self.running.stop, 2 * _STEP_TIMEOUT_S)
-        await self.testbed.close()
 
 
 async def _end_task(task: asyncio.Task[None]) -> None:

@@ -69,6 +69,9 @@ class RunObserver:
     def finish(self) -> None:
         """Record the remaining events, even after an error."""
 
+    async def before_end(self) -> None:
+        """Record what appears only once the system has stopped. No other step needs it any more."""
+
     def end_marker(self) -> Mapping[str, Any]:
         """Return fields for the last event of the history."""
         return {}
