@@ -14,7 +14,6 @@ import gzip
 import io
 import os
 import shutil
-import tempfile
 import zlib
 from collections.abc import Iterator
 from pathlib import Path
@@ -22,6 +21,7 @@ from typing import IO, Final, TextIO
 
 import msgspec
 
+from splitbrain.env.removal import temporary_directory
 from splitbrain.errors import HostError, MalformedFile
 
 _BYTE_ORDER_MARKS: Final = (
@@ -246,8 +246,7 @@ def _temporary_file(stack: contextlib.ExitStack) -> IO[bytes]:
 
     Windows cannot open a ``NamedTemporaryFile`` a second time.
     """
-    directory = tempfile.TemporaryDirectory(prefix="splitbrain-", ignore_cleanup_errors=True)
-    return Path(stack.enter_context(directory), "history").open("wb")
+    return Path(stack.enter_context(temporary_directory()), "history").open("wb")
 
 
 class _Decompressed(_Copy, frozen=True):

@@ -15,13 +15,13 @@ import re
 import sys
 from collections.abc import Generator, Mapping
 from multiprocessing.connection import Connection
-from tempfile import TemporaryDirectory
 from types import FunctionType
 from typing import Any, Final
 
 import pytest
 
 from splitbrain.campaigns.sweep.parallel.copies import CopyCommand, CopySweeper, take_connection
+from splitbrain.env.removal import temporary_directory
 from splitbrain.pytest_plugin.items import EndedByPytest, ItemAttempts, marker_arguments
 
 PLUGIN: Final = "splitbrain-copy"
@@ -120,7 +120,7 @@ class CopyPlugin:
         options = vars(config.option)
         options |= {name: value for name, value in _OVERRIDES.items() if name in options}
         config.args = [self._test["file"]]
-        with TemporaryDirectory(prefix="splitbrain-", ignore_cleanup_errors=True) as scratch:
+        with temporary_directory() as scratch:
             options |= {"basetemp": f"{scratch}/pytest", "log_file": f"{scratch}/pytest.log"}
             return (yield)
 

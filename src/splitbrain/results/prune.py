@@ -16,6 +16,7 @@ The following are never removed:
   an expected failure does not displace a real one.
 - Directories that are unfinished, malformed, not named by splitbrain, or written by a newer
   version. These are reported.
+- Anything behind a link or a mount point.
 
 A directory is renamed before it is deleted, so that readers never find a half-deleted run. If
 pruning is killed, the next pruning removes the leftovers.
@@ -24,7 +25,6 @@ pruning is killed, the next pruning removes the leftovers.
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
@@ -33,6 +33,7 @@ import msgspec
 
 from splitbrain.checkers.verdict import Verdict
 from splitbrain.env.nesting import decode_record
+from splitbrain.env.removal import OutsideError, remove_directory, require_inside
 from splitbrain.errors import MalformedFile, NewerStore
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import EXPERIMENTS, ExperimentRecord
@@ -98,17 +99,29 @@ def prune(store: Path, keep: Retention, *, now_s: float, dry_run: bool = False) 
     chosen = choose(entries, keep, now_s=now_s, other_bytes=other_bytes)
     removed = []
     if not dry_run:
-        # Remove the leftovers of a pruning that was killed.
-        for pattern in ("*", *(f"{kind}/*" for kind in _COLLECTIONS)):
-            for path in store.glob(f"{pattern}/{_REMOVAL_PREFIX}*"):
-                shutil.rmtree(path, ignore_errors=True)
+        for path in _leftovers(store):
+            if problem := _remove(path, store):
+                problems.append(f"cannot remove {path}: {problem}")
     for entry in chosen:
-        problem = None if dry_run else _remove(entry.path)
+        problem = None if dry_run else _remove(entry.path, store)
         if problem:
             problems.append(f"cannot remove {entry.path}: {problem}")
         else:
             removed.append(entry)
     return Pruned(removed=tuple(removed), left=tuple(problems))
+
+
+def _leftovers(store: Path) -> list[Path]:
+    """Return the directories that an earlier pruning renamed, but did not remove."""
+    parents = _directories(store)
+    for collection in [parent for parent in parents if parent.name in _COLLECTIONS]:
+        parents += _directories(collection)
+    return [
+        path
+        for parent in parents
+        for path in parent.glob(f"{_REMOVAL_PREFIX}*")
+        if began_s(path.name.removeprefix(_REMOVAL_PREFIX)) is not None
+    ]
 
 
 def choose(
@@ -163,6 +176,13 @@ def survey(store: Path) -> tuple[tuple[Entry, ...], int, list[str]]:
     problems: list[str] = []
     other_bytes = 0
     for directory, latest, inspect in _candidates(store):
+        try:
+            require_inside(directory, store)
+        except OutsideError as error:
+            problems.append(f"skipped {directory}: {error}")
+            continue
+        except OSError:
+            continue  # another process has removed it
         size = _size(directory)
         try:
             entry = _read_entry(directory, latest, inspect, size)
@@ -306,12 +326,13 @@ def _size(directory: Path) -> int:
     return total
 
 
-def _remove(path: Path) -> str | None:
+def _remove(path: Path, store: Path) -> str | None:
     """Remove a directory, and return an error message, or None on success."""
-    renamed = path.with_name(f"{_REMOVAL_PREFIX}{path.name}")
+    renamed = path.with_name(_REMOVAL_PREFIX + path.name.removeprefix(_REMOVAL_PREFIX))
     try:
+        require_inside(path, store)
         path.rename(renamed)
-        shutil.rmtree(renamed)
+        remove_directory(renamed, inside=store)
     except FileNotFoundError:
         return None  # another process has removed it
     except OSError as error:

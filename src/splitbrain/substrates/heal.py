@@ -258,7 +258,10 @@ def _remove_directories(
             continue  # splitbrain did not write this record
         existed = os.path.lexists(path)
         if not remove_private(path, label):
-            report.left.append(f"{path} was not removed because run {label} did not create it")
+            report.left.append(
+                f"{path} was not removed, because it contains a mount point or run {label} did "
+                "not create it"
+            )
         elif existed:
             report.removed.append(path)
 

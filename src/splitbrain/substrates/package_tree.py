@@ -26,6 +26,7 @@ AGENT = ("substrates/agent/*.py",)
 """The agent that injects link faults. It requires only the standard library."""
 
 SUPERVISOR = (
+    "env/removal.py",
     "substrates/ssh/remote/supervisor.py",
     *(
         f"substrates/tools/{name}.py"

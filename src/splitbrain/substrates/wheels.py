@@ -21,7 +21,6 @@ import hashlib
 import importlib.metadata
 import os
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping
@@ -30,6 +29,7 @@ from pathlib import Path
 import msgspec
 
 import splitbrain
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError
 from splitbrain.substrates.package_tree import NODE, package_files, zip_archive
 
@@ -242,16 +242,16 @@ def download_wheels(python: Python, requires: tuple[str, ...], cache: Path) -> P
     if directory.is_dir():
         return directory
     partial = cache / f"{prefix}partial"
-    shutil.rmtree(partial, ignore_errors=True)
+    remove_directory(partial, ignore_errors=True)
     partial.mkdir(parents=True)
     try:
         _download(python, requires, pinned, partial)
         for stale in cache.glob(f"{prefix}*"):
             if stale != partial:
-                shutil.rmtree(stale, ignore_errors=True)
+                remove_directory(stale, ignore_errors=True)
         partial.rename(directory)
     finally:
-        shutil.rmtree(partial, ignore_errors=True)
+        remove_directory(partial, ignore_errors=True)
     return directory
 
 

@@ -11,7 +11,6 @@ is measured in separate runs after the search.
 from __future__ import annotations
 
 import contextlib
-import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
@@ -27,6 +26,7 @@ from splitbrain.campaigns.shrink.search import size_of
 from splitbrain.checkers.bands import phase_marks
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env.random import Random
+from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.nemesis.sequence_options import SequenceOptions
@@ -248,7 +248,7 @@ class ConfigurationShrinker:
         assert kept is not None
         for directory in self._directories:
             if directory != kept:
-                shutil.rmtree(directory, ignore_errors=True)
+                remove_directory(directory, ignore_errors=True)
         self._directories = [each for each in self._directories if each == kept]
         if kept.is_relative_to(self._store):
             point_latest(self._store, kept)

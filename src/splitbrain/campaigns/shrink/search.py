@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import bisect
 import contextlib
-import shutil
 import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial, reduce
@@ -49,6 +48,7 @@ from splitbrain.checkers.runs.plays import plays
 from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.contracts.substrate_traits import substrate_of_option
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
@@ -633,14 +633,14 @@ class SearchOnNodes(Search):
         assert smallest_run is not None
         for directory in self._directories:
             if directory != smallest_run:
-                shutil.rmtree(directory, ignore_errors=True)
+                remove_directory(directory, ignore_errors=True)
         self._directories = [smallest_run]
         point_latest(self._store, smallest_run)
 
     def discard(self) -> None:
         """Delete all run directories."""
         while self._directories:
-            shutil.rmtree(self._directories.pop(), ignore_errors=True)
+            remove_directory(self._directories.pop(), ignore_errors=True)
         if not (latest := self._store / "latest").exists():
             latest.unlink(missing_ok=True)
 

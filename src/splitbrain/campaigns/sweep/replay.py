@@ -6,13 +6,13 @@ import shlex
 import signal
 import subprocess
 import sys
-import tempfile
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
 
+from splitbrain.env.removal import temporary_directory
 from splitbrain.env.signals import take_signals
 from splitbrain.errors import CannotError, MalformedFile, RequestError
 from splitbrain.results.stored_sweeps import is_sweep, read_sweep, steps_of, sweep_of
@@ -160,7 +160,7 @@ def run_pytest(repetition: Repetition, store: Path | None, *, as_json: bool) -> 
     Raises:
         CannotError: pytest did not start the sweep.
     """
-    with tempfile.TemporaryDirectory(prefix="splitbrain-replay-") as scratch:
+    with temporary_directory("splitbrain-replay-") as scratch:
         junit = Path(scratch, "junit.xml")
         arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
         if store is not None:

@@ -17,6 +17,7 @@ have changed. The parameter ``alone`` controls whether the node is partitioned.
 from __future__ import annotations
 
 import asyncio
+import posixpath
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
@@ -33,6 +34,7 @@ from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.env.random import Stream
 from splitbrain.errors import HostError, NodeFailed, Unsupported
 from splitbrain.nemesis.base import FaultInjector, gather_in_order
+from splitbrain.nemesis.data_commands import list_command, shares_files
 from splitbrain.nemesis.faults.links import links_of
 from splitbrain.nemesis.ledger import Harm
 
@@ -190,16 +192,15 @@ class _DataFault(FaultInjector):
     async def _files(self, name: str) -> tuple[str, ...]:
         """List the files in the node's data directory, if that is possible on this substrate.
 
-        Symbolic links are not followed, so no file outside the directory is listed.
+        Files behind a link or a mount point are left out, because they may be the user's.
         """
         node = self.run.testbed.node(name)
         if not node.data_dir:
             return ()
         if provides(node, ListsData):
             return tuple(node.data_files())
-        find = ("find", node.data_dir, "-type", "f", "-size", "+0")
         try:
-            result = await node.exec(find)
+            result = await node.exec(list_command(self.run.spec, node))
         except (Unsupported, HostError, TimeoutError):
             return ()
         folder = f"{node.data_dir}/"
@@ -213,6 +214,8 @@ class _DataFault(FaultInjector):
         folder = f"{node.data_dir}/" if node.data_dir else ""
         contents = {}
         for file in _expand_patterns(self.run.data_files, files):
+            if shares_files(self.run.spec) and posixpath.normpath(file) not in files:
+                continue
             try:
                 content = await node.get(folder + file)
             except (FileNotFoundError, HostError):

@@ -19,6 +19,7 @@ from splitbrain.contracts.testbed import IDLE_ARGV, Node, Program
 from splitbrain.env.random import Stream
 from splitbrain.errors import HarnessError, HostError, NodeFailed
 from splitbrain.nemesis.base import FaultContext
+from splitbrain.nemesis.data_commands import erase_command
 from splitbrain.nemesis.faults.upgrade import Upgrade
 from splitbrain.nemesis.ledger import HOLDS, Entry, Harm
 from splitbrain.nemesis.routine import RoutineFault, in_existing_containers
@@ -31,8 +32,6 @@ _RETRY_T: Final = 1.0
 """The least time between two requests for the same change, or two starts of the new member."""
 _LIMIT_S: Final = 90.0
 """The time limit of one operation, which is less than that of the harness."""
-_ERASE: Final = 'find "$1/" -mindepth 1 -delete && sync "$1" && [ -z "$(ls -A "$1")" ]'
-"""The directory is synced, so that a power loss cannot restore the old data."""
 
 
 class _Replacement(msgspec.Struct, kw_only=True):
@@ -236,7 +235,7 @@ class ChangeMembers(RoutineFault):
             node.erase_data()
             change.is_erased = True
             return True
-        command = ("sh", "-c", _ERASE, "sh", node.data_dir)
+        command = erase_command(self.run.spec, node)
         if not node.data_dir.strip("/"):
             raise HarnessError(
                 f"cannot erase the data of {node.name}: it has no data directory"

@@ -42,9 +42,9 @@ from typing import Any, Literal
 
 import msgspec
 
+from splitbrain.env.removal import OWN_MOUNT_SOURCE
 from splitbrain.substrates.lossy_disk.calls import Calls, Trap
 from splitbrain.substrates.lossy_disk.disk import Faults, LossyDisk, Lost, SyncCounts
-from splitbrain.substrates.tools.mounts import SOURCE
 
 _PR_SET_PDEATHSIG = 1
 _MOUNT_TIMEOUT_S = 30.0
@@ -106,7 +106,7 @@ class _Server:
                     foreground=True,
                     nothreads=True,  # required by FileSystem.rename, and also faster
                     default_permissions=True,
-                    fsname=SOURCE,
+                    fsname=OWN_MOUNT_SOURCE,
                     **options,
                 )
             except RuntimeError:  # also raised on a normal exit by signal

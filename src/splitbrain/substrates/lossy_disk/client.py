@@ -24,6 +24,7 @@ from typing import IO, Any
 import msgspec
 
 from splitbrain.env.install_hints import missing_package
+from splitbrain.env.removal import temporary_directory
 from splitbrain.errors import HostError
 from splitbrain.substrates.lossy_disk.calls import Hit, Trap
 from splitbrain.substrates.lossy_disk.disk import Lost
@@ -207,7 +208,7 @@ class MountedDisk(DiskClient):
         if problem is not None:
             raise HostError(f"cannot mount {mountpoint}: {problem}")
         # The socket path must be short, and is no longer needed once the client has connected.
-        with tempfile.TemporaryDirectory(prefix="splitbrain-") as private:
+        with temporary_directory() as private:
             control = str(Path(private) / "disk")
             with tempfile.TemporaryFile() as log:
                 process = _start(backing, mountpoint, control, log)

@@ -16,12 +16,10 @@ import asyncio
 import contextlib
 import functools
 import os
-import shutil
 import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, wait
 from typing import Any, Generic, Self, TypeVar, cast
 
 import msgspec
@@ -41,6 +39,7 @@ from splitbrain.contracts.testbed import FindsUnixLinks, Links, Net, NodeCrash, 
 from splitbrain.env import Caller
 from splitbrain.env.nesting import decode_json
 from splitbrain.env.platforms import platform_problem
+from splitbrain.env.removal import remove_directory
 from splitbrain.env.tasks import run_loop
 from splitbrain.errors import HostError, UnknownName
 from splitbrain.substrates.clocks.client import impossible_faults, problems_here
@@ -56,7 +55,6 @@ HOST = "127.0.0.1"
 _EVENT_POLL_S = 0.08
 _CHUNK = 1 << 18
 _LINE_BYTES_MAX = 1 << 20
-_REMOVAL_THREADS = 16
 
 T = TypeVar("T")
 H = TypeVar("H", bound=Host)
@@ -188,13 +186,13 @@ class RunFiles:
     def remove(self, *, keep_data: bool) -> None:
         """Remove the run's private directories and, unless ``keep_data`` is set, the nodes' data."""
         if not keep_data:
-            _remove_tree(f"{self.directory}/data")
+            remove_directory(f"{self.directory}/data", ignore_errors=True)
         while self._created:
             act, path = self._created.pop()
             if not remove_private(path, self._run.label):
                 raise HostError(
-                    f"{path} was not removed because this run did not create it. Inspect it "
-                    "and remove it manually"
+                    f"{path} was not removed, because it contains a mount point or this run "
+                    "did not create it. Inspect it, and remove it manually"
                 )
             self._run.journal.undone(act)
 
@@ -210,21 +208,6 @@ class RunFiles:
         self._created.append((act, path))
         self._run.journal.done(act)
         return path
-
-
-def _remove_tree(path: str) -> None:
-    """Remove a directory. Threads unlink its files, because each unlink may wait for the disk."""
-
-    def unlink_all(names: Sequence[str], directory_fd: int) -> None:
-        for name in names:
-            with contextlib.suppress(OSError):
-                os.unlink(name, dir_fd=directory_fd)
-
-    with contextlib.suppress(OSError), ThreadPoolExecutor(_REMOVAL_THREADS) as pool:
-        for _, _, names, fd in os.fwalk(path):
-            shares = [names[i::_REMOVAL_THREADS] for i in range(_REMOVAL_THREADS)]
-            wait([pool.submit(unlink_all, share, fd) for share in shares if share])
-    shutil.rmtree(path, ignore_errors=True)
 
 
 class _EventReader:

@@ -157,11 +157,12 @@ def _unpack_script(python: str, archive: str, home: str) -> str:
         f'export PYTHONPATH\nexec {python} "$@"\n'
     )
     unpack = "import sys, tarfile; tarfile.open(sys.argv[1]).extractall(sys.argv[2])"
+    remove = f'{python} -I "$aside/site/splitbrain/env/removal.py" remove'
     return (
         f'set -e; aside={there}.$$; mkdir -p "$aside"\n'
         f'{python} -c {shlex.quote(unpack)} {archive} "$aside"\n'
         f'printf %s {shlex.quote(script)} >"$aside/python"; chmod 755 "$aside/python"\n'
         f"rm -f {archive}\n"
-        f'mv -T "$aside" {there} 2>/dev/null || rm -rf "$aside"\n'
+        f'mv -T "$aside" {there} 2>/dev/null || {remove} "$aside"\n'
         f"[ -x {there}/python ]"
     )

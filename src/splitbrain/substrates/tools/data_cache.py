@@ -13,7 +13,7 @@ Each entry of the cache is a tar file, which gets its final name only after it h
 the cache cannot be used, the command runs every time. The command and tar run as the owner of the
 data directory, so root never follows a link that an unprivileged server has created.
 
-This file runs as a script, and uses only the standard library.
+This module starts without site-packages, so it can import no third-party package.
 """
 
 from __future__ import annotations
@@ -29,6 +29,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from splitbrain.env.removal import remove_directory
+
 if sys.platform != "win32":  # checking a stored run imports this module on any platform
     import fcntl
     import pwd
@@ -43,6 +45,7 @@ The cache cannot run ``--version`` itself, because an installer may ignore that 
 BYTES_MAX = 1 << 30
 """The least recently used entries are removed when the cache exceeds this size."""
 
+_MAIN = f"import sys; sys.path.append(sys.argv.pop(1)); from {__name__} import main; main()"
 _LOCK_WAIT_S = 30.0
 """How long to wait for another node's initialization. That node may have been paused."""
 _POLL_S = 0.02
@@ -61,7 +64,8 @@ _VARIABLES = (
 
 def shell_command(cache: Path) -> str:
     """Return the value of ``CACHED_INIT`` for a cache in this directory."""
-    return f'exec {shlex.join((sys.executable, "-I", "-S", __file__, str(cache)))} "$@"'
+    site = str(Path(__file__).parents[3])
+    return f'exec {shlex.join((sys.executable, "-ISc", _MAIN, site, str(cache)))} "$@"'
 
 
 def initialize(
@@ -138,13 +142,19 @@ def _locked(entry: Path) -> Iterator[bool]:
 
 
 def _create(target: str, command: Sequence[str]) -> int:
-    return _run(("rm", "-rf", "--", target)) or _run(command)
+    try:
+        remove_directory(target)
+    except OSError as error:
+        _log(f"cannot remove {target}: {error}")
+        return 1
+    return _run(command)
 
 
 def _restore(entry: Path, target: str) -> bool:
     try:
         with entry.open("rb") as archive:
-            if _run(("rm", "-rf", "--", target)) or _run(("tar", "-xpmf", "-"), stdin=archive):
+            remove_directory(target)
+            if _run(("tar", "-xpmf", "-"), stdin=archive):
                 return False
             os.utime(archive.fileno())
     except OSError:
@@ -185,7 +195,3 @@ def main() -> None:
         raise SystemExit(f"usage: ${CACHED_INIT} DIRECTORY PROGRAM... -- COMMAND...")
     end = arguments.index("--")
     raise SystemExit(initialize(Path(cache), target, arguments[:end], arguments[end + 1 :]))
-
-
-if __name__ == "__main__":
-    main()

@@ -15,8 +15,7 @@ import stat
 import subprocess
 from collections.abc import Iterator
 
-SOURCE = "splitbrain"
-"""The source name that ``mount`` shows for a lossy disk."""
+from splitbrain.env.removal import OWN_MOUNT_SOURCE
 
 SERVED_MOUNT = "SPLITBRAIN_SERVES"
 """The environment variable that marks a file system process on an SSH host with its mount point."""
@@ -63,7 +62,7 @@ def lossy_mounts(pid: int | str = "self") -> Iterator[str]:
     with open(f"/proc/{pid}/mountinfo", encoding="utf-8", errors="surrogateescape") as lines:
         for line in lines:
             fields = line.rstrip("\n").split(" ")
-            if fields[fields.index("-") + 2] == SOURCE:
+            if fields[fields.index("-") + 2] == OWN_MOUNT_SOURCE:
                 yield fields[4].replace("\\040", " ").replace("\\134", "\\")
 
 

@@ -14,13 +14,14 @@ Example::
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import os
-import shutil
 import stat
 import tempfile
 from pathlib import Path
 
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError
 
 LABEL_FILE = ".splitbrain-run"
@@ -83,5 +84,9 @@ def remove_private(path: str, label: str) -> bool:
         written_label = label  # splitbrain died while writing the label file
     if written_label != label:
         return False
-    shutil.rmtree(path, ignore_errors=True)
-    return not os.path.lexists(path)
+    remove_directory(path, ignore_errors=True)
+    if not os.path.lexists(path):
+        return True
+    with contextlib.suppress(OSError):  # so that ``heal`` can try again after an unmount
+        (Path(path) / LABEL_FILE).write_text(label, encoding="utf-8")
+    return False

@@ -57,7 +57,7 @@ fi
 $as_user mkdir -p tmp
 export TMPDIR="$PWD/tmp" # private, because a server deletes other servers' temporary files
 if [ ! -d database ] && [ "$first" != {JOIN} ]; then
-    script='rm -rf new
+    script='[ ! -e new ] || mv new "$(mktemp -d tmp/interrupted.XXXXXX)"
         "$0" --no-defaults --datadir="$PWD/new" --skip-test-db --skip-name-resolve {_LOG_SIZE} \\
             >new.log 2>&1 || {{ cat new.log; exit 1; }}'
     if [ -n "$SPLITBRAIN_CACHED_INIT" ]; then

@@ -1,14 +1,11 @@
-"""Packs the code for a node into one executable archive, because nodes may not have splitbrain."""
+"""The executable archive with the code of the package ``node``."""
 
 from __future__ import annotations
 
-import io
-from functools import cache
-from pathlib import Path
 from typing import Final
-from zipfile import ZipFile, ZipInfo
 
 from splitbrain import Node
+from splitbrain.systems.postgres.archive import pack
 
 ARCHIVE: Final = "node.pyz"
 _MAIN: Final = """\
@@ -22,17 +19,5 @@ def node_command(node: Node, module: str, *arguments: str) -> tuple[str, ...]:
     return (node.python, "-I", "-S", f"{node.config_dir}/{ARCHIVE}", module, *arguments)
 
 
-@cache
 def archive_content() -> bytes:
-    systems = Path(__file__).parents[1]
-    files = {"__main__.py": _MAIN.encode()}
-    for source in (systems / "postgres/launch.py", *sorted(systems.glob("patroni/node/*.py"))):
-        path = source.relative_to(systems.parents[1])
-        files[path.as_posix()] = source.read_bytes()
-        for package in path.parents[:-1]:
-            files[f"{package.as_posix()}/__init__.py"] = b""
-    buffer = io.BytesIO()
-    with ZipFile(buffer, "w") as archive:
-        for name, content in files.items():
-            archive.writestr(ZipInfo(name), content)
-    return buffer.getvalue()
+    return pack(_MAIN, "systems/patroni/node/*.py")

@@ -1,4 +1,4 @@
-"""The script that a node runs: ``python launch.py [--managed] DATA HOST:PORT SETTING=VALUE...``.
+"""The script that a node runs: ``python launch.pyz [--managed] DATA HOST:PORT SETTING=VALUE...``.
 
 The script finds PostgreSQL on the node's machine (see ``find_binaries``). For a single server, it
 creates a database in DATA on the first start, and then execs the server. With several servers, each
@@ -16,7 +16,7 @@ PostgreSQL does not run as root, so this script switches to ``nobody`` if it is 
 That user may not be allowed to enter the parent directories of DATA. Root therefore opens DATA, and
 the child processes use the inherited file descriptor.
 
-This file is copied to the node, so it must use only the standard library.
+``archive`` packs this file for the node, so it can import only what that archive contains.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from functools import cache
 from glob import glob
 from typing import Any, NoReturn
+
+from splitbrain.env.removal import remove_directory
 
 if sys.platform != "win32":  # checking a stored run imports this module on any platform
     import pwd
@@ -242,7 +244,7 @@ def create_database(
 ) -> None:
     """Create an empty database in ``new``, or only set up its login if it is initialized."""
     if not is_initialized:
-        shutil.rmtree(f"{data_path}/new", ignore_errors=True)
+        remove_directory(f"{data_path}/new", ignore_errors=True)
         subprocess.run(initdb_command(binaries, data_path), close_fds=False, check=True)
     command = [f"{binaries}/postgres", "--single", "-F", "-D", f"{data_path}/new"]
     command += ["-c", "exit_on_error=on", "-c", "log_min_error_statement=panic", "postgres"]
@@ -391,14 +393,14 @@ class ManagedServer:
         if order["source"]:
             with open(f"{new}/postgresql.auto.conf", "w") as file:
                 file.write(f"primary_conninfo = '{order['source']}'\n")
-        shutil.rmtree(database, ignore_errors=True)
+        remove_directory(database, ignore_errors=True)
         os.rename(new, database)
         sync_files(self._data_path)
         return True
 
     def _copy_data(self, source: str, new: str) -> bool:
         """Copy a running server's data. Return False if that failed, or if a new order arrived."""
-        shutil.rmtree(new, ignore_errors=True)
+        remove_directory(new, ignore_errors=True)
         command = [f"{self._binaries}/pg_basebackup", "--pgdata", new, "--dbname", source]
         command += ["--checkpoint", "fast", "--wal-method", "stream", "--no-sync"]
         # On a slow disk, the backup can stall for longer than a standby's timeout.

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Final, Literal
 
 import msgspec
@@ -59,6 +58,7 @@ from splitbrain.systems.common.sql_guarantees import (
     may_vary_isolation,
 )
 from splitbrain.systems.postgres import launch
+from splitbrain.systems.postgres.archive import pack
 from splitbrain.systems.postgres.deployment import PostgresDeployment
 from splitbrain.systems.postgres.launch import PASSWORD, USER
 
@@ -273,7 +273,7 @@ class PostgresSystem(SqlDatabase):
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restart reuses the database from the first start."""
-        argv = [node.python, "-I", "-S", f"{node.config_dir}/launch.py"]
+        argv = [node.python, "-I", "-S", f"{node.config_dir}/launch.pyz"]
         if len(spec.nodes) > 1:
             argv.append(launch.MANAGED)
         return Program(
@@ -286,7 +286,7 @@ class PostgresSystem(SqlDatabase):
                 if {"restart", "upgrade"} & {*spec.fault_names}
                 else "",
             },
-            files={"launch.py": Path(launch.__file__).read_bytes()},
+            files={"launch.pyz": pack(f"from {launch.__name__} import main; main()")},
         )
 
     def connection_string(self, address: str) -> str:

@@ -15,6 +15,7 @@ import stat
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from functools import partial
+from pathlib import Path
 from typing import Final, Literal, cast
 from weakref import WeakKeyDictionary
 
@@ -23,6 +24,7 @@ from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.substrate_capabilities import HasRunFiles, HasRunInfo, provides
 from splitbrain.contracts.testbed import Inhabited, Testbed
+from splitbrain.env.removal import OutsideError, remove_directory, require_inside
 from splitbrain.env.threads import call_plugin
 from splitbrain.errors import Definite, HostError, Undetermined, Unsupported
 from splitbrain.substrates.real.testbed import gather_all
@@ -105,8 +107,13 @@ def save_directory(directory: str, parent: str) -> Callable[[], None]:
 
     Raises:
         Unsupported: the directory has a device, or a file whose owner cannot be preserved.
+        HostError: the directory has become a link or a mount point.
         OSError: the file system reported an error.
     """
+    try:
+        require_inside(directory, Path(directory).parents[1])
+    except OutsideError as error:
+        raise _not_reset(directory, error) from error
     copy = tempfile.mkdtemp(prefix=f"{os.path.basename(directory)}.saved-", dir=parent)
     return _Copy(directory, copy).restore
 
@@ -233,15 +240,26 @@ async def _passes(probe: _Probe) -> bool:
 
 
 def clear_directory(path: str) -> None:
-    """Remove everything in a directory, including read-only parts. Links are not followed."""
-    _make_writable(path)
-    with os.scandir(path) as entries:
-        for entry in list(entries):
-            if entry.is_dir(follow_symlinks=False):
-                clear_directory(entry.path)
-                os.rmdir(entry.path)
-            else:
-                os.unlink(entry.path)
+    """Empty a node's data directory, which is ``data/NODE`` in the directory of its run.
+
+    Raises:
+        HostError: something remains, such as a mount point, or the directory has become a link.
+    """
+    try:
+        remove_directory(path, inside=Path(path).parents[1], keep=True)
+        os.makedirs(path, exist_ok=True)
+    except OSError as error:
+        raise _not_reset(path, error) from error
+
+
+def _not_reset(path: str, error: OSError) -> HostError:
+    message = f"cannot reset the data of {os.path.basename(path)}: {error}"
+    if isinstance(error, OutsideError):
+        message += (
+            ", and splitbrain deletes nothing through a link or a mount point. Make the program "
+            "write to {data} itself, and copy any files that it needs into that directory"
+        )
+    return HostError(message)
 
 
 def _make_writable(directory: str) -> None:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import shutil
 import tempfile
 import threading
 import time
@@ -26,6 +25,7 @@ from splitbrain.campaigns.hunt.dask.connection import CodeDiffers, difference, f
 from splitbrain.campaigns.hunt.dask.transfer import Packed, RealTask, pack_reply, unpack_task
 from splitbrain.campaigns.hunt.workers.cluster_workers import ClusterWorkers, clusters_here
 from splitbrain.campaigns.hunt.workers.tasks import Reply
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError
 from splitbrain.runner.pool import WorkerProcess, worker_signals
 from splitbrain.substrates.heal import heal
@@ -130,7 +130,7 @@ def serve(fd: int) -> None:
 
 def _clean_up(store: Path) -> None:
     if not heal().left:  # otherwise the next heal needs the journals
-        shutil.rmtree(store, ignore_errors=True)
+        remove_directory(store, ignore_errors=True)
 
 
 # --- in the process of the Dask worker ------------------------------------------------------------

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shutil
 import zipfile
 from pathlib import Path
 from typing import Generic, TypeVar
@@ -14,6 +13,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, ShrinkConfiguration
 from splitbrain.campaigns.shrink.execution import SmallRun, with_test
 from splitbrain.campaigns.shrink.plays import is_single_play
+from splitbrain.env.removal import remove_directory
 from splitbrain.results.runs import fresh_directory, write_bytes
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.report import rewrite_report
@@ -58,7 +58,7 @@ def pack_reply(reply: Reply, task: RealTask) -> Packed[Reply]:
     if directory and directory != original and not is_valid:
         archive = _archive(directory)
     for path in filter(None, (directory, original)):
-        shutil.rmtree(path, ignore_errors=True)
+        remove_directory(path, ignore_errors=True)
     return Packed(replace(reply, later=()), archive, later)
 
 

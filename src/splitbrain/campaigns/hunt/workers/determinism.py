@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import tempfile
 from collections.abc import Iterator
 from itertools import zip_longest
 from pathlib import Path
 
 from splitbrain.campaigns.replay import NONDETERMINISM_CAUSES
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.removal import temporary_directory
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.run import run
 
@@ -18,7 +18,7 @@ _CONTEXT = 100
 
 def nondeterminism_of(spec: TestSpec, catalog: Catalog) -> str:
     """Return a description of how two runs of a spec differ, or "" if they are identical."""
-    with tempfile.TemporaryDirectory(prefix="splitbrain-") as temporary:
+    with temporary_directory() as temporary:
         first, second = (
             run(spec, catalog, store=Path(temporary, name), report=False).directory
             for name in "ab"

@@ -6,7 +6,6 @@ blamed for the damage. The plan gives the remaining runs another cluster.
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Callable
 from functools import partial
 from pathlib import Path
@@ -23,6 +22,7 @@ from splitbrain.campaigns.hunt.workers.tasks import (
     check_abandoned,
     perform,
 )
+from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.errors import SplitbrainError
 from splitbrain.harness.driver import Progress
@@ -103,7 +103,7 @@ def _perform_all(
                 reply = replace(reply, has_prefixed_keys=cluster.prefixes_keys)
                 later.append(_with_startup_of(first, reply))
             elif observer.directory is not None:
-                shutil.rmtree(observer.directory, ignore_errors=True)
+                remove_directory(observer.directory, ignore_errors=True)
         *earlier, last = first, *later
         first, *later = *earlier, _with_late_crashes(last, template, catalogs, cluster)
     return replace(first, later=tuple(later))

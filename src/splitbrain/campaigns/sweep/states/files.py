@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
-import tempfile
 from collections import Counter
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -20,6 +19,7 @@ from splitbrain.campaigns.sweep.states.tables import (
     quoted,
     value_of,
 )
+from splitbrain.env.removal import temporary_directory
 from splitbrain.substrates.proxy.files.calls import is_log
 from splitbrain.substrates.proxy.files.names import FileNames
 
@@ -112,7 +112,7 @@ def _sqlite_tables(
     files: Files, path: str, location: Argument | None
 ) -> Iterator[tuple[str, TableRows]]:
     """Open a copy, because opening a database may recover or checkpoint it."""
-    with tempfile.TemporaryDirectory(prefix="splitbrain-state-") as scratch:
+    with temporary_directory("splitbrain-state-") as scratch:
         for suffix in ("", *_SQLITE_JOURNALS):
             if path + suffix in files:
                 Path(scratch, f"copy{suffix}").write_bytes(files[path + suffix])

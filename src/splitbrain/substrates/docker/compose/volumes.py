@@ -8,10 +8,12 @@ because a socket or a FIFO in them would still lead to this machine. A container
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from pathlib import PurePosixPath
 from typing import Any, Final, NamedTuple
 
+from splitbrain.env import removal
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker.compose.config import HARMLESS_DEVICES, ServiceMount
 from splitbrain.substrates.docker.compose.container import Container
@@ -31,13 +33,17 @@ cp -a --reflink=auto /sources/. {_BINDS}
 find {_BINDS} -type s,p -fprint0 /endpoints
 for path; do [ -e "$path" ] || [ -L "$path" ] || mkdir -p "$path"; done
 """
-_SAVE: Final = (
-    'rm -rf $saved; mkdir $saved; cp -a --reflink=auto --parents "$@" $saved; touch /stamp'
-)
-_RESTORE: Final = """
+_REMOVAL: Final = f'removal() {{ python3 -ISc {shlex.quote(removal.source())} "$@"; }}'
+_SAVE: Final = f"""{_REMOVAL}
+[ ! -e $saved ] || removal remove $saved
+mkdir $saved
+cp -a --reflink=auto --parents "$@" $saved
+touch /stamp
+"""
+_RESTORE: Final = f"""{_REMOVAL}
 for path; do
     if [ $is_current = 0 ] || [ -n "$(find "$path" -cnewer /stamp -print -quit)" ]; then
-        find "$path" -mindepth 1 -delete
+        [ -L "$path" ] || [ ! -d "$path" ] || removal empty "$path" "$path"
         cp -aT --reflink=auto "$saved$path" "$path"
     fi
 done

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker.image.engine import engine_errors, reason
 
@@ -196,7 +197,7 @@ def make_tarball(path: Path) -> None:
     """
     path.parent.mkdir(parents=True, exist_ok=True)
     root, partial = path.with_name(f"{_SUITE}.root"), path.with_name(f"{_SUITE}.partial")
-    shutil.rmtree(root, ignore_errors=True)
+    remove_directory(root, ignore_errors=True)
     arguments = ["--variant=minbase", f"--include={','.join(_PACKAGES)}", _SUITE, str(root)]
     excludes = [f"--exclude={pattern}" for pattern in _EXCLUDED]
     try:
@@ -219,7 +220,7 @@ def make_tarball(path: Path) -> None:
         )
         partial.rename(path)
     finally:
-        shutil.rmtree(root, ignore_errors=True)
+        remove_directory(root, ignore_errors=True)
         partial.unlink(missing_ok=True)
 
 

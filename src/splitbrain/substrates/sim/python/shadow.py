@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.contracts.testbed import LostData
+from splitbrain.env.removal import remove_directory
 from splitbrain.guest.channel import has_real_time
 from splitbrain.substrates.lossy_disk.disk import LossyDisk
 from splitbrain.substrates.lossy_disk.inode import PAGE, Inode
@@ -321,5 +322,5 @@ def real_files(
 
 
 def empty_directory(path: Path) -> None:
-    shutil.rmtree(path)
+    remove_directory(path)
     path.mkdir()

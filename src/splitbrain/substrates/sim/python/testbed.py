@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shutil
 import tempfile
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -20,6 +19,7 @@ from splitbrain.contracts.substrate_capabilities import (
 )
 from splitbrain.contracts.testbed import Links, RunInfo
 from splitbrain.env import Timer
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import SplitbrainError, Unsupported
 from splitbrain.substrates.sim.knobs import Knobs, permanent_client_shape
 from splitbrain.substrates.sim.loop import SimLoop
@@ -227,7 +227,7 @@ class PythonTestbed(SimTestbed, CountsPackets, ObservesPrograms, Settles, Tracks
             self._setting.context.affinity.release()
             self._setting.coverage.close(self._visits)
             self._record_file_calls()
-            shutil.rmtree(self._directory, ignore_errors=True)
+            remove_directory(self._directory, ignore_errors=True)
 
 
 def _inherited_paths() -> tuple[str, ...]:

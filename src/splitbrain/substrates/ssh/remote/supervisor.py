@@ -39,7 +39,6 @@ import fcntl
 import json
 import os
 import select
-import shutil
 import signal
 import socket
 import stat
@@ -49,6 +48,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping
 from typing import IO, Any
 
+from splitbrain.env.removal import remove_directory
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.cgroups import writable_cgroups
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
@@ -464,7 +464,16 @@ def sweep(directory: str, label: str, lock_directory: str) -> None:
     if os.path.lexists(directory):
         left += [f"cannot unmount {path}" for path in unmount_below(directory)]
         if has_label(directory, label):
-            shutil.rmtree(directory, ignore_errors=True)
+            try:
+                remove_directory(directory)
+            except OSError as error:
+                left.append(str(error))
+                label_file = os.path.join(directory, LABEL_FILE)
+                with (
+                    contextlib.suppress(OSError),
+                    open(label_file, "w", encoding="utf-8") as file,
+                ):
+                    file.write(label)  # so that ``heal`` can try again
         if not os.path.lexists(directory):
             removed.append(directory)
         else:

@@ -12,7 +12,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import time
 from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from functools import partial
@@ -26,6 +25,7 @@ from splitbrain.contracts.documents import line_index, line_of
 from splitbrain.contracts.settings import size_text
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env.nesting import decode_record
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import Definite, HostError, MalformedFile, RequestError, Unsupported
 from splitbrain.history.text import read_text
 from splitbrain.systems.minitikv.reconcile.growth import simulate
@@ -159,7 +159,10 @@ class Declared:
             removed=removed,
             measure=_DiskUsage(self, data_directories),
             forget=lambda name: asyncio.to_thread(
-                shutil.rmtree, data_directories[name], ignore_errors=True
+                remove_directory,
+                data_directories[name],
+                inside=self._directory,
+                ignore_errors=True,
             ),
         )
         wish = read_state(self._directory).wish

@@ -41,7 +41,7 @@ export TMPDIR="$PWD/tmp"
 if [ ! -d database ]; then
     # A failed initialization starts over, so nothing needs to be synced until the end.
     # Without auto.cnf, each server generates its own UUID.
-    script='rm -rf new
+    script='[ ! -e new ] || mv new "$(mktemp -d tmp/interrupted.XXXXXX)"
         echo "ALTER USER root@localhost ACCOUNT LOCK;" >tmp/lock.sql
         "$0" "$@" --initialize-insecure --datadir="$PWD/new" --init-file="$PWD/tmp/lock.sql" \\
             --skip-log-bin --performance-schema=OFF --innodb-doublewrite=OFF \\
