@@ -6,7 +6,7 @@ whole values. It also executes the transactions serially, to confirm its own ver
 """
 
 from functools import partial
-from itertools import combinations, islice, permutations, product
+from itertools import combinations, islice, pairwise, permutations, product
 from math import prod
 from typing import NamedTuple
 
@@ -153,6 +153,13 @@ def is_absent(condition, key, value):
     return not matches(condition, key, value)
 
 
+def replacements(versions):
+    """Yield the reads of updates and deletes, which have seen the version that they replace."""
+    for key, line in versions.items():
+        for (writer, _), (txn, _) in pairwise(line[1:] if isinstance(key, tuple) else ()):
+            yield Read(txn, [other for _, other, _ in txn.value].index(key), key, writer)
+
+
 def closure(pairs):
     while more := {(a, d) for a, b in pairs for c, d in pairs if b is c} - pairs:
         pairs = pairs | more
@@ -161,6 +168,7 @@ def closure(pairs):
 
 def levels_of(order, versions, reads):
     """Yield the levels that hold with this order of commits and these explanations of the reads."""
+    reads = [*replacements(versions), *reads]
     earlier = set(combinations(order, 2))
     real_time = {(a, b) for a, b in permutations(order, 2) if a.precedes(b)}
     times = [set(), {(a, b) for a, b in real_time if a.process == b.process}, real_time]
@@ -228,6 +236,17 @@ def require_distinct_writes(txns):
         raise Malformed
 
 
+def may_lose_update(txns):
+    """Return whether two writes that may have committed replace the same version of a row."""
+    replaced = [
+        (key, value[0] if f == "update" else value)
+        for txn in txns
+        for f, key, value in txn.value
+        if f in ("update", "delete") and txn.status != "fail"
+    ]
+    return len(set(replaced)) < len(replaced)
+
+
 def oracle(empty, txns):
     require_distinct_writes(txns)
     holding, serial, is_exhaustive = set(), [], True
@@ -254,7 +273,8 @@ def oracle(empty, txns):
         )
     assert any(serial) == ("serializable" in holding)
     # Without a version order, the levels that allow lost updates are not defined.
-    defined = stronger(["read-committed" if serial else "cursor-stability"])
+    has_order = serial and not may_lose_update(txns)
+    defined = stronger(["read-committed" if has_order else "cursor-stability"])
     verdicts = {level: False if level in defined else None for level in LEVELS}
     if empty == []:
         verdicts |= read_uncommitted(txns)

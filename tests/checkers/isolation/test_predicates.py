@@ -255,6 +255,60 @@ def test_an_own_update_does_not_excuse_a_vanished_row(level):
     assert splitbrain.check(history, txn="predicate", level=level).verdict == "invalid"
 
 
+ROWS = [["insert", [0, 1], 2], ["insert", [0, 2], 6]]
+OTHER_ROW = ["insert", [0, 3], 7]
+UPDATE = ["update", [0, 1], [2, 3]]
+
+
+def everything(*rows):
+    return ["select", [0, "all"], list(rows)]
+
+
+@pytest.mark.parametrize(
+    ("txns", "allowed", "forbidden"),
+    [
+        ([[UPDATE, everything([1, 3])]], "read-committed", "monotonic-atomic-view"),
+        ([[UPDATE, everything([1, 3])]], "cursor-stability", "repeatable-read"),
+        ([[["delete", [0, 1], 2], everything()]], "read-committed", "monotonic-atomic-view"),
+        ([[everything(), UPDATE]], "repeatable-read", "read-atomic"),
+        ([[UPDATE], [everything([1, 3])]], "read-atomic", "causal"),
+        ([[["delete", [0, 1], 2], OTHER_ROW], [everything([3, 7])]], "read-atomic", "causal"),
+        (  # The second row has a stale value.
+            [[UPDATE, OTHER_ROW], [["delete", [0, 3], 7], everything([1, 2], [2, 6])]],
+            "read-committed",
+            "monotonic-atomic-view",
+        ),
+        (  # The select returns a version from before the one that was replaced.
+            [[UPDATE], [["update", [0, 1], [3, 4]], everything([1, 2], [2, 6])]],
+            "read-committed",
+            "monotonic-atomic-view",
+        ),
+    ],
+)
+def test_an_update_or_a_delete_has_seen_the_version_that_it_replaces(txns, allowed, forbidden):
+    history = events([("ok", steps) for steps in [ROWS, *txns]])
+    verdicts = [
+        splitbrain.check(history, txn="predicate", level=level).verdict
+        for level in (allowed, forbidden)
+    ]
+    assert verdicts == ["valid", "invalid"]
+
+
+@pytest.mark.parametrize("rows", [[[1, 3], [2, 6]], [[2, 6], [1, 3]]])
+def test_the_rows_of_one_select_have_no_order(rows):
+    txns = [ROWS, [UPDATE, ["delete", [0, 2], 6]], [everything(*rows)]]
+    history = events([("ok", steps) for steps in txns])
+    result = splitbrain.check(history, txn="predicate", level="monotonic-atomic-view")
+    assert result.verdict == "valid"
+
+
+def test_a_lost_update_does_not_hide_a_fractured_read():
+    rivals = [[OTHER_ROW], [["update", [0, 3], [7, 8]]], [["update", [0, 3], [7, 9]]]]
+    txns = [ROWS, [UPDATE, everything([1, 3])], *rivals]
+    history = events([("ok", steps) for steps in txns])
+    assert splitbrain.check(history, txn="predicate", level="read-atomic").verdict == "invalid"
+
+
 def version_orders(txns):
     """Return the (writer, value) pairs of each row if the writes can commit in some order."""
     for order in permutations(range(len(txns))):
@@ -300,12 +354,16 @@ def has_views(txns, level, sessions):
     versions = version_orders(txns)
     if versions is None:
         return False
-    ww = {(a, b) for line in versions.values() for (a, _), (b, _) in pairwise(line[1:])}
+    replaced = {
+        (a, b, [key for _, key, _ in txns[b][1]].index([0, row]))
+        for row, line in versions.items()
+        for (a, _), (b, _) in pairwise(line[1:])
+    }
     choices = list(possible_reads(txns, versions))
     if math.prod(map(len, choices)) > 300:
         return None
     for reads in product(*choices):
-        saw = {(versions[row][at][0], n, end) for n, end, row, at, _ in reads if at}
+        saw = {(versions[row][at][0], n, end) for n, end, row, at, _ in reads if at} | replaced
         missed = [
             (w, n, end, got)
             for n, end, row, at, got in reads
@@ -314,10 +372,10 @@ def has_views(txns, level, sessions):
         ]
         visible = {(w, n) for w, n, _ in saw} | sessions
         rw = {(n, w) for w, n, _, got in missed if got and level == "repeatable-read"}
-        if any(a == b for a, b in closure(visible | ww | rw)):
+        if any(a == b for a, b in closure(visible | rw)):
             continue
         if level.endswith(("causal", "isolation")):
-            visible = closure(visible | ww if level.endswith("isolation") else visible)
+            visible = closure(visible)
         if level.endswith(("view", "repeatable-read")):
             if not any((w, n, e) in saw for w, n, end, _ in missed for e in range(end)):
                 return True

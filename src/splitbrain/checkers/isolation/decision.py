@@ -144,8 +144,12 @@ class LevelDecider:
         explainer: Explainer,
         level: str,
         provable: Collection[str] = LEVELS,
+        skipped: Collection[str] = (),
     ) -> None:
-        """Decide the levels of ``views``. Those not in ``provable`` can only be ruled out."""
+        """Decide the levels of ``views``, apart from the ``skipped`` ones.
+
+        Those not in ``provable`` can only be ruled out.
+        """
         evidence = self.evidence
         for required_level, levels, decide in (
             ("read-committed", VIEWS, decide_views),
@@ -154,13 +158,14 @@ class LevelDecider:
             if required_level not in evidence.proven or evidence.decides(levels):
                 continue
             views = decide(edges, versions, patient=not evidence.decides([level]))
-            for name, violation in views.broken.items():
+            broken = {name: each for name, each in views.broken.items() if name not in skipped}
+            for name, violation in broken.items():
                 if isinstance(violation, Cycle):
                     kind = _VIOLATION_KINDS.get(name) or kind_of((violation.steps,))
                     evidence.by_level[name] = explainer.cycle(kind, violation)
                 else:
                     evidence.by_level[name] = explainer.overlap("G-nonadjacent", violation)
-            evidence.ruled_out |= stronger(views.broken)
+            evidence.ruled_out |= stronger(broken)
             self._prove(set(levels).intersection(provable) - views.undecided)
         # This level constrains single transactions, so sessions add nothing.
         view = "monotonic-atomic-view"

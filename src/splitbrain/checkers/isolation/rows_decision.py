@@ -23,7 +23,7 @@ from splitbrain.checkers.isolation.appends import Coverage
 from splitbrain.checkers.isolation.cycles import SNAPSHOT, Cycle, find_cycles, graph_of
 from splitbrain.checkers.isolation.decision import SEARCHES, LevelDecider
 from splitbrain.checkers.isolation.explain import kind_of
-from splitbrain.checkers.isolation.graph import RW, WR
+from splitbrain.checkers.isolation.graph import RW, WR, WW
 from splitbrain.checkers.isolation.levels import (
     CYCLES,
     predicate_kind,
@@ -47,6 +47,8 @@ ROWS_PER_SELECT_MAX = 200
 """With larger groups, the absences that real time explains are omitted at first."""
 _ITEM_VIEWS: Final = ("cursor-stability",)
 """The levels of ``views`` that ignore absent rows."""
+_ORDERED_VIEWS: Final = ("monotonic-atomic-view",)
+"""The levels of ``views`` that would take the rows of one select for a sequence of reads."""
 EXTRA_SHARE = 0.5
 """The CPU time for levels that the verdict does not need, relative to the time for the verdict."""
 EXTRA_SECONDS = 0.25
@@ -176,7 +178,9 @@ class RowDecider(LevelDecider):
         if self._chains.is_complete and "read-committed" in self.evidence.proven:
             self._require_budget()
             versions = item_versions(self._data, self._chains)
-            self._decide_views(self._graph.items, versions, self._explainer, level, _ITEM_VIEWS)
+            self._decide_views(
+                self._graph.items, versions, self._explainer, level, _ITEM_VIEWS, _ORDERED_VIEWS
+            )
 
     def _decide_rule(self, level: str) -> None:
         data, evidence, rule = self._data, self.evidence, RULES[level]
@@ -236,5 +240,5 @@ class RowDecider(LevelDecider):
 
 
 def _is_fractured(cycle: Cycle) -> bool:
-    """Return whether a transaction saw one write of another transaction, but missed a second."""
-    return sorted(step.kind for step in cycle.steps) == [WR, RW]
+    """Return whether a transaction read or replaced one write of another, but missed a second."""
+    return sorted(step.kind for step in cycle.steps) in ([WR, RW], [WW, RW])

@@ -1,5 +1,8 @@
 """Decides the levels that are defined by visible writes (see ``views``), including absent rows.
 
+A select sees the writers of the versions that it returns. An update or a delete sees the writer of
+the version that it replaces, because it found that version's value.
+
 If the newest version of a row that a select must see matches its condition, and the row is absent,
 the select read a later version that does not match. It then sees the writer of that version, which
 may in turn require it to see more. This is repeated until nothing changes, or a select has missed
@@ -33,8 +36,8 @@ class VisibilityRule(NamedTuple):
 
     Attributes:
         kind: the anomaly of a select that misses one of them.
-        edges: the kinds of edges, besides wr, whose source is visible to their target.
-        later_only: whether only the selects after the one that saw a writer must see it.
+        edges: the kinds of edges, besides wr and ww, whose source is visible to their target.
+        later_only: whether only the selects after the step that saw a writer must see it.
         cycles: the forbidden cycles, as defined in ``cycles``, without predicate rw edges.
     """
 
@@ -50,7 +53,7 @@ RULES: Final = {
     "repeatable-read": VisibilityRule("G-monotonic", later_only=True, cycles=(3, 0)),
     "read-atomic": VisibilityRule("fractured-read"),
     "causal": VisibilityRule("causality-violation", transitive=True),
-    "parallel-snapshot-isolation": VisibilityRule("G-single-predicate", WW, transitive=True),
+    "parallel-snapshot-isolation": VisibilityRule("G-single-predicate", transitive=True),
     "strong-session-monotonic-atomic-view": VisibilityRule(
         "G-monotonic", later_only=True, cycles=(1, 1)
     ),
@@ -98,7 +101,7 @@ class Visibility:
         for absence in graph.absences:
             self._unexplained[id(absence.select)].append(absence)
         self._sources: list[dict[int, tuple[int, CycleEdge]]] = [{} for _ in data.transactions]
-        """For each transaction, those that it sees directly, with the first select that did."""
+        """For each transaction, those that it sees directly, with the first step that did."""
         self._ancestors = [0] * len(data.transactions)
         """For a transitive rule, the bit set of all transactions that each one sees."""
         edges = graph.items.part((graph.items.kind & rule.edges) > 0)
@@ -111,6 +114,8 @@ class Visibility:
                 self._see(
                     CycleEdge(write.txn, select.txn, WR, self._key_of[write.row]), select.micro
                 )
+        for old, new in chains.replaced:
+            self._see(CycleEdge(old.txn, new.txn, WW, self._key_of[new.row]), new.micro)
 
     def violation(self, budget: Budget) -> Proof | None:
         """Return a forbidden cycle, followed by the cycles that force its inferred edges.
@@ -136,8 +141,9 @@ class Visibility:
 
     def _returned(self, select: Select) -> Iterator[Write]:
         for row, value in select.result:
-            if row not in select.own:
-                yield self._data.rows[row].by_value[value]
+            write = self._data.rows[row].by_value[value]
+            if write.txn != select.txn:
+                yield write
 
     def _see(self, step: CycleEdge, micro: int) -> None:
         sources = self._sources[step.target]
@@ -187,8 +193,12 @@ class Visibility:
         return None
 
     def _stale_row(self, select: Select) -> CycleEdge | None:
+        first_versions: dict[int, Write] = {}
         for write in self._returned(select):
             newest = self._newest_visible(select, write)
+            first = first_versions.setdefault(write.row, write)
+            if first is not write:  # the select returned the row twice
+                newest = max(first, newest or write, key=self._versions[write.row].index)
             if newest is not None and newest is not write:
                 return CycleEdge(select.txn, newest.txn, RW, self._key_of[write.row])
         return None
@@ -212,7 +222,7 @@ class Visibility:
                 return CycleEdge(select.txn, newest.txn, RW, key)
             # Whichever later version the select read, it follows ``leave``.
             self._inferred.append(CycleEdge(leave.txn, select.txn, WR, key))
-            if self._assumes or self._rule.edges == WW or self._is_only_reason(select, later):
+            if self._assumes or self._rule.transitive or self._is_only_reason(select, later):
                 self._see(self._inferred[-1], select.micro)
             else:
                 self.is_ambiguous = True
