@@ -557,7 +557,8 @@ _KINDS_BY_CATEGORY: Final[Mapping[str, Mapping[str, _Entry]]] = {
         "revoked-key": _Entry(
             "incomplete revocation",
             "A read returned a key that is attached to a lease, although the lease had been "
-            "revoked before the read began.",
+            "revoked before the read began. Or a revoked lease accepted a key or a second "
+            "revocation.",
         ),
         "lost-lease": _Entry(
             "lost lease or key",
