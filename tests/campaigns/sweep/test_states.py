@@ -1,6 +1,7 @@
 """Comparisons of states: the rules on made-up data, and the readers on real servers and files."""
 
 import contextlib
+import dataclasses
 import random
 import shutil
 import sqlite3
@@ -105,6 +106,22 @@ def test_gaps_in_sequences_and_dismissed_columns_are_no_leads():
     assert leads(0, first_id=2, stock=2) == leads(0, stock=2)
     assert not leads(0, status="retried", dismiss=["orders.status"])
     assert not leads(0, ok=False, orders=0, stock=0, dismiss=["db:ledger"])
+
+
+def test_an_attempt_is_compared_only_with_those_in_which_as_many_actions_failed():
+    def compared(*acknowledged):
+        """Compare an attempt that placed one order with a recording that placed two."""
+        generator = random.Random(0)
+        both = [shop(generator, orders=2, charges=2, stock=2) for _ in range(3)]
+        outcomes = [outcome(NO_FAULTS, change) for change in both]
+        outcomes.append(outcome(FAULT, shop(generator)))
+        outcomes = [dataclasses.replace(each, acknowledged=(True, True)) for each in outcomes]
+        outcomes[-1] = dataclasses.replace(outcomes[-1], acknowledged=acknowledged)
+        comparison = StateComparison(outcomes, Dismissals(()))
+        return len(comparison.leads()), comparison.undecided
+
+    assert compared(True, True) == (1, 0)
+    assert compared(True, False) == (0, 1)
 
 
 def files_change(before, after):
