@@ -185,7 +185,7 @@ READS = """\
         (
             [(9000, 2), (9100, 1)],
             "invalid",
-            "process 1 read 1, although 1 had been overwritten",
+            "process b read 1, although 1 had been overwritten",
         ),
     ],
 )

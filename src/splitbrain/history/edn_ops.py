@@ -151,7 +151,7 @@ def fields_of_op(op: Op) -> dict[str, str]:
     if op.time_ns != -1:
         fields[":time"] = str(op.time_ns)
     fields[":type"] = _TYPES[op.type]
-    fields[":process"] = ":nemesis" if nemesis else str(op.process)
+    fields[":process"] = ":nemesis" if nemesis else str(int(op.process))
     fields[":f"] = _name_text(op.f)
     value = value_text(op.value, txn=op.f == "txn")
     if op.key is None:

@@ -11,6 +11,7 @@ import msgspec
 from splitbrain.errors import MalformedFile
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.history import History, Mispaired
+from splitbrain.history.named_process import named_process
 from splitbrain.history.op import NEMESIS, Op
 
 LineAt = Callable[[int], int | None]
@@ -136,20 +137,30 @@ class ProcessNames:
 
     def __init__(self) -> None:
         self._numbers: dict[str, int] = {}
+        self._invented: set[str] = set()
 
     def number(self, name: str) -> int:
         """Return a temporary number for the name, which ``assign_numbers`` later replaces."""
         return self._numbers.setdefault(name, _TEMPORARY_NUMBERS - len(self._numbers))
+
+    def invent(self, name: str) -> int:
+        """Like ``number``, for a name that is not in the file, and that messages do not use."""
+        self._invented.add(name)
+        return self.number(name)
 
     def assign_numbers(self, ops: list[Op]) -> tuple[str, ...]:
         """Replace the temporary numbers in ``ops`` with unused ones, and return a note about them."""
         if not self._numbers:
             return ()
         first = max([NEMESIS, *(op.process for op in ops)]) + 1
+        processes = [
+            number if name in self._invented else named_process(number, name)
+            for number, name in enumerate(self._numbers, start=first)
+        ]
         for position, op in enumerate(ops):
             if op.process <= _TEMPORARY_NUMBERS:
-                number = first + _TEMPORARY_NUMBERS - op.process
-                ops[position] = msgspec.structs.replace(op, process=number)
+                process = processes[_TEMPORARY_NUMBERS - op.process]
+                ops[position] = msgspec.structs.replace(op, process=process)
         names = list(self._numbers)[:5]
         numbers = ", ".join(f"{name} is {first + number}" for number, name in enumerate(names))
         ellipsis = " ..." if len(self._numbers) > len(names) else ""
@@ -216,7 +227,7 @@ def with_processes(ops: Iterable[Op], names: ProcessNames) -> Iterator[Op]:
             )
         name = open_name or f"operation {number}"
         open_name = name if op.type == "invoke" else None
-        yield msgspec.structs.replace(op, process=names.number(name))
+        yield msgspec.structs.replace(op, process=names.invent(name))
 
 
 def with_invocations(source: FileEvents) -> FileEvents:

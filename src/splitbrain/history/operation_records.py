@@ -5,7 +5,7 @@
 
 Each record becomes an invocation and a completion. As in Porcupine, only the times order the
 operations, and equal times do not order them. A client whose operations overlap, or that continues
-after an unknown outcome, therefore becomes several processes.
+after an unknown outcome, therefore becomes several processes, which all keep its name.
 
 The outcome is unknown if the return time is missing, -1, 0 or the largest 64-bit integer, or if the
 record has an error that ``error_texts`` does not explain. That is never a false alarm, because such
@@ -34,6 +34,7 @@ from splitbrain.history.field_sample import FieldSample, flattened
 from splitbrain.history.file_events import FileEvents, Remarks
 from splitbrain.history.foreign_json import Entry, times_and_unit, without_colons
 from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
+from splitbrain.history.named_process import named_process
 from splitbrain.history.op import Op, OpType
 from splitbrain.history.renaming import (
     OUTCOMES,
@@ -553,19 +554,22 @@ def _is_process_number(client: str | None) -> bool:
 def _processes(operations: Sequence[Operation], by_call: Sequence[int]) -> list[int]:
     """Return the process of each operation. A numbered client starts as the process of its number."""
     clients = {op.client for op in operations}
-    numbers = {client: int(client) for client in clients if _is_process_number(client)}
-    unused = count(max(numbers.values(), default=-1) + 1)
+    firsts = {client: int(client) for client in clients if _is_process_number(client)}
+    unused = count(max(firsts.values(), default=-1) + 1)
     busy_until: dict[Any, list[tuple[float, int]]] = defaultdict(list)
     processes = [0] * len(operations)
     for position in by_call:
         op = operations[position]
         heap = busy_until[op.client]  # the client's processes, with the first to be idle on top
-        if op.client is not None and heap and heap[0][0] < op.call:
-            process = heapq.heappop(heap)[1]
-        elif op.client in numbers:
-            process = numbers.pop(op.client)
-        else:
+        if op.client is None:
             process = next(unused)
+        elif heap and heap[0][0] < op.call:
+            process = heapq.heappop(heap)[1]
+        elif not heap and op.client in firsts:
+            process = firsts[op.client]
+        else:
+            number = next(unused)
+            process = named_process(number, op.client, firsts.setdefault(op.client, number))
         is_open = op.type == "info" or op.end is None
         heapq.heappush(heap, (math.inf if is_open else op.end, process))
         processes[position] = process

@@ -194,7 +194,8 @@ def _pairs_up(source: FileEvents) -> bool:
 def _set_back_text(source: FileEvents, clients: _Clients, set_back: Ints) -> str:
     """Describe the first clock that was set back, and where that happened."""
     position = int(set_back.min())
-    who = (source.ops[position].ext or {}).get("process", int(clients.process[position]))
+    op = source.ops[position]
+    who = (op.ext or {}).get("process", op.process)
     text = f"the clock of process {who} was set back at {_location(source, position)}"
     count = len(np.unique(clients.process[set_back]))
     return text if count == 1 else f"the clocks of {count} processes were set back: {text}"

@@ -41,6 +41,7 @@ from splitbrain.checkers.result_text import because, process_step
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import ACKNOWLEDGED, Anomaly, Step
 from splitbrain.history.history import History
+from splitbrain.history.named_process import name_of
 from splitbrain.history.op import Op
 
 _TIME_SUFFIXES: Final = {PROCESS: "-process", REALTIME: "-realtime"}
@@ -308,6 +309,7 @@ class Explainer:
             boxes.append(
                 Box(
                     process=txn.begin.process,
+                    client=name_of(txn.begin.process),
                     op=txn.begin.index,
                     begin_ns=txn.begin.time_ns,
                     end_ns=None if txn.end is None else txn.end.time_ns,

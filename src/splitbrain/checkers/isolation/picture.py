@@ -42,6 +42,7 @@ class Box(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """A transaction.
 
     Attributes:
+        client: the name of its process in a history file, if that is not its number.
         op: the index of its invocation.
         begin_ns: the time of its invocation, or -1 if the history has no times.
         end_ns: the time of its completion, or None if it never completed.
@@ -51,6 +52,7 @@ class Box(msgspec.Struct, frozen=True, omit_defaults=True, kw_only=True):
     """
 
     process: int
+    client: str = ""
     op: int
     begin_ns: int
     end_ns: int | None = None

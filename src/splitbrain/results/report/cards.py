@@ -31,6 +31,7 @@ from markupsafe import Markup
 from splitbrain.checkers.time_text import TimeFormat
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.edn_ops import line_of_op, unmarked
+from splitbrain.history.named_process import client_of
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.anomaly_kinds import kind_label
@@ -432,10 +433,10 @@ def _diagrams(
         order_operations={interval.begin.index: interval for interval in order_operations},
         title_max=limits.title,
     )
-    involved = {interval.begin.process for interval in shown_operations}
-    others = {interval.begin.process for interval in neighbors} - involved
+    involved = {client_of(interval.begin.process) for interval in shown_operations}
+    others = {client_of(interval.begin.process) for interval in neighbors} - involved
     return _Diagrams(
-        draw([interval for interval in neighbors if interval.begin.process in involved]),
+        draw([each for each in neighbors if client_of(each.begin.process) in involved]),
         draw(neighbors) if others else None,
         len(others),
     )

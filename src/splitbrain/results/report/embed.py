@@ -29,6 +29,7 @@ import numpy as np
 import numpy.typing as npt
 from markupsafe import Markup
 
+from splitbrain.history.named_process import name_of
 from splitbrain.results.report.frame import OK, Frame, Ints
 from splitbrain.results.report.size_limits import NAME_MAX, VALUE_MAX, abbreviate, cut
 from splitbrain.results.text import count, key_text, plural, value_text
@@ -323,7 +324,13 @@ def _columns_text(frame: Frame, sample: Sample, workers: Ints, length: int) -> s
         "g": [texts.value(end and end.ext) for _, end in pairs],
         "s": sample.is_even_sample.astype(np.int64).tolist(),
     }
-    table = {"texts": texts.table, "cut": sorted(texts.cut_positions)}
+    processes = {begin.process for begin, _ in pairs}
+    names = {
+        int(process): key_text(cut(name, NAME_MAX))
+        for process in sorted(processes)
+        if (name := name_of(process))
+    }
+    table = {"texts": texts.table, "cut": sorted(texts.cut_positions), "names": names}
     document = json.dumps({**table, **columns}, separators=(",", ":"))
     packed = gzip.compress(document.encode(), compresslevel=6, mtime=0)
     return base64.b64encode(packed).decode()

@@ -30,6 +30,7 @@ from typing import Any, NamedTuple
 
 from markupsafe import Markup, escape
 
+from splitbrain.history.named_process import name_of
 from splitbrain.results.bands import Application, target_label
 from splitbrain.results.report.frame import Interval
 from splitbrain.results.report.order_line import LabelArea, route
@@ -39,6 +40,7 @@ from splitbrain.results.text import key_text, plural, shorten, value_text, visib
 
 WIDTH = 1000
 GUTTER = 132
+_ROW_LABEL_MAX = 20
 ROW = 30
 BAR = 20
 TOP = 8
@@ -294,7 +296,7 @@ def draw(
 def _row_label(label: str, y: float) -> str:
     return (
         f'<text class="row" x="{GUTTER - 10}" y="{y:.0f}" text-anchor="end">'
-        f"{escape(shorten(visible(label), 20))}</text>"
+        f"{escape(shorten(visible(label), _ROW_LABEL_MAX))}</text>"
     )
 
 
@@ -303,7 +305,10 @@ def _process(
 ) -> _Drawing:
     """Draw the row of one process."""
     node = next((i.node for i in line if i.node), None)
-    row_label = f"process {line[0].begin.process}" + (f" \u00b7 {node}" if node else "")
+    process = line[0].begin.process
+    row_label = f"process {process}" + (f" \u00b7 {node}" if node else "")
+    if name_of(process) and len(row_label) > _ROW_LABEL_MAX:
+        row_label = row_label.removeprefix("process ")
     elements, left, height = [_row_label(row_label, y + 19)], float(GUTTER), ROW
     label_areas: list[LabelArea] = []
     for interval, next_interval in itertools.zip_longest(line, line[1:]):

@@ -32,6 +32,8 @@ _VERSIONS_MAX: Final = 40
 _TEXT_MAX: Final = 60
 
 _HEAD: Final = 130
+_CLIENT_MAX: Final = 14
+"""The number of characters that fit between the name of a transaction and its operations."""
 """Width of the label before the micro-operations."""
 _ROW: Final = 46
 _MICRO: Final = 26
@@ -175,7 +177,10 @@ class _Layout:
                 f'height="{_ROW}" rx="7"/>'
             )
             yield _text(11, y + 19, f"T{number + 1}", "name")
-            yield _text(27 + 8 * len(str(number + 1)), y + 19, f"process {box.process}", "soft")
+            client = shorten(box.client, _CLIENT_MAX) or f"process {box.process}"
+            if box.client.isdecimal():
+                client = f"process {client}"
+            yield _text(27 + 8 * len(str(number + 1)), y + 19, client, "soft")
             yield _text(11, y + 36, _time_text(box), "soft")
             for micro in box.micros[:_MICROS_MAX]:
                 x, width = self._micros[row, micro.place]

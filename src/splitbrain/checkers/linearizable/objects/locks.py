@@ -37,6 +37,7 @@ from splitbrain.checkers.scope import splits_by_key
 from splitbrain.errors import BadOperation, RequestError
 from splitbrain.history.contradictions import with_replaced
 from splitbrain.history.history import History, freeze
+from splitbrain.history.named_process import client_of
 from splitbrain.history.op import Op
 
 _AT_LEAST: Final = "at least"
@@ -124,7 +125,7 @@ class Lock(Mutex):
 
     def owner(self, invoke: Op) -> Any:
         name = requested_owner(invoke)
-        return invoke.process if name is None else name
+        return client_of(invoke.process) if name is None else name
 
     @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:

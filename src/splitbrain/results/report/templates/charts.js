@@ -88,7 +88,7 @@ function hover(event) {
   cross.style.left = `${event.clientX - strips.getBoundingClientRect().left}px`;
   const lines = [seconds(Math.max(0, ms))];
   const at = opAt(event);
-  if (at >= 0) lines.push(`#${ops.i[at]} process ${ops.p[at]} ${brief(at)}`);
+  if (at >= 0) lines.push(`#${ops.i[at]} process ${processName(at)} ${brief(at)}`);
   if (event.target.title) lines.push(event.target.title);
   lines.push(...bandsAt(ms).slice(0, 4));
   tip.replaceChildren(...lines.map((line, place) => make(place ? "div" : "b", {}, line)));

@@ -30,6 +30,7 @@ function span(us) {
 // p process, w worker, o outcome, s 1 if the operation represents `meta.weight` operations.
 // These columns hold positions in `texts` (-1 if none): f function, k key, a argument, r result,
 // n node, x error, g extra data.  `cut` holds the positions of the texts that were truncated.
+// `names` maps a process to its client's name in a history file, if that is not its number.
 let ops = null;
 
 function sums(differences) {
@@ -67,6 +68,7 @@ async function unpack() {
   ops = loaded;
 }
 
+const processName = (at) => ops.names[ops.p[at]] ?? `${ops.p[at]}`;
 const text = (column, at) => (ops[column][at] < 0 ? "" : ops.texts[ops[column][at]]);
 const startMs = (at) => ops.t[at] / 1000;
 const stopMs = (at) => (ops.d[at] < 0 ? Math.max(meta.end, startMs(at)) : (ops.t[at] + ops.d[at]) / 1000);

@@ -12,7 +12,7 @@ let appliedFilter = ""; // the filter for which `matches` was computed
 function haystackOf(at) {
   if (!haystack) haystack = new Array(ops.n_);
   haystack[at] ??= [
-    `#${ops.i[at]}`, `process:${ops.p[at]}`, `p:${ops.p[at]}`, `f:${text("f", at)}`, `key:${text("k", at)}`,
+    `#${ops.i[at]}`, `process:${processName(at)}`, `p:${processName(at)}`, `f:${text("f", at)}`, `key:${text("k", at)}`,
     `node:${text("n", at)}`, `value:${valueText(at)}`, OUTCOMES[ops.o[at]], text("x", at), text("g", at),
   ].join(" ").toLowerCase() + " ";
   return haystack[at];
@@ -56,12 +56,12 @@ function filter() {
   const outcome = $("filter-outcome").value;
   if (outcome) exact.push(["o", OUTCOMES.indexOf(outcome)]);
   const process = $("filter-process").value.trim();
-  if (process) exact.push(["p", +process]);
-  filtered = words.length > 0 || exact.length > 0;
+  filtered = words.length > 0 || exact.length > 0 || process !== "";
   if (!filtered) { matches = null; return; }
   matches = new Uint8Array(ops.n_);
   for (let at = 0; at < ops.n_; at++) {
     if (!exact.every(([column, wanted]) => ops[column][at] === wanted)) continue;
+    if (process && processName(at) !== process) continue;
     const hay = words.length && at !== requested ? haystackOf(at) : "";
     // A field term or an index must match exactly, so that process:1 does not match process 12.
     if (at === requested || words.every((word) => hay.includes(/[:#]/.test(word) ? `${word} ` : word))) matches[at] = 1;
@@ -95,7 +95,7 @@ function list() {
     const link = make("a", { href: `#op=${ops.i[at]}` }, `${ops.i[at]}${end}`);
     const value = valueText(at);
     return make("tr", { "data-op": ops.i[at], class: at === chosen ? "chosen" : "" },
-      cell(link, "n"), cell(seconds(startMs(at)), "n"), cell(span(ops.d[at]), "n"), cell(`${ops.p[at]}`, "n"),
+      cell(link, "n"), cell(seconds(startMs(at)), "n"), cell(span(ops.d[at]), "n"), cell(processName(at), "n"),
       cell(text("n", at)), cell(text("f", at)), cell(text("k", at)),
       cell(value.length > 200 ? `${value.slice(0, 199)}…` : value, "value"), last);
   }));
@@ -142,7 +142,7 @@ function countConcurrent(at) {
 function detail(at) {
   const end = ops.e[at] > 0 ? ` and ${ops.i[at] + ops.e[at]}` : "";
   const rows = [
-    ["events", `${ops.i[at]}${end}`], ["process", `${ops.p[at]} (worker ${ops.w[at]})`], ["node", text("n", at)],
+    ["events", `${ops.i[at]}${end}`], ["process", `${processName(at)} (worker ${ops.w[at]})`], ["node", text("n", at)],
     ["function", text("f", at)], ["key", text("k", at)],
     ["full value in", fullValueLocation(at)], ["argument", text("a", at)], ["result", text("r", at)],
     ["outcome", OUTCOMES[ops.o[at]]], ["error", text("x", at)], ["extra data", text("g", at)],
