@@ -235,7 +235,8 @@ def test_stray_lines_of_a_jepsen_text_are_counted(tmp_path: Path) -> None:
 
 
 def test_times_that_some_events_lack_are_not_dropped(tmp_path: Path) -> None:
-    history = [*renamed(JOINED, "time", "ts"), {"process": 2, "type": "invoke", "f": "read"}]
+    untimed = {"process": 2, "type": "invoke", "f": "read", "key": "x"}
+    history = [*renamed(JOINED, "time", "ts"), untimed]
     with pytest.raises(RequestError, match='the field "ts" would reorder them'):
         splitbrain.check(save(tmp_path, history), model="kv")
     with pytest.raises(RequestError, match="event 6 has no such field"):

@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 
 import splitbrain
+from splitbrain.commands import check
 from splitbrain.errors import RequestError
 from splitbrain.runner.checking import check as check_module
 
@@ -305,3 +307,51 @@ def test_an_event_keeps_its_type_unless_a_field_changes_the_verdict(
     assert check("b") == ["valid"]
     assert check("b", "a") == ["invalid"]
     assert check("a") == (["valid", "invalid"] if is_outcome else ["invalid"])
+
+
+@pytest.mark.parametrize("key", ["x", "y"])
+@pytest.mark.parametrize("failure", [{"type": "err", "error": "reset"}, {"error": "E17"}])
+def test_a_real_anomaly_does_not_excuse_one_that_an_unused_field_explains(
+    tmp_path: Path, key: str, failure: Record
+) -> None:
+    records = [record("put", "a"), {"op": "get", "key": "x", "reply": failure}]
+    records += [record("put", "b", key=key), record("put", "c", key=key)]
+    records.append({"op": "get", "key": key, "reply": {"value": "b"}})
+    path, fields = save(tmp_path, records), ["output=reply.value"]
+    with pytest.raises(RequestError, match=r":2: .* may be its outcome"):
+        splitbrain.check(path, fields=fields)
+    result = splitbrain.check(path, fields=[*fields, "error=reply.error"])
+    assert [anomaly.key for anomaly in result.anomalies] == [key]
+
+
+@pytest.mark.parametrize("ways", [("whole",), ("parts",)])
+@pytest.mark.parametrize(
+    ("value", "option"), [("nil", """'"nil"'"""), ("(none)", """'"(none)"'"""), (-1, "-1")]
+)
+def test_an_initial_value_is_suggested_only_if_it_explains_a_read(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    ways: tuple[str, ...],
+    value: Any,
+    option: str,
+) -> None:
+    monkeypatch.setattr(check_module, "choose_ways", lambda *_: ways)
+
+    def output(*records: Record) -> str:
+        path = save(tmp_path, [*records], as_events=True)
+        return str(CliRunner().invoke(check.command, [str(path), "--model", "kv"]).stdout)
+
+    early = output(record("get", value), record("put", 7), record("get", 7))
+    assert "INVALID" in early
+    assert f"add --initial {option};" in early
+    late = output(record("put", 7), record("get", value))
+    assert "INVALID" in late
+    assert "--initial" not in late
+
+
+def test_a_field_that_is_no_return_time_can_be_ignored(tmp_path: Path) -> None:
+    records = [record("put", "a", end=None, size=5), record("get", None, end=None, size=6)]
+    path = save(tmp_path, records)
+    with pytest.raises(RequestError, match="add --field ignore=size"):
+        splitbrain.check(path)
+    assert splitbrain.check(path, fields=["ignore=size"]).verdict == "unknown"

@@ -345,7 +345,9 @@ def _report(request: Request, path: Path, start_s: float | None) -> PathReport:
             notes = tuple(note for note in notes if note not in listed)
     elif lines:
         if skipped := unchecked(checked.result):
-            lines[0] += f" (skipped: {skipped[0]})"
+            # The last one is about the file, such as its failed cas operations.
+            texts = dict.fromkeys((skipped[0], skipped[-1]))
+            lines[0] += f" (skipped: {visible('; '.join(texts))})"
         if functions := checked.result.stats.get("never_succeeded"):
             lines[0] += f" (no {visible(shorten(' or '.join(functions), 80))} succeeded)"
     if request.options.witness and is_valid and not request.as_json:

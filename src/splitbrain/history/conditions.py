@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from splitbrain.history.failed_cas import with_mismatches
 from splitbrain.history.field_map import FieldMap
 from splitbrain.history.field_sample import flattened
 from splitbrain.history.file_events import FileEvents
@@ -21,16 +22,13 @@ MAYBE: Final = "ErrMaybe"
 REPLIES: Final = (WRONG_VERSION, NO_KEY, MAYBE)
 _WRITES: Final = ("put", "write")
 _PLACEHOLDER: Final = "of the writes expect {!r}, as all reads do, and count as unconditional"
-_FAILED: Final = (
-    "of the conditional writes failed, so their conditions were not checked. If a false flag "
-    "means a mismatch, name it with --field output=put:FLAG instead of outcome="
-)
 
 
 def with_conditions(source: FileEvents, fields: FieldMap) -> FileEvents:
     """Move the conditions that the options name into the values of the operations."""
     if "expected" in fields.sources:
         source = _with_expected_values(source, fields.sources["expected"])
+    source = with_mismatches(source, fields)
     if "version" in fields.sources:
         source = _with_versions(source, fields)
     return source
@@ -89,8 +87,6 @@ def _with_expected_values(source: FileEvents, paths: Sequence[str]) -> FileEvent
             if values[0] != "":
                 skipped[_PLACEHOLDER.format(values[0])] += 1
         elif invoke.f in (*_WRITES, "delete"):
-            if ops[positions[-1]].type == "fail":
-                skipped[_FAILED] += 1
             for position in positions:
                 is_declined = position != positions[0] and ops[position].value is False
                 value = False if is_declined else [values[0], invoke.value]

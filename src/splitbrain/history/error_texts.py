@@ -57,6 +57,11 @@ def meaning_of(text: str, stated: Mapping[str, str] = {}) -> str | None:
     return _usual_meaning(text)
 
 
+def typed_part(text: str) -> str:
+    """Return a part of an error that an option can name, because it is short and has no comma."""
+    return max(text.split(","), key=len).strip()[:80]
+
+
 @lru_cache(maxsize=1024)
 def _usual_meaning(text: str) -> str | None:
     if _NO_ERROR.fullmatch(text):

@@ -9,6 +9,7 @@
     outcome=swapped        a completion failed if this field is false
     failed=aborted         a completion failed if this field is true
     error:absent=no rows   an error that contains this text means that a read found no value
+    error:mismatch=stale   an error that contains this text means that a cas found another value
     version=rev            a put requires this version, and a get returns it
     expected=old           a put requires this value
     ignore=id              the field is harmless
@@ -31,7 +32,8 @@ TARGETS: Final = (
 )  # fmt: skip
 CONDITIONS: Final = ("version", "expected")
 _TRANSLATED: Final = ("f", "type", "error")
-_MEANINGS: Final = ("ok", "absent", "fail", "info")
+MISMATCH: Final = "mismatch"
+_MEANINGS: Final = ("ok", "absent", MISMATCH, "fail", "info")
 
 
 class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,12 +42,19 @@ class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
     Attributes:
         sources: for each standard name, the fields of the file that hold it.
         words: for ``f``, ``type`` and ``error``, the standard word for each text in the file.
+        mismatches: the texts of ``error:mismatch``, which apply after the events have been read.
         ignored: the fields that the user declared harmless.
     """
 
     sources: Mapping[str, tuple[str, ...]] = {}
     words: Mapping[str, Mapping[str, str]] = {}
+    mismatches: tuple[str, ...] = ()
     ignored: tuple[str, ...] = ()
+
+    @property
+    def error_meanings(self) -> dict[str, str]:
+        """The meaning of each error text that an option names."""
+        return {**self.words.get("error", {}), **dict.fromkeys(self.mismatches, MISMATCH)}
 
     @property
     def renames(self) -> bool:
@@ -84,7 +93,12 @@ class FieldMap(msgspec.Struct, frozen=True, kw_only=True):
             name: {**self.words.get(name, {}), **other.words.get(name, {})}
             for name in (*self.words, *other.words)
         }
-        return FieldMap(sources=sources, words=words, ignored=self.ignored + other.ignored)
+        return FieldMap(
+            sources=sources,
+            words=words,
+            mismatches=self.mismatches + other.mismatches,
+            ignored=self.ignored + other.ignored,
+        )
 
 
 NO_FIELDS: Final = FieldMap()
@@ -103,6 +117,7 @@ def parse_fields(given: Any) -> FieldMap:
     """
     sources: dict[str, tuple[str, ...]] = {}
     words: dict[str, dict[str, str]] = {}
+    mismatches: tuple[str, ...] = ()
     for text in _texts(given):
         name, _, listed = text.partition("=")
         target, has_word, word = map(str.strip, name.partition(":"))
@@ -123,12 +138,14 @@ def parse_fields(given: Any) -> FieldMap:
                 f"invalid value {text!r} for --field: the meaning of an error must be one of "
                 f"{', '.join(_MEANINGS)}"
             )
-        if has_word:
+        if (target, word) == ("error", MISMATCH):
+            mismatches += fields
+        elif has_word:
             words.setdefault(target, {}).update(dict.fromkeys(fields, word))
         else:
             sources[target] = (*sources.get(target, ()), *fields)
     ignored = sources.pop("ignore", ())
-    return FieldMap(sources=sources, words=words, ignored=ignored)
+    return FieldMap(sources=sources, words=words, mismatches=mismatches, ignored=ignored)
 
 
 def _texts(given: Any) -> list[str]:

@@ -23,6 +23,7 @@ from splitbrain.history.edn import gather_edn, gather_edn_blocks
 from splitbrain.history.edn_ops import unmarked
 from splitbrain.history.event_order import order_events
 from splitbrain.history.excerpt import Unsplittable
+from splitbrain.history.failed_cas import with_mismatches
 from splitbrain.history.field_map import NO_FIELDS, FieldMap
 from splitbrain.history.file_events import FileEvents, Order, OrderedEvents
 from splitbrain.history.foreign_json import find_time_field, set_times, without_colons
@@ -253,7 +254,8 @@ def read_blocks(
     if format_ not in readers:
         raise Unsplittable(f"it is in the {format_} format")
     blocks = map(_with_plain_functions, readers[format_](path))
-    return mapped_files.renamed_blocks(blocks, fields) if fields.renames else blocks
+    renamed = mapped_files.renamed_blocks(blocks, fields) if fields.renames else blocks
+    return (with_mismatches(block, fields) for block in renamed)
 
 
 def from_events(
@@ -344,7 +346,12 @@ def _gather_mapped(
         gather_events = partial(gather_edn, keep_text=keep_text)
     elif format_ == "jepsen-log":
         gather_events = partial(gather_jepsen_text, keep_text=keep_text)
-    if not fields.renames:
+    if (
+        not fields.renames and format_ == OPERATIONS
+    ):  # its reader also applies the other options
+        return mapped_files.gather_json(path, fields, has_operations=True)
+    outdates_text = bool(fields.mismatches) and keep_text and format_ in JEPSEN
+    if not fields.renames and not outdates_text:
         return with_poll_results(gather_events(path))
     if format_ in (PLUME, ETCD_REPORT):
         raise RequestError(

@@ -127,7 +127,7 @@ def _with_certain_errors(
     blocks: Iterable[FileEvents], fields: FieldMap
 ) -> Iterator[FileEvents]:
     """Reject the errors whose readings only a check of the whole file compares."""
-    stated = fields.words.get("error", {})
+    stated = fields.error_meanings
     for block in blocks:
         for op in block.ops:
             matters = op.type == "fail" or (op.type == "info" and op.f in READS)

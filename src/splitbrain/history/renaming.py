@@ -33,6 +33,9 @@ OUTCOMES: Final = {
         ("absent", "404", "not_found", "not-found", "not found", "notfound"), "absent"
     ),
 }
+_PLAIN_OUTCOMES: Final = {
+    word for word in OUTCOMES if OUTCOMES[word] == "ok" or word.startswith(("fail", "false"))
+}
 PRESENCE_FLAGS: Final = ("found", "exists", "existed")
 _FALSE_OUTCOME: Final = "outcome is false"
 """The error of a read with a false flag, which in Go often means that it found nothing."""
@@ -203,6 +206,8 @@ class FieldFinder:
             type_ = "ok" if f == "delete" else "fail"
         if type_ in ("ok", "absent"):
             return type_, None
+        if type_ == "fail" and error is None and f == "cas":
+            error = _failure_word(standard)
         return type_, error
 
     def flags_absence(self, record: Mapping[str, Any], standard: Found, f: str) -> bool:
@@ -280,6 +285,12 @@ class FieldFinder:
             rivals.append(("output", chosen["output"], chosen["value"]))
         sources += [_Source(target, "", (name,)) for target, name in chosen.items()]
         return _Plan(sources, others, rivals)
+
+
+def _failure_word(standard: Found) -> str | None:
+    """Return an outcome that may be the reason for a failure, such as 409 or ``aborted``."""
+    words = map(word_of, standard.get("outcome", ()))
+    return next((word for word in words if word.lower() not in _PLAIN_OUTCOMES), None)
 
 
 def _reject_rival(role: str, name: str, rival: str, flat: Mapping[str, Any], f: str) -> None:

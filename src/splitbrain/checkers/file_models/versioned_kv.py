@@ -16,6 +16,7 @@ from splitbrain.checkers.linearizable.model import (
 from splitbrain.checkers.linearizable.sequential_object import ANY, BundledObject
 from splitbrain.checkers.result_text import show
 from splitbrain.history.conditions import MAYBE, NO_KEY, REPLIES, VERSIONED_KV, WRONG_VERSION
+from splitbrain.history.failed_cas import is_mismatch
 from splitbrain.history.history import History
 from splitbrain.history.op import Op
 
@@ -36,6 +37,8 @@ class VersionedKv(BundledObject):
         super().__init__()
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
+        if completion is not None and is_mismatch(completion) and invoke.f in ("put", "write"):
+            return invoke.f, self._entry(invoke), WRONG_VERSION
         if super().action(invoke, completion) is None:
             return None
         if completion is None or completion.type != "ok":

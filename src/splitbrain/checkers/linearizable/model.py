@@ -177,11 +177,12 @@ class Register:
 
     def _observation(self, function: str, invoke: Op, completion: Op) -> Action | None:
         ext = completion.ext or {}
-        if "observed" in ext:
-            return ("read", as_state(ext["observed"]))
+        observed = as_state(ext["observed"]) if "observed" in ext else None
         if function == "cas" and ext.get("mismatch") is True:
-            return ("not", as_state(_pair(invoke)[0]))
-        return None
+            expected = as_state(_pair(invoke)[0])
+            if observed is None or observed == expected:
+                return ("not", expected)
+        return None if observed is None else ("read", observed)
 
     @splits_by_key
     def split(self, history: History) -> Mapping[Any, History]:

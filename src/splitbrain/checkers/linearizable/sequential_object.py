@@ -32,6 +32,7 @@ from splitbrain.checkers.scope import splits_by_key
 from splitbrain.env.plugin_attributes import BaseAttributes, declarations
 from splitbrain.errors import RequestError
 from splitbrain.history.edn_data import KeyedMap, edn_text
+from splitbrain.history.failed_cas import is_mismatch
 from splitbrain.history.history import Frozen, History, freeze
 from splitbrain.history.op import Op
 
@@ -154,10 +155,15 @@ class SequentialObject:
         return is_same_result(result, observed.get("value"))
 
     def action(self, invoke: Op, completion: Op | None) -> Action | None:
-        """Return the action of a call, or None for a failed call or a read with no known result."""
+        """Return the action of a call, or None for a failed call or a read with no known result.
+
+        A cas that failed with a mismatch has the result false, unless the model overrides ``step``.
+        """
         if self.functions and invoke.f not in self.functions:
             raise unknown_function(invoke, f"model {self.name}", self.functions)
         if completion is not None and completion.type == "fail":
+            if invoke.f == "cas" and is_mismatch(completion) and applies_mismatches(self):
+                return invoke.f, self.as_value(invoke.value), self.as_value(False)
             return None
         if completion is not None and completion.type == "ok":
             return invoke.f, self.as_value(invoke.value), self.as_value(completion.value)
@@ -176,6 +182,11 @@ class SequentialObject:
         argument = "" if value is None else f" {show(value)}"
         shows_nothing = result is ANY or (value is not None and result == value)
         return f"{f}{argument}" if shows_nothing else f"{f}{argument} -> {show(result)}"
+
+
+def applies_mismatches(model: SequentialObject) -> bool:
+    """Return whether a model has the standard ``step``, which understands a cas that failed."""
+    return type(model).step is SequentialObject.step
 
 
 def _with_keys_like(value: Any, example: Any) -> Any:

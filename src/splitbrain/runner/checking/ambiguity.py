@@ -39,6 +39,7 @@ from splitbrain.runner.checking.readings import (
     initial_readings,
     maybe_readings,
     require_same_verdict,
+    with_initial_hint,
 )
 
 _READS: Final = ("read", "get")
@@ -67,6 +68,10 @@ class _ModelCheck(msgspec.Struct, frozen=True):
         return evaluate_history(
             history, self.catalog, self.budget, model=self.model, **self.given
         )
+
+    @property
+    def takes_initial(self) -> bool:
+        return bool(applicable_options(self.catalog, self.model, {"initial": None}))
 
     def check_instants(self, history: History) -> tuple[str, Any]:
         """Decide whether some order of the events with equal timestamps makes the history valid."""
@@ -100,7 +105,7 @@ def check_recorded(
     """Check a file's events, and account for their fields.
 
     Raises:
-        Contradiction: a write has no value, or a field could fill an empty role.
+        Contradiction: an operation has no value or no key, or a field could fill an empty role.
     """
     model_check = make_model_check(model, recorded.options, options, catalog, budget)
     remarks = recorded.settled.remarks
@@ -126,6 +131,8 @@ def check_recorded(
         readings += maybe_readings(recorded.history)
     require_same_verdict(outcome.result, readings, options.fields, recheck)
     result = audit.conclude(outcome.result, outcome.history)
+    if model_check.takes_initial and "initial" not in options.model_options():
+        result = with_initial_hint(result, outcome.history, options.fields, recheck)
     notes = outcome.notes
     if result.verdict != VALID:  # only a valid verdict lists its assumptions
         notes += tuple(f"assumed: {text}" for text in remarks.assumed)

@@ -22,16 +22,22 @@ import msgspec
 
 from splitbrain.checkers.file_models.base import FileModel
 from splitbrain.checkers.linearizable.objects import locks
-from splitbrain.checkers.linearizable.sequential_object import SequentialObject, custom_classes
+from splitbrain.checkers.linearizable.sequential_object import (
+    SequentialObject,
+    applies_mismatches,
+    custom_classes,
+)
 from splitbrain.checkers.linearizable.version_order import ORDER
 from splitbrain.checkers.restating import with_notes
 from splitbrain.checkers.result_text import excerpt, name_list
 from splitbrain.checkers.runs.undecodable import UNDECODABLE
 from splitbrain.checkers.statement import Note
-from splitbrain.checkers.verdict import VALID, Observation, Result
+from splitbrain.checkers.verdict import UNKNOWN, VALID, Observation, Result
 from splitbrain.errors import MalformedFile, RequestError
-from splitbrain.history.conditions import REPLIES
+from splitbrain.history.conditions import REPLIES, VERSIONED_KV
 from splitbrain.history.contradictions import Contradiction
+from splitbrain.history.failed_cas import UncheckedFailures
+from splitbrain.history.field_map import MISMATCH
 from splitbrain.history.field_roles import (
     FEW_VALUES,
     Reading,
@@ -44,6 +50,7 @@ from splitbrain.history.file_events import Remarks
 from splitbrain.history.formats import JEPSEN, OPERATIONS
 from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.history import History
+from splitbrain.history.missing_keys import MissingKeys
 from splitbrain.history.missing_values import find_missing_values
 from splitbrain.history.op import Op
 from splitbrain.results.text import shorten
@@ -56,6 +63,7 @@ UNUSED_FIELDS: Final = "unused_fields"
 _READER_FIELDS: Final = ("process", "independent", UNDECODABLE)
 """The entries of ``ext`` that readers create, or that are read for every model."""
 _OBSERVED: Final = ("fail", "observed")
+_MISMATCH: Final = ("fail", MISMATCH)
 _NAMES_MAX: Final = 100
 _KINDS_MAX: Final = 24
 
@@ -65,6 +73,9 @@ class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         has_keys: whether each key is a separate object.
+        splits_itself: whether custom code decides which operations belong to one object.
+        conditional: the functions that write only if a condition holds, unless custom code reads
+            their failures.
         is_custom: whether the model comes from a plugin.
         sees_events: whether custom code receives whole events, and may therefore read any field.
     """
@@ -72,6 +83,8 @@ class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
     used: tuple[str | tuple[str, str], ...] = ()
     members: dict[str, tuple[str, ...]] = {}
     has_keys: bool = True
+    splits_itself: bool = False
+    conditional: tuple[str, ...] = ("cas",)
     is_custom: bool = False
     sees_events: bool = False
 
@@ -82,7 +95,9 @@ def _fields_of(name: str, options: CheckOptions, catalog: Catalog) -> _ModelFiel
         given = applicable_options(catalog, name, options.model_options())
         checker = make_checker(catalog, name, given)
     if checker is None or custom_classes(type(checker)):
-        return _ModelFields(is_custom=True, sees_events=True)
+        return _ModelFields(
+            splits_itself=True, conditional=(), is_custom=True, sees_events=True
+        )
     if isinstance(checker, FileModel):
         return _ModelFields(
             used=checker.extra_fields, members=checker.value_members, has_keys=checker.has_keys
@@ -100,13 +115,19 @@ def _fields_of(name: str, options: CheckOptions, catalog: Catalog) -> _ModelFiel
         members = dict.fromkeys(model.functions, locks.FIELDS)
         used += [*locks.FIELDS, "debug"]
     elif not isinstance(model, SequentialObject):
-        used += [_OBSERVED, ("fail", "mismatch")]
+        used += [_OBSERVED, _MISMATCH]
+    elif name == VERSIONED_KV or applies_mismatches(model):
+        used.append(_MISMATCH)
     custom = custom_classes(type(model))
+    overridden = {method for base in custom for method in vars(base)}
+    conditional = ("put", "write") if name == VERSIONED_KV else ("cas",)
     return _ModelFields(
         used=tuple(used),
         members={} if custom else members,
+        splits_itself="split" in overridden,
+        conditional=() if "action" in overridden else conditional,
         is_custom=bool(custom),
-        sees_events=any(vars(base).keys() & {"action", "split"} for base in custom),
+        sees_events=not overridden.isdisjoint(("action", "split")),
     )
 
 
@@ -137,14 +158,31 @@ class FieldAudit:
         if reads_errors or format_ in JEPSEN or _OBSERVED not in used:
             used.append(("fail", "error"))
         self._sample = FieldSample(used, self._model.members)
+        self._missing_keys = MissingKeys(self._fields)
+        self._failures = UncheckedFailures(
+            self._model.conditional,
+            [field for type_, field in (_OBSERVED, _MISMATCH) if (type_, field) in used],
+            self._fields,
+            has_types=format_ != OPERATIONS and not self._fields.derives_types,
+        )
         self._assumed: tuple[str, ...] = ()
         self._invoked: set[str] = set()
         self._succeeded = {"crash"}  # Maelstrom's way to restart a client, which never succeeds
 
     def add(self, ops: Iterable[Op]) -> None:
-        """Add the next events. ``ops`` is iterated several times."""
+        """Add the next events. ``ops`` is iterated several times.
+
+        Raises:
+            Contradiction: an operation has no key, although others have one.
+        """
+        invocations = [op for op in ops if op.type == "invoke"]
+        functions = {op.f for op in invocations}
+        if self._model.has_keys and not self._model.splits_itself:
+            self._missing_keys.add(invocations, functions)
         self._sample.add(ops, always=bool(self._remarks.wrapper))
-        self._invoked |= {op.f for op in ops if op.type == "invoke"}
+        self._invoked |= functions
+        if not self._invoked.isdisjoint(self._model.conditional):
+            self._failures.add(ops)
         missing = self._invoked - self._succeeded
         for op in ops:
             if not missing:
@@ -243,6 +281,18 @@ class FieldAudit:
             )
             for text, n in remarks.skipped.items()
         ]
+        if self._failures.count:
+            problem, *advice = self._failures.sentences()
+            skipped.append(
+                Observation(
+                    subject="failed conditional writes",
+                    expected=self._failures.count,
+                    observed=0,
+                    problem=problem,
+                    reason=None,
+                )
+            )
+            result = with_notes(result, *_failure_notes(problem, advice))
         return msgspec.structs.replace(
             with_notes(result, *_notes(untested, unused, examples)),
             stats={**result.stats, **{name: value for name, value in stats.items() if value}},
@@ -333,6 +383,15 @@ def _description(call: Call) -> str:
             {"ok": "succeeded", "fail": "failed"}.get(end.type, "had an unknown outcome")
         )
     return " ".join(words)
+
+
+def _failure_notes(problem: str, advice: Sequence[str]) -> Iterator[Note]:
+    """A valid verdict prints the problem as an observation, and an invalid one needs neither."""
+    yield Note(label="skipped", lines=(problem,), verdicts=(UNKNOWN,), is_footnote=True)
+    if advice:
+        yield Note(
+            label="hint", lines=tuple(advice), verdicts=(VALID, UNKNOWN), is_footnote=True
+        )
 
 
 def _notes(

@@ -45,7 +45,7 @@ from splitbrain.runner.checking.ambiguity import CheckedHistory, make_model_chec
 from splitbrain.runner.checking.evaluation import enforced, make_checker, unless_vacuous
 from splitbrain.runner.checking.field_audit import FieldAudit
 from splitbrain.runner.checking.options import CheckOptions
-from splitbrain.runner.checking.readings import require_same_verdict
+from splitbrain.runner.checking.readings import require_same_verdict, with_initial_hint
 
 
 class CheckedParts(msgspec.Struct, frozen=True):
@@ -163,7 +163,8 @@ def check_file_in_parts(
     if model is None or options.versions:
         raise Unsplittable("it has no model whose parts are independent")
     implied = {**formats.implied_options(format_), **stated}
-    given = make_model_check(model, implied, options, catalog, budget).given
+    model_check = make_model_check(model, implied, options, catalog, budget)
+    given = model_check.given
 
     def check_fields(
         fields: FieldMap, changes: Mapping[str, Any]
@@ -189,8 +190,8 @@ def check_file_in_parts(
         return CheckedHistory(result, checked.excerpt, checked.notes), blocks
 
     def check(**changes: Any) -> tuple[CheckedHistory, _AuditedBlocks]:
-        def recheck(fields: FieldMap, _settings: Mapping[str, Any]) -> Result:
-            return check_fields(fields, changes)[0].result
+        def recheck(fields: FieldMap, settings: Mapping[str, Any]) -> Result:
+            return check_fields(fields, {**changes, **settings})[0].result
 
         outcome, blocks = check_fields(options.fields, changes)
         audit = blocks.audit
@@ -200,6 +201,8 @@ def check_file_in_parts(
             result = audit.conclude(outcome.result, outcome.history)
         except Contradiction as error:
             raise MalformedFile(file, None, str(error)) from error
+        if model_check.takes_initial and "initial" not in options.model_options():
+            result = with_initial_hint(result, outcome.history, options.fields, recheck)
         return msgspec.structs.replace(outcome, result=result), blocks
 
     if options.nil_reads is not None or given.get("nil_reads") != "wildcard":

@@ -8,20 +8,27 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from operator import le
 from typing import Any, Final
 
 import msgspec
 
+from splitbrain.checkers.budget import BudgetExhausted
+from splitbrain.checkers.restating import with_notes
+from splitbrain.checkers.result_text import excerpt
+from splitbrain.checkers.statement import hint
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.errors import RequestError
 from splitbrain.history.conditions import MAYBE, VERSIONED_KV
 from splitbrain.history.contradictions import Contradiction
-from splitbrain.history.error_texts import meaning_of
+from splitbrain.history.error_texts import meaning_of, typed_part
+from splitbrain.history.excerpt import Unsplittable
 from splitbrain.history.field_map import FieldMap, parse_fields
 from splitbrain.history.field_roles import ANY_VERDICT, Reading, rejection
 from splitbrain.history.field_sample import flattened
 from splitbrain.history.formats import OPERATIONS, Recorded
 from splitbrain.history.functions import READS
+from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.history.operation_records import expects_zero
 from splitbrain.history.renaming import flags, matching_name, word_of
@@ -41,7 +48,7 @@ def require_same_verdict(
     """Try each reading, and then one reading of each field together.
 
     Raises:
-        Contradiction: the verdict changes, or a key explains the first anomaly.
+        Contradiction: the verdict changes, or a reading explains one of the anomalies.
     """
     if result.reason == "budget":
         return
@@ -61,9 +68,56 @@ def require_same_verdict(
             other = recheck(other_fields, settings)
         except RequestError:  # the file cannot be read in this way
             continue
-        has_key = any(map(_is_likely_key, trial))
-        if other.verdict != result.verdict or (has_key and _onset(other) > _onset(result)):
+        if any(
+            option.startswith("key=") for option in options
+        ):  # more keys have more anomalies
+            is_explained = any(map(_is_likely_key, trial)) and _onset(other) > _onset(result)
+        else:
+            is_explained = _explains_anomaly(other, result)
+        if other.verdict != result.verdict or is_explained:
             raise Contradiction(trial[0].op, rejection(trial))
+
+
+def _explains_anomaly(other: Result, result: Result) -> bool:
+    """Return whether another result has fewer or later anomalies, and no earlier ones."""
+    if other.undecided or other.reason == "budget":
+        return False
+    before = sorted(anomaly.detected_at for anomaly in result.evidence)
+    after = sorted(anomaly.detected_at for anomaly in other.evidence)
+    return after != before and len(after) <= len(before) and all(map(le, before, after))
+
+
+def with_initial_hint(
+    result: Result, history: History, fields: FieldMap, recheck: Recheck
+) -> Result:
+    """Suggest an initial value if that explains the first read of a value that was never written.
+
+    The verdict stays invalid, because a system may also return garbage before its first write.
+    """
+    garbage = [found.blamed for found in result.evidence if found.kind == "garbage-read"]
+    index = min((index for index in garbage if index is not None), default=None)
+    if index is None:
+        return result
+    end = history.at(history.completion(index) or index)
+    request = history.at(history.invocation(end.index) or 0).value
+    if end.type == "ok" and end.f in READS:
+        value = end.value
+    elif end.type == "ok" and end.f == "cas" and isinstance(request, list):
+        value = request[0]
+    elif "observed" in (ext := end.ext or {}):
+        value = ext["observed"]
+    else:
+        return result
+    try:
+        other = recheck(fields, {"initial": value})
+    except (RequestError, BudgetExhausted, Unsplittable):
+        return result
+    if not _explains_anomaly(other, result):
+        return result
+    option = f"--initial {shlex.quote(msgspec.json.encode(value).decode())}"
+    outcome = "has no anomaly" if other.verdict != INVALID else "has only its other anomalies"
+    advice = f"if {excerpt(value)} is the value before the first write, add {option}"
+    return with_notes(result, hint(f"{advice}; the history then {outcome}"))
 
 
 def _is_likely_key(reading: Reading) -> bool:
@@ -81,7 +135,7 @@ def error_readings(recorded: Recorded, fields: FieldMap) -> Iterator[Reading]:
     """Yield the other meanings of uncertain errors, unless the file gives the types itself."""
     if recorded.format != OPERATIONS and not fields.derives_types:
         return
-    stated = fields.words.get("error", {})
+    stated = fields.error_meanings
     uncertain = [
         op
         for op in recorded.history
@@ -101,7 +155,7 @@ def _error_reading(
     listed = ", ".join(f'"{text:.80}"' for text in texts[:_TEXTS_MAX])
     if len(texts) > _TEXTS_MAX:
         listed += f" and {len(texts) - _TEXTS_MAX:,} more"
-    part = max(texts[0].split(","), key=len).strip()[:80]
+    part = typed_part(texts[0])
     return Reading(
         ops[0],
         f"the verdict depends on what these errors mean: {listed}",

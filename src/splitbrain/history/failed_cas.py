@@ -1,0 +1,142 @@
+"""Decides which failures of a cas are evidence, and counts the others for the verdict.
+
+A cas that failed because it found another value has observed its key. One that failed for another
+reason has not, and error texts do not reliably distinguish the two. A failure is therefore evidence
+only if the file or the option ``--field error:mismatch=TEXT`` says that it is a mismatch.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Collection, Iterable
+from functools import cache
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from splitbrain.history.error_texts import meaning_of, stated_meaning, typed_part
+from splitbrain.history.field_map import MISMATCH, FieldMap
+from splitbrain.history.file_events import FileEvents
+from splitbrain.history.op import NEMESIS, Op
+from splitbrain.history.renaming import flags
+
+_NO_ERROR: Final = "none"
+"""In the option, this text stands for the failures that have no error."""
+_CONDITIONAL: Final = ("cas", "put", "write")
+"""A put or a write is conditional in the model ``versioned-kv``."""
+_TEXTS_MAX: Final = 3
+
+
+def is_mismatch(completion: Op) -> bool:
+    """Return whether an operation failed because its condition did not hold."""
+    return completion.type == "fail" and (completion.ext or {}).get(MISMATCH) is True
+
+
+def with_mismatches(source: FileEvents, fields: FieldMap) -> FileEvents:
+    """Mark the completions whose errors the user has declared to be mismatches."""
+    if not fields.mismatches:
+        return source
+    stated = fields.error_meanings
+
+    @cache
+    def is_declared(error: str) -> bool:
+        if stated_meaning(error, stated) != MISMATCH:
+            return False
+        # The option "cas failed" does not cover the error "cas failed: timeout".
+        part = max((text for text in fields.mismatches if text in error), key=len)
+        return meaning_of(error.replace(part, " ")) != "info"
+
+    ops = [*source.ops]
+    for position, op in enumerate(ops):
+        if op.type == "invoke" or op.f not in _CONDITIONAL or op.process == NEMESIS:
+            continue
+        if op.error:
+            is_marked = op.error != _NO_ERROR and is_declared(op.error)
+        else:
+            is_marked = op.type == "fail" and _NO_ERROR in fields.mismatches
+        if is_marked:
+            ops[position] = replace(op, type="fail", ext={**(op.ext or {}), MISMATCH: True})
+    return replace(source, ops=ops)
+
+
+class UncheckedFailures:
+    """Counts the conditional writes that failed, and whose conditions a model does not check.
+
+    Args:
+        functions: the conditional writes.
+        evidence: the fields of a failure that the model reads, of ``mismatch`` and ``observed``.
+        has_types: whether the file distinguishes failures from unknown outcomes. If not, every
+            error without a known meaning may be a failure.
+    """
+
+    def __init__(
+        self,
+        functions: Collection[str],
+        evidence: Collection[str],
+        fields: FieldMap,
+        *,
+        has_types: bool,
+    ) -> None:
+        self._functions = functions
+        self._evidence = evidence
+        self._stated = fields.words.get("error", {})
+        self._has_types = has_types
+        self._arguments: dict[int, Any] = {}
+        self._errors = Counter[str]()
+
+    @property
+    def count(self) -> int:
+        return self._errors.total()
+
+    def add(self, ops: Iterable[Op]) -> None:
+        functions = self._functions
+        for op in [op for op in ops if op.f in functions and op.type != "ok"]:
+            if op.type == "invoke":
+                self._arguments[op.process] = op.value
+            elif (
+                op.process != NEMESIS
+                and self._is_failure(op)
+                and not (op.ext and self._is_checked(op))
+            ):
+                self._errors[op.error or ""] += 1
+
+    def _is_failure(self, op: Op) -> bool:
+        if op.type == "fail":
+            return True
+        if self._has_types or not op.error:
+            return False
+        return meaning_of(op.error, self._stated) is None
+
+    def _is_checked(self, op: Op) -> bool:
+        if MISMATCH in self._evidence and is_mismatch(op):
+            return True
+        ext, argument = op.ext or {}, self._arguments.get(op.process)
+        if op.type != "fail" or "observed" not in self._evidence or "observed" not in ext:
+            return False
+        # Observing the expected value does not explain the failure.
+        return not isinstance(argument, list) or argument[:1] != [ext["observed"]]
+
+    def sentences(self) -> list[str]:
+        """Describe the failures, and the option that checks them."""
+        noun = "cas operation" if "put" not in self._functions else "conditional write"
+        subject = f"{noun} was" if self.count == 1 else f"{noun}s were"
+        errors = self._errors.most_common()
+        listed = ", ".join(
+            f'"{text:.60}" ({n:,})' if text else f"no error ({n:,})"
+            for text, n in errors[:_TEXTS_MAX]
+        )
+        if len(errors) > _TEXTS_MAX:
+            listed += f" and {len(errors) - _TEXTS_MAX:,} more"
+        sentences = [f"{self.count:,} failed {subject} not checked: {listed}"]
+        candidates = [text for text, _ in errors if meaning_of(text, self._stated) != "info"]
+        if candidates and MISMATCH in self._evidence:
+            text = candidates[0]
+            failure = "this error" if len(errors) == 1 else f'"{text:.60}"'
+            option = flags(f"error:{MISMATCH}={typed_part(text) or _NO_ERROR}")
+            sentences.append(
+                f"if {failure if text else 'a failure without an error'} means that the key "
+                f"did not have the expected value, add {option}"
+            )
+            if len(candidates) > 1:
+                sentences.append("the option can be repeated, and matches any part of an error")
+        return sentences
