@@ -15,7 +15,9 @@ from typing import Any, ClassVar, Final, Literal
 import msgspec
 
 from splitbrain.checkers.bands import IDLENESS
+from splitbrain.checkers.first_write import is_write
 from splitbrain.checkers.result_text import counted
+from splitbrain.checkers.runs.struck_writes import PROXY_BYPASSED, STRUCK_WRITES
 from splitbrain.checkers.runs.undecodable import undecodable
 from splitbrain.checkers.workloads.lock import PAUSED_S
 from splitbrain.contracts.clients import Call, DriverOptions, LeaseOptions
@@ -35,6 +37,11 @@ _POLL_S: Final = 0.05
 _ENDINGS: Final = ("mixed", "close", "stall")
 _LAST_EXCHANGE_PROBABILITY: Final = 0.5
 """How often a trap waits for the last exchange of an operation, which is usually its commit."""
+_SEND_VALUES: Final = frozenset(
+    {"write", "put", "cas", "add", "append", "enqueue", "send", "txn"}
+)
+"""The functions whose request must contain the operation's value."""
+_LISTED_WRITES_MAX: Final = 100
 _FAILOVER_T: Final = (1.0, 2.5)
 """The duration of a failover, in election timeouts."""
 _PAUSE_S_MAX: Final = 100.0
@@ -175,13 +182,44 @@ class _Caught(msgspec.Struct):
     """An operation whose request or reply was held.
 
     Attributes:
+        op: its invocation.
         has_response: whether the client received a response in the end.
         took_ms: how long the operation took, as measured by the worker.
     """
 
+    worker: int
+    op: Op
     report: TrapReport
     has_response: bool
     took_ms: float
+
+
+class _Bypasses:
+    """Finds the workers whose proxies see only something like a search for the leader.
+
+    If a worker sends the same bytes for operations with different values, it sends those
+    values elsewhere.
+    """
+
+    def __init__(self) -> None:
+        self._latest: dict[int, tuple[Op, int]] = {}
+        self._is_bypassing: dict[int, bool] = {}
+
+    def observe(self, worker: int, op: Op, report: TrapReport) -> None:
+        """Examine an operation that got a response."""
+        earlier, checksum = self._latest.get(worker, (op, 0))
+        self._latest[worker] = op, report.checksum
+        is_different = (op.f, op.value) != (earlier.f, earlier.value)
+        if is_different and not _SEND_VALUES.isdisjoint((op.f, earlier.f)):
+            self._is_bypassing[worker] = report.checksum == checksum
+
+    def includes(self, worker: int) -> bool:
+        """A worker without evidence of its own is suspect if any other bypasses its proxies."""
+        return self._is_bypassing.get(worker, any(self._is_bypassing.values()))
+
+    @property
+    def includes_all(self) -> bool:
+        return bool(self._is_bypassing) and all(self._is_bypassing.values())
 
 
 class _Traps(ActiveFault):
@@ -203,7 +241,8 @@ class _Traps(ActiveFault):
         """The other workers continue, so that they can observe the effects."""
         self._catching_count = 0
         self._attempt_count = 0
-        self._is_bypassed: bool | None = None
+        self._is_silent: bool | None = None
+        """Whether no operation has sent any data through the proxy."""
         self._caught: list[_Caught] = []
 
     async def execute(self, worker: int, op: Op, call: Call) -> Op:
@@ -222,12 +261,13 @@ class _Traps(ActiveFault):
                 took_ms = (self._time_ns() - began_ns) / 1e6
                 report = await self._routes.disarm(trap_id)
                 if report.caught:
-                    caught = _Caught(report, has_response, took_ms)
+                    caught = _Caught(worker, op, report, has_response, took_ms)
                     self._caught.append(caught)
                     self.tasks.append(asyncio.create_task(self._await_end(trap_id, caught)))
                 elif has_response:
                     self._fault.exchanges |= dict.fromkeys((shape, (op.f, 0)), report.exchanges)
-                    self._is_bypassed = self._is_bypassed is not False and not report.exchanges
+                    self._is_silent = self._is_silent is not False and not report.exchanges
+                    self._fault.bypasses.observe(worker, op, report)
         finally:
             self._catching_count -= spec.holds is not None
         if report.caught and self._has_retries and completion.type == "fail":
@@ -260,17 +300,22 @@ class _Traps(ActiveFault):
         while self._catching_count:  # noqa: ASYNC110 - at most one operation timeout
             await asyncio.sleep(_POLL_S)
         await super().finish()
+        writes = [caught.op.index for caught in self._confirmed() if is_write(caught.op)]
+        self.injection.parameters[STRUCK_WRITES] = writes[:_LISTED_WRITES_MAX]
 
-    def observation(self) -> tuple[bool | None, str]:
+    def _confirmed(self) -> list[_Caught]:
         """Count an operation only if the client and the server both behaved as the fault implies."""
         after_ms = self.injection.parameters["after_ms"]
-        confirmed = [
+        return [
             caught
             for caught in self._caught
             if (caught.report.answered or caught.report.rejected)
             and (not caught.has_response or caught.took_ms >= after_ms)
+            and not self._fault.bypasses.includes(caught.worker)
         ]
-        if confirmed:
+
+    def observation(self) -> tuple[bool | None, str]:
+        if confirmed := self._confirmed():
             late_count = sum(caught.has_response for caught in confirmed)
             counts = {
                 "got no response": len(confirmed) - late_count,
@@ -281,11 +326,8 @@ class _Traps(ActiveFault):
             )
             servers = self._fault.describe([caught.report for caught in confirmed])
             return True, f"{servers}; at the clients, {outcomes}"
-        if self._is_bypassed and not self._caught:
-            return False, (
-                "the clients sent no data through the proxy. They must connect over TCP to the "
-                "address that splitbrain passes to them"
-            )
+        if self._fault.bypasses.includes_all or (self._is_silent and not self._caught):
+            return False, PROXY_BYPASSED
         if not self._attempt_count:
             return None, "the clients completed too few operations"
         attempts = counted(self._attempt_count, "operation")
@@ -313,11 +355,13 @@ class MessageFault(_ClientFault):
         "share": (0.001, 1.0),
         "after_ms": (50, 30_000),
     }
+    recorded_parameters = (STRUCK_WRITES,)
     _defaults: ClassVar[Mapping[str, float]] = {"share": 0.2, "after_ms": 300}
 
     def __init__(self, context: FaultContext) -> None:
         super().__init__(context)
         self.exchanges: dict[tuple[str, int], int] = {}
+        self.bypasses = _Bypasses()
 
     def draw(self, stream: Stream) -> Injection:
         parameters = {

@@ -215,6 +215,7 @@ class TrapReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         exchanges: the number of exchanges that began while the trap was armed.
+        checksum: the CRC-32 of all that the client sent during that time.
         caught: whether a request or a reply was held.
         answered: whether the server sent data after the caught request had been forwarded.
         rejected: whether the server closed the connection before the request was delivered.
@@ -222,6 +223,7 @@ class TrapReport(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """
 
     exchanges: int = 0
+    checksum: int = 0
     caught: bool = False
     answered: bool = False
     rejected: bool = False

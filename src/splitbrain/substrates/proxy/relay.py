@@ -51,7 +51,7 @@ class _End(asyncio.Protocol):
         self._relay.on_connected(self)
 
     def data_received(self, data: bytes) -> None:
-        self._relay.on_data(self)
+        self._relay.on_data(self, data)
         if self.feeds is not None:
             self.feeds.feed(data)
 
@@ -228,11 +228,11 @@ class _Relay:
             self.forward.pump()
             self.backward.pump()
 
-    def on_data(self, end: _End) -> None:
+    def on_data(self, end: _End, data: bytes) -> None:
         """Report data to the armed traps, and to the trap that has caught this connection."""
         for trap in self._link.traps:
             if end is self._client_end:
-                trap.on_request(self)
+                trap.on_request(self, data)
             elif trap is not self.trap:
                 trap.on_reply(self)
         if self.trap is not None and end is self._server_end:

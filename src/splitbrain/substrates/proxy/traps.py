@@ -14,6 +14,7 @@ The receiver therefore always gets a prefix of the stream, without any gap.
 from __future__ import annotations
 
 import asyncio
+import zlib
 from collections.abc import Callable
 from typing import Protocol
 
@@ -57,8 +58,9 @@ class Trap:
         self._is_holding_request = False
         self._timer: asyncio.TimerHandle | None = None
 
-    def on_request(self, connection: Connection) -> None:
+    def on_request(self, connection: Connection, data: bytes) -> None:
         """Handle data from the client, before it is forwarded."""
+        self._update(checksum=zlib.crc32(data, self.report.checksum))
         if connection in self._awaiting_reply:
             return
         self._awaiting_reply.add(connection)

@@ -106,7 +106,10 @@ class ClientCheck:
         if untested:
             logging.getLogger(__name__).warning(
                 "warning: the error codes of %s were not checked, because splitbrain could not "
-                "drop the response to one that took effect",
+                "drop the response to one that took effect. The program probably sends its requests "
+                "to an address that a server reported, where the faults lost-reply and "
+                "late-request cannot reach them either. Use the address from init whenever "
+                "the program's own node is the leader",
                 " and ".join(untested),
             )
 
