@@ -10,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from splitbrain import Injection
+from splitbrain.contracts.known_leaders import KnownLeaders
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import NodeState
@@ -31,6 +32,7 @@ def fake_context(size: int = 5, seed: int = 1, stores: int | None = None) -> Any
         client_nodes=nodes[:stores],
         testbed=testbed,
         running=RunningSystem(),
+        known_leaders=KnownLeaders(),
     )
 
 
