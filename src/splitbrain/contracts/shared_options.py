@@ -110,6 +110,12 @@ class RunOptions(Options, owner="run"):
         "Compare the data of a real system's nodes at the end of the test. By default, they are "
         "compared if strict-nodes is set, as in hunts, and if the system must keep them identical.",
     )
+    verify_clients: bool | None = option(
+        None,
+        "After a test with faults on real nodes, pause all nodes for a fraction of a second. If an "
+        "operation still succeeds, the clients did not use the nodes, and the verdict is unknown. "
+        "The default is true, except on Kubernetes.",
+    )
     expected_log: str | None = option(
         None,
         "A regular expression for log lines that look like a panic or a failed assertion, but "

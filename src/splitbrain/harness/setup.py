@@ -148,6 +148,7 @@ class Setup:
     """The testbed, system, clients and nemeses of one test.
 
     Attributes:
+        clients: the workers of the clients.
         op_limit_ns: the time after which the harness cancels a client operation and records info.
         nemesis_limit_ns: the corresponding limit for nemesis operations.
         recovery_s: how long to wait for every worker to succeed after the last fault is healed.
@@ -174,7 +175,7 @@ class Setup:
         self.awaits_writes = test.checks_failovers
         self._testbed_open = self._system_started = self._nemesis_ready = False
         self._is_system_stopped = False
-        self._clients: list[ClientWorker] = []
+        self.clients: list[ClientWorker] = []
         self._client_proxy: ClientProxy | None = None
         self._leader_watcher: asyncio.Task[None] | None = None
         self.leader_changes: list[LeaderChange] = []
@@ -287,10 +288,10 @@ class Setup:
             worker = ClientWorker(
                 thread, on_finished, on_failure, factory, node, self._client_proxy, on_start
             )
-            self._clients.append(worker)
+            self.clients.append(worker)
             workers[thread] = worker
             await self._open_client(worker)
-        for worker in self._clients[: len(nodes)]:
+        for worker in self.clients[: len(nodes)]:
             if worker.client is not None:
                 await self._run_step(f"client setup on {worker.node}", worker.client.setup())
         if provides(self.testbed, Settles):
@@ -413,10 +414,10 @@ class Setup:
 
     async def close_clients(self) -> None:
         """Call ``teardown`` on the first open client, and then close all clients."""
-        clients = [worker.client for worker in self._clients if worker.client is not None]
+        clients = [worker.client for worker in self.clients if worker.client is not None]
         if clients:
             await self._clean_up("client teardown", clients[0].teardown)
-        for worker in self._clients:
+        for worker in self.clients:
             await worker.close()
 
     async def probes(self) -> dict[str, int]:

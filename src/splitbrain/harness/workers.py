@@ -227,6 +227,8 @@ class ClientWorker(Worker):
         self.client: Client | None = None
         self.is_outdated = False
         """Whether the next operation gets a new client."""
+        self.latest_successes: dict[str, Op] = {}
+        """The invocation of the latest operation that succeeded, by function."""
         self._factory = factory
         self._proxy = proxy
         self._on_start = on_start
@@ -275,8 +277,14 @@ class ClientWorker(Worker):
                 return _completion(op, "fail", error, self._error_ext(exc, error))
         op = self._start(op)
         if self._proxy is None:
-            return await self._call(client, op)
-        return await self._proxy.execute(self.thread, op, partial(self._call, client, op))
+            completion = await self._call(client, op)
+        else:
+            completion = await self._proxy.execute(
+                self.thread, op, partial(self._call, client, op)
+            )
+        if completion.type == "ok":
+            self.latest_successes[op.f] = op
+        return completion
 
     def _start(self, op: Op) -> Op:
         return op if self._on_start is None else self._on_start(self.thread)

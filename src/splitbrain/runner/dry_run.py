@@ -27,6 +27,7 @@ from splitbrain.harness.generator.lift import lift
 from splitbrain.harness.generator.threads import nemesis
 from splitbrain.harness.heal import OpenFaults
 from splitbrain.harness.interpreter import Interpreter, Invoke, Pseudo, WaitUntil
+from splitbrain.harness.observers.client_check import strikes_nodes, why_no_pause
 from splitbrain.harness.phases import Until, schedule_timing, scheduled_faults
 from splitbrain.harness.setup import ComposedNemesis
 from splitbrain.history.op import NEMESIS, Op
@@ -135,6 +136,8 @@ class _Rehearsal:
         except Exception as error:  # noqa: BLE001 - a system may call its nodes while it starts
             self._add_line(f"the remaining startup steps need running nodes ({error})")
         await self._rehearse_faults(random.child("nemesis"))
+        if strikes_nodes(spec) and not why_no_pause(spec):
+            self._add_line("pause all nodes briefly, to verify that the clients use them")
         self._add_line("end")
         await self._testbed.close()
 

@@ -10,6 +10,7 @@ Its verdict is then unknown, with one of these reasons:
   was observed to have no effect, if operations succeeded that only a paused node can have served,
   and if every kill, or every power loss, came before the first acknowledged write.  A power loss
   also has no effect on a node that recovers its data from outside the data directory.
+  No fault has an effect if the clients did not use the nodes.  See ``served_elsewhere``.
   A partition has no effect between nodes that can communicate through a Unix socket.
   An eviction that a disruption budget rejects is not an injection.
   With ``--nemesis all``, one effective fault is enough, and the result lists the unproven ones.
@@ -59,6 +60,7 @@ from splitbrain.checkers.first_write import (
     POD_CRASHES,
     crash_name,
     has_written,
+    is_known_write,
     may_write,
 )
 from splitbrain.checkers.runs.earned_notes import blaming_sequences, earned_notes
@@ -70,6 +72,12 @@ from splitbrain.checkers.runs.outside_files import (
     recovered_statement,
 )
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP, incomplete_sequences, plays
+from splitbrain.checkers.runs.served_elsewhere import ClientRecord, served_statement
+from splitbrain.checkers.runs.struck_writes import (
+    BYPASS_ADVICE,
+    PROXY_BYPASSED,
+    unreached_write_notes,
+)
 from splitbrain.checkers.runs.unserved import Unserved, most_frequent_error, unserved_workers
 from splitbrain.checkers.statement import Condition, Statement, in_detail, summarize
 from splitbrain.checkers.time_text import when
@@ -95,6 +103,12 @@ UNIX_LINKS: Final = "unix_links"
 
 UNIX_UNOBSERVED: Final = "unix_unobserved"
 """Set in the end marker if the Unix sockets between partitioned nodes could not be observed."""
+
+SERVED_ELSEWHERE: Final = "served_elsewhere"
+"""The key, in the statistics, of the evidence that the clients did not use the nodes."""
+
+UNVERIFIED_CLIENTS: Final = "unverified_clients"
+"""The key, in the statistics, of the assumption that they did."""
 
 _NO_UNIX_LINKS: Final = "no Unix socket bypassed a partition (this kernel has no unix_diag)"
 
@@ -230,7 +244,11 @@ class Earned:
         records = plays(history, bands) if expect.sequences else ()
         incomplete = incomplete_sequences(expect.sequences, records)
         recovered = outside_files(history, "recovered")
+        client_record = ClientRecord.of(history)
+        elsewhere = _served_elsewhere(history, client_record, expect.nodes)
         lists = {
+            SERVED_ELSEWHERE: elsewhere and str(elsewhere),
+            UNVERIFIED_CLIENTS: client_record.assumption,
             "sequences": dict(Counter(play.sequence for play in records if not play.problem)),
             "sequences_omitted": sorted({name for play in records for name in play.omitted}),
             "incomplete_sequences": incomplete,
@@ -263,6 +281,7 @@ class Earned:
         ]
         failed_functions = list(self._function_problems(history))
         problems = [
+            *([Problem("no-effect", elsewhere)] if elsewhere else ()),
             *power_problems,
             *self._completeness_problems(history),
             *(() if stuck else failed_functions),
@@ -300,7 +319,7 @@ class Earned:
             summary = f"{share:.1%} of the operations outside fault intervals got a response"
             if expect.left_out:
                 summary += f" (scheduled faults skipped: {sum(expect.left_out.values())})"
-            assumed: tuple[str, ...] = ()
+            assumed = tuple(filter(None, [client_record.assumption]))
             if overview_of(history):
                 assumed += (_ESTIMATED,)
             if expect.may_cut_idle_links and "partition" in stats["faults"]:
@@ -308,7 +327,9 @@ class Earned:
             if end_marker(history).get(UNIX_UNOBSERVED):
                 assumed += (_NO_UNIX_LINKS,)
             statement = Statement(
-                conditions=conditions, notes=earned_notes(stats), is_routine=True
+                conditions=conditions,
+                notes=earned_notes(stats) + unreached_write_notes(history, bands),
+                is_routine=True,
             )
             return Result(
                 verdict=VALID,
@@ -611,7 +632,8 @@ def _no_effect(headline: str, observed: str = "") -> Problem:
     conditions: tuple[Condition, ...] = (
         ("misplaced-data",) if found_empty_disk(observed) else ()
     )
-    return _unearned("no-effect", headline, observed, conditions=conditions)
+    advice = BYPASS_ADVICE if observed == PROXY_BYPASSED else ""
+    return _unearned("no-effect", headline, observed, advice=advice, conditions=conditions)
 
 
 def _with_error(text: str, ops: Iterable[Op]) -> Statement:
@@ -743,6 +765,19 @@ def _bypass_problems(history: History) -> Problems:
         yield Problem("no-effect", Statement(details=details, advice=_BYPASS_ADVICE))
 
 
+def _served_elsewhere(
+    history: History, record: ClientRecord, nodes: Sequence[str]
+) -> Statement | None:
+    if record.served:
+        return served_statement(record.served, "paused")
+    if not record.nodes_stay_dead:
+        return None
+    outages = disproved_pauses(history, nodes, bound=False, faults=CRASHES)
+    ops = (op for outage in outages for op in outage.served)
+    served = Counter(op.f for op in ops if is_known_write(op) or op.f in ("read", "get"))
+    return served_statement(served, "dead") if served else None
+
+
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:
     for pause in pauses[:1]:
         headline = f"the pause fault did not stop {' and '.join(sorted(pause.nodes))}"
@@ -832,7 +867,9 @@ class Pause(msgspec.Struct, frozen=True):
     served: list[Op]
 
 
-def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> Sequence[Pause]:
+def disproved_pauses(
+    history: History, nodes: Sequence[str], *, bound: bool, faults: Collection[str] = ("pause",)
+) -> Sequence[Pause]:
     """Return the proven pauses that client operations contradict.
 
     A pause is proven when the kernel reports all of the node's processes as stopped.  An operation
@@ -846,8 +883,9 @@ def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> 
     Args:
         nodes: all nodes of the testbed.
         bound: whether an operation can be served only by the node that it names.
+        faults: the faults that count as pauses.
     """
-    pauses = list(_proven_pauses(history))
+    pauses = list(_proven_pauses(history, faults))
     begins = [pause.begin for pause in pauses]
     for op, completion in history.invocations():
         i = bisect(begins, op.index) - 1
@@ -866,10 +904,11 @@ def disproved_pauses(history: History, nodes: Sequence[str], *, bound: bool) -> 
     return [pause for pause in pauses if pause.served]
 
 
-def _proven_pauses(history: History) -> Iterator[Pause]:
+def _proven_pauses(history: History, faults: Collection[str]) -> Iterator[Pause]:
+    starts = {f"start-{fault}" for fault in faults}
     events = [op for op in history if op.process == NEMESIS and op.f != SEQUENCE_STEP]
     for op, next_op in zip_longest(events, events[1:]):
-        if op.f == "start-pause" and history.invocation(op.index) is not None:
+        if op.f in starts and history.invocation(op.index) is not None:
             value = value_of(op)
             stopped_nodes = {
                 str(p.get("target")) for p in proofs_of(value) if p.get("effective")

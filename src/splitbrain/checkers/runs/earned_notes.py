@@ -30,6 +30,8 @@ def earned_notes(
     notes = []
     if rejected := stats.get("rejected_evictions"):
         notes.append(eviction_note(rejected))
+    if text := stats.get("served_elsewhere"):  # other servers can explain an anomaly
+        notes.append(Note(label="warning", lines=(text,), repeats_summary=True))
     if stats.get("faults"):
         notes += _service_notes(stats)
     notes += _sequence_notes(stats, stated_sequence)

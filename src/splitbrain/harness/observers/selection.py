@@ -10,6 +10,7 @@ from splitbrain.contracts.substrate_capabilities import (
 from splitbrain.harness.observers.assertions import Assertions
 from splitbrain.harness.observers.base import ObservedRun, RunObserver
 from splitbrain.harness.observers.bypasses import Bypasses
+from splitbrain.harness.observers.client_check import ClientCheck, strikes_nodes
 from splitbrain.harness.observers.crashes import Crashes
 from splitbrain.harness.observers.failovers import Failovers
 from splitbrain.harness.observers.invariants import Invariants
@@ -38,4 +39,6 @@ def observers_of(run: ObservedRun, crashes: Crashes, marks: Marks) -> list[RunOb
     observers += [marks, StuckNodes(run), Bypasses(run)]
     if (comparison := run.setup.test.comparison) is not None:
         observers.append(ReplicaComparison(run, comparison))
+    if strikes_nodes(spec):
+        observers.append(ClientCheck(run))
     return observers

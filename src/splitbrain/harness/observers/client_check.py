@@ -1,0 +1,163 @@
+"""Tests whether the clients depend on the nodes. ``checkers.runs.served_elsewhere`` has the verdict.
+
+After the final reads, each client repeats one of its reads, and then again while all nodes are
+briefly paused. The same follows for a write that is safe to repeat. None of this is in the history.
+The experiment needs no knowledge of addresses, protocols, or the proxies in between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+from collections import Counter
+from collections.abc import Awaitable, Mapping, Sequence
+from typing import Any, Final
+
+import msgspec
+
+from splitbrain.checkers.first_write import is_write
+from splitbrain.checkers.runs.served_elsewhere import CLIENT_CHECK, ClientRecord
+from splitbrain.contracts.services import services_of
+from splitbrain.contracts.shared_options import RunOptions
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.testbed import Node
+from splitbrain.contracts.witness_keys import KEYS_END
+from splitbrain.env.tasks import end_tasks
+from splitbrain.errors import HarnessError, SplitbrainError
+from splitbrain.harness.observers.base import ObservedRun, RunObserver
+from splitbrain.harness.workers import ClientWorker
+from splitbrain.history.op import Op
+
+_READS: Final = ("read", "get", "list", "echo")
+_OVERWRITES: Final = ("write", "put")
+_PAUSE_S: Final = (0.1, 0.75)
+"""The shortest and the longest pause."""
+_PATIENCE: Final = 3.0
+"""The pause lasts this many times as long as the operations took without it."""
+_OPERATION_S: Final = 3.0
+
+_Requests = Mapping[ClientWorker, Op]
+
+
+def strikes_nodes(spec: TestSpec) -> bool:
+    """Whether a test has faults for real nodes, as opposed to only its clients."""
+    has_faults = spec.sequences or set(spec.fault_names) - {*spec.client_faults, "all"}
+    return bool(has_faults) and spec.controls_servers and not spec.is_simulated
+
+
+def why_no_pause(spec: TestSpec) -> str:
+    """Return why a test may not pause all of its nodes, or ""."""
+    is_wanted = RunOptions.of(spec).verify_clients
+    if is_wanted is None and spec.traits.nodes_outlive_runs:
+        return "pausing all of them requires --option verify-clients=true"
+    return "the option verify-clients is false" if is_wanted is False else ""
+
+
+class ClientCheck(RunObserver):
+    """It comes last, so that its pause affects no other observation."""
+
+    awaits_recovery = False
+
+    def __init__(self, run: ObservedRun) -> None:
+        super().__init__(run)
+        self._setup = run.setup
+        self._spec = run.setup.test.spec
+        services = services_of(run.setup.test.system, self._spec)
+        self._spared = {node for each in services if each.is_spared for node in each.nodes}
+        self._unused_keys = itertools.count(KEYS_END - 1, -1)
+        self._record: ClientRecord | None = None
+
+    async def after_final(self) -> None:
+        if self._run.is_stopped or self._run.skips_recovery:
+            return
+        served: Mapping[str, int] = {}
+        why_not = why_no_pause(self._spec)
+        if not why_not:
+            try:
+                served = await self._served_without_nodes()
+            except (SplitbrainError, OSError) as error:
+                why_not = str(error)
+        if served and self._spared:
+            served, why_not = {}, "the services with faults=False may have served them"
+        is_wanted = RunOptions.of(self._spec).verify_clients is not False
+        stay_dead = is_wanted and not self._spec.traits.restarts_nodes
+        self._record = ClientRecord(served=served, why_not=why_not, nodes_stay_dead=stay_dead)
+
+    def end_marker(self) -> Mapping[str, Any]:
+        return {CLIENT_CHECK: msgspec.to_builtins(self._record)} if self._record else {}
+
+    async def _served_without_nodes(self) -> Mapping[str, int]:
+        """Count the successes during a pause. Raise HarnessError if nothing could be tried."""
+        has_tried = False
+        for choose in (self._read_of, self._overwrite_of):
+            requests = {worker: op for worker in self._setup.clients if (op := choose(worker))}
+            durations = await self._successes(requests, _PAUSE_S[1])
+            if not durations:
+                continue
+            has_tried = True
+            requests = {worker: requests[worker] for worker in durations}
+            pause_s = min(max(_PAUSE_S[0], _PATIENCE * max(durations.values())), _PAUSE_S[1])
+            if served := await self._successes(requests, pause_s, self._running_nodes()):
+                return Counter(requests[worker].f for worker in served)
+        if not has_tried:
+            raise HarnessError("no operation could be repeated quickly at the end of the run")
+        return {}
+
+    def _read_of(self, worker: ClientWorker) -> Op | None:
+        """Return a read, or else the workload's first kind of operation if it must reach a server."""
+        examples = worker.latest_successes
+        first = examples.get(self._setup.test.workload.functions[0])
+        fallback = first if first and (first.f == "txn" or is_write(first)) else None
+        return next((examples[f] for f in _READS if f in examples), fallback)
+
+    def _overwrite_of(self, worker: ClientWorker) -> Op | None:
+        examples = worker.latest_successes
+        return next((examples[f] for f in _OVERWRITES if f in examples), None)
+
+    def _running_nodes(self) -> list[Node]:
+        return [
+            node
+            for name, node in self._setup.testbed.nodes.items()
+            if name not in self._spared and node.state().status == "running"
+        ]
+
+    async def _successes(
+        self, requests: _Requests, limit_s: float, paused: Sequence[Node] = ()
+    ) -> dict[ClientWorker, float]:
+        """Return the duration of each operation that succeeds in time, while nodes are paused."""
+        durations: dict[ClientWorker, float] = {}
+        clock = asyncio.get_running_loop().time
+
+        async def execute(worker: ClientWorker) -> None:
+            op, began_s = requests[worker], clock()
+            if op.f == "acquire" and isinstance(op.key, int):  # its own lock may still be held
+                op = msgspec.structs.replace(op, key=next(self._unused_keys))
+            if (await worker.execute_unrecorded(op, _OPERATION_S)).type == "ok":
+                durations[worker] = clock() - began_s
+
+        tasks: list[asyncio.Task[None]] = []
+        try:
+            try:
+                await _all_or_raise([_pause(node) for node in paused])
+                tasks += (asyncio.create_task(execute(worker)) for worker in requests)
+                if tasks:
+                    await asyncio.wait(tasks, timeout=limit_s)
+                in_time = dict(durations)
+            finally:
+                await asyncio.shield(_all_or_raise([node.resume() for node in paused]))
+            await _all_or_raise(tasks)
+        finally:
+            await end_tasks(tasks)
+        return in_time
+
+
+async def _pause(node: Node) -> None:
+    await node.pause()
+    if (await node.observe()).process == "running":
+        raise HarnessError(f"{node.name} could not be paused")
+
+
+async def _all_or_raise(calls: Sequence[Awaitable[None]]) -> None:
+    for result in await asyncio.gather(*calls, return_exceptions=True):
+        if isinstance(result, BaseException):
+            raise result

@@ -1,0 +1,144 @@
+"""A fault counts only if it stands between the clients and the server that they really use."""
+
+import socket
+import subprocess
+import sys
+
+import pytest
+
+import splitbrain as sb
+
+pytestmark = pytest.mark.processes
+
+SERVER = """
+import os, socketserver, sys
+
+class Handler(socketserver.StreamRequestHandler):
+    def handle(self):
+        for line in self.rfile:
+            verb, *words = line.decode().split()
+            if verb == "SET":
+                data[words[0]] = words[1]
+            reply = sys.argv[2] if verb == "WHERE" else data.get(words[0], "-")
+            self.wfile.write(reply.encode() + b"\\n")
+
+data = {}
+socketserver.ThreadingTCPServer.allow_reuse_address = True
+server = socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler)
+print("listening", flush=True)
+server.serve_forever()
+"""
+CLIENT = """
+import json, socket, sys, time
+
+def ask(address, line):
+    host, port = address.split(":")
+    with socket.create_connection((host, int(port)), 1) as connection:
+        connection.sendall(line.encode() + b"\\n")
+        if not (reply := connection.recv(100).decode().strip()):
+            raise OSError("closed")
+        return reply
+
+def perform(line):
+    if habit == "built-in":
+        return ask(other, line)
+    if habit == "lookup":
+        return ask(ask(own, "WHERE"), line)
+    if habit == "numbered-lookup":
+        return ask(ask(own, f"WHERE {time.time_ns()}"), line)
+    if habit == "fallback":  # writes go to both servers, so the history has no anomaly
+        reply = ask(other, line)
+        try:
+            ask(own, line)
+        except ConnectionError:
+            pass
+        return reply
+    return ask(own, line)
+
+habit, other = sys.argv[1:]
+print(json.dumps({"operations": ["read", "write"]}), flush=True)
+for line in sys.stdin:
+    request = json.loads(line)
+    body = request["body"]
+    reply = {"type": body["type"] + "_ok", "in_reply_to": body["msg_id"]}
+    try:
+        if body["type"] == "init":
+            own = body["address"]
+        elif body["type"] == "write":
+            perform(f"SET {body['key']} {body['value']}")
+        elif (value := perform(f"GET {body['key']}")) == "-":
+            reply |= {"type": "error", "code": 20}
+        else:
+            reply["value"] = int(value)
+    except OSError:
+        reply |= {"type": "error", "code": 13}
+    print(json.dumps({"src": request["dest"], "dest": request["src"], "body": reply}), flush=True)
+"""
+LOST_REPLIES = ("lost-reply", {"share": 0.5, "after_ms": 50, "ending": "close"})
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Run a test of one node, next to a second server that is not part of it."""
+    (tmp_path / "server.py").write_text(SERVER)
+    (tmp_path / "client.py").write_text(CLIENT)
+    with socket.create_server(("127.0.0.1", 0)) as placeholder:
+        port = placeholder.getsockname()[1]
+    python = f"{sys.executable} -S"
+
+    def run(habit, fault, **options):
+        (tmp_path / "system.toml").write_text(
+            f'command = "{python} {tmp_path}/server.py {{port}} {{address}}"\n'
+            f'client = "{python} {tmp_path}/client.py {habit} 127.0.0.1:{port}"\n'
+            "nodes = 1\n"
+        )
+        return sb.run(
+            "register",
+            load=str(tmp_path / "system.toml"),
+            on="local",
+            concurrency=2,
+            rate=200,
+            time_limit=2,
+            faults=[(0.6, 1.8, *fault)],
+            options=options,
+            results_dir=tmp_path / "store",
+        )
+
+    command = [sys.executable, "-S", tmp_path / "server.py", str(port), "-"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
+        other.stdout.readline()
+        yield run
+        other.kill()
+
+
+@pytest.mark.parametrize(
+    ("habit", "fault", "state"),
+    [("built-in", "kill", "paused"), ("fallback", "kill", "dead")],
+)
+def test_operations_that_succeed_without_the_nodes_make_a_run_unknown(run, habit, fault, state):
+    result = run(habit, (fault, "n1"))
+    assert (result.verdict, result.reason) == ("unknown", "no-effect")
+    assert "the clients did not use the nodes" in str(result)
+    assert f"while every node was {state}" in str(result)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("is_verified", [True, False])
+def test_valid_verdict_states_whether_the_clients_were_verified(run, is_verified):
+    result = run("direct", ("pause", "n1"), **{"verify-clients": is_verified})
+    assert result.valid
+    assert ("the clients used the nodes (not verified" in str(result)) != is_verified
+
+
+def test_lost_reply_to_a_search_for_the_leader_does_not_count(run):
+    result = run("lookup", LOST_REPLIES)
+    assert (result.verdict, result.reason) == ("unknown", "no-effect")
+    assert "did not send their operations through the proxy" in str(result)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("habit", ["numbered-lookup", "direct"])
+def test_run_states_that_no_client_fault_reached_a_write(run, habit):
+    result = run(habit, LOST_REPLIES)
+    assert result.valid
+    assert ("reached a write" in str(result)) == (habit != "direct")
