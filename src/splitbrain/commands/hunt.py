@@ -85,7 +85,8 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
         1: "A run failed.",
         2: VERDICT_EXIT_CODES[2],
         3: "Clients still failed after the faults were healed, every run was "
-            "inconclusive, a client crashed, or a failure could not be confirmed.",
+            "inconclusive, no completed run had an effective fault, a client crashed, "
+            "or a failure could not be confirmed.",
         4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(
@@ -291,6 +292,7 @@ class Screen(LiveScreen):
             undecided_lines,
             unmet_lines,
             unreached_lines,
+            untested_lines,
         )
         from splitbrain.results.json_encoding import encode_json
 
@@ -302,6 +304,7 @@ class Screen(LiveScreen):
         self._print(f"{_effort_text(knowledge)}: {plural(len(groups), 'finding')}")
         for line in (
             *finding_lines(groups),
+            *untested_lines(output),
             *unreached_lines(output),
             *client_crash_lines(output),
         ):
@@ -381,6 +384,7 @@ def hunt_output(
         left_out=outcome.left_out,
         recorded_by=current_build(),
         client_crashes=outcome.client_crashes,
+        no_faults=outcome.no_faults,
     )
 
 

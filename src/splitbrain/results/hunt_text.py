@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
-from splitbrain.checkers.runs import outside_files
+from splitbrain.checkers.runs import outside_files, served_elsewhere
 from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
@@ -28,6 +28,7 @@ WORKER_LOST = "its worker was lost"
 CLIENT_CRASHED = "a native library in the client crashed"
 MISPLACED_DATA = "the data was not in the data directory"
 BYPASSED = "the nodes bypassed a partition through a Unix socket"
+NODES_UNUSED = "the clients did not use the nodes that got the faults"
 _LABELS = {
     # Such a run is counted before its repetition, which may fail again or never take place.
     BROKE_ONCE: "an error that overload may have caused",
@@ -54,6 +55,7 @@ _REASONS = {
     CLIENT_CRASHED: UnknownReason("", CLIENT_PROGRAM_ADVICE),
     MISPLACED_DATA: UnknownReason("", outside_files.ADVICE),
     BYPASSED: UnknownReason("", "make the nodes use their addresses in `links`"),
+    NODES_UNUSED: UnknownReason("", served_elsewhere.ADVICE),
     TOO_SLOW: UnknownReason("", "lower `--rate`, or raise `--option sim-watchdog-s`"),
     WORKER_LOST: UnknownReason("", "check the logs and the free memory of the Dask workers"),
 }
@@ -134,6 +136,10 @@ def _skipped_workloads(hunt: HuntOutput) -> dict[str, str]:
     tried = hunt.tried.get("workloads", {})
     reasons = hunt.left_out.get("workloads", {})
     return {name: reason for name, reason in reasons.items() if name in tried}
+
+
+def untested_lines(hunt: HuntOutput) -> Iterator[str]:
+    yield from _rows("unknown", [hunt.no_faults])
 
 
 def client_crash_lines(hunt: HuntOutput) -> Iterator[str]:

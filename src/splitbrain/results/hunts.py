@@ -299,6 +299,8 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             description of the crash.
         failovers: the number of leader changes, less one for each leader transfer. It is counted
             only on real nodes, and not for minitikv, stacks or sharded systems.
+        no_faults: if the hunt should have injected faults, but completed no run in which one took
+            effect, the reason and the remedy; usually empty.
     """
 
     exit: int
@@ -324,6 +326,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     recorded_by: Build | None = None
     client_crashes: Mapping[str, int] = {}
     failovers: int = 0
+    no_faults: str = ""
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

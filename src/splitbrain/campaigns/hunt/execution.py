@@ -121,7 +121,9 @@ def run_hunt(
             else lambda _: "",
             stopped=lambda: signals.count > 0 or is_scheduler_lost(),
         ).run()
-        result = msgspec.structs.replace(result, lost_scheduler=is_scheduler_lost())
+        result = msgspec.structs.replace(
+            result, lost_scheduler=is_scheduler_lost(), expects_faults=target.has_faults
+        )
     records, catalog = Records(request.directory), catalogs.of(target.load)
     try:
         left_out = untried(target, result.own, chooser.skipped)
@@ -129,7 +131,7 @@ def run_hunt(
     except SplitbrainError as error:  # for example, from a plugin's workload that was not used
         reporter.complain(f"cannot list what the hunt left out: {error}")
     try:
-        write_page(records, result.total, catalog, catalogs, result.left_out)
+        write_page(records, result.total, catalog, catalogs, result.left_out, result.no_faults)
     except HostError as error:  # the result is still valid without the page
         reporter.complain(str(error))
         return result

@@ -9,7 +9,7 @@ from typing import Protocol
 import msgspec
 
 from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, STUCK, HuntTotals, harm_of
-from splitbrain.results.hunt_text import BYPASSED, PREFIXED
+from splitbrain.results.hunt_text import BYPASSED, NODES_UNUSED, PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.checking.evaluation import worst_exit
 
@@ -88,6 +88,7 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         left_out: the reason for each workload, fault and sequence that this hunt did not try.
         client_crashes: the number of runs in which a client crashed, by its description.
         unconfirmed: the doubtful failures that the hunt had no time to repeat.
+        expects_faults: whether the hunt should have injected faults.
     """
 
     own: HuntTotals
@@ -103,6 +104,20 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     left_out: Mapping[str, Mapping[str, str]] = {}
     client_crashes: Mapping[str, int] = {}
     unconfirmed: tuple[Finding, ...] = ()
+    expects_faults: bool = False
+
+    @property
+    def no_faults(self) -> str:
+        """Why a hunt without findings tested no fault although it should have, or ""."""
+        if not self.expects_faults or self.own.runs_with_faults or self.findings:
+            return ""
+        if self.interrupted or self.unsupported or self.lost_scheduler:
+            why = "the hunt ended early"
+        elif self.own.faults or self.own.undecided:
+            why = "see the undecided runs, or raise --minutes"
+        else:
+            why = "the time ran out first, so raise --minutes"
+        return f"no run was completed in which a fault took effect; {why}"
 
     @property
     def findings(self) -> tuple[Finding, ...]:
@@ -124,8 +139,11 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
             codes.append(error)
         may_hide_bug = self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided
         never_failed_over = "no-failover" in self.own.undecided and not self.own.failovers
-        has_void_partitions = never_failed_over or BYPASSED in self.own.undecided
-        if undecided == self.own.runs or may_hide_bug or has_void_partitions:
+        has_void_faults = never_failed_over or self.own.undecided.keys() & {
+            BYPASSED,
+            NODES_UNUSED,
+        }
+        if undecided == self.own.runs or may_hide_bug or has_void_faults or self.no_faults:
             codes.append(unknown)
         for finding in self.findings:
             if finding.cause.checker == HARNESS:

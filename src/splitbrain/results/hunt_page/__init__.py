@@ -78,6 +78,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
         tried: the number of runs with each value of the main settings, by setting.
         sequences: the plays of fault sequences, by system and sequence.
         left_out: why the latest hunt did not try something, by its kind and name.
+        no_faults: why the latest hunt tested no fault although it should have, or "".
     """
 
     runs: int
@@ -94,14 +95,17 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     tried: Mapping[str, Mapping[str, int]] = {}
     sequences: Mapping[str, Mapping[str, SequenceTally]] = {}
     left_out: Mapping[str, Mapping[str, str]] = {}
+    no_faults: str = ""
 
 
 def hunt_page(campaign: Campaign) -> str:
     """Render the page."""
-    is_clean = not campaign.causes and campaign.runs > sum(campaign.undecided.values())
+    has_verdicts = campaign.runs > sum(campaign.undecided.values())
+    is_clean = has_verdicts and not (campaign.causes or campaign.no_faults)
     places = campaign.places
     context = {
         "campaign": campaign,
+        "has_verdicts": has_verdicts,
         "tone": "invalid" if campaign.has_violation else "valid" if is_clean else "unknown",
         "left_out": {
             kind: by_reason(reasons) for kind, reasons in campaign.left_out.items() if reasons

@@ -236,6 +236,8 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         places: the runs that reached each coverage point, by name.
         findings: the findings, by key.
         faults: the number of faults that were injected.
+        runs_with_faults: the completed runs in which a fault was proven effective. Earlier
+            versions did not count them.
         failovers: see ``Observation``.
         code: the branch coverage of simulated programs, by system.
         tried: the number of runs with each value of the main settings, by setting.
@@ -249,6 +251,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     places: Mapping[str, Tally] = {}
     findings: Mapping[str, Finding] = {}
     faults: int = 0
+    runs_with_faults: int = 0
     failovers: int = 0
     code: Mapping[str, CodeCoverage] = {}
     tried: Mapping[str, Mapping[str, int]] = {}
@@ -263,6 +266,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             places=_merge(self.places, newer.places, operator.add),
             findings=_by_key((*self.findings.values(), *newer.findings.values())),
             faults=self.faults + newer.faults,
+            runs_with_faults=self.runs_with_faults + newer.runs_with_faults,
             failovers=self.failovers + newer.failovers,
             code=_merge(self.code, newer.code, operator.add),
             tried=_merge_kinds(self.tried, newer.tried),

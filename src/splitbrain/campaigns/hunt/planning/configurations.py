@@ -136,6 +136,11 @@ class Target:
             dict.fromkeys(name for sample in self._samples for name in self._faults_for(sample))
         )
 
+    @property
+    def has_faults(self) -> bool:
+        """Whether the hunt is meant to inject any fault."""
+        return bool(self.faults or (self._scope is not None and self._scope.named_sequences))
+
     @cached_property
     def fault_members(self) -> Mapping[str, frozenset[str]]:
         """The names under which each fault is injected. A group, such as ``network``, has several."""

@@ -18,11 +18,11 @@ from splitbrain.campaigns.hunt.workers.tasks import Reply
 from splitbrain.checkers.observations import unchecked
 from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs import outside_files
-from splitbrain.checkers.runs.earned import UNIX_LINKS
+from splitbrain.checkers.runs.earned import SERVED_ELSEWHERE, UNIX_LINKS, UNVERIFIED_CLIENTS
 from splitbrain.checkers.runs.pod_notes import EVENT_COUNTS
 from splitbrain.checkers.runs.replica_comparison import REPLICA_COMPARISON
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, WORKER_LOST
+from splitbrain.results.hunt_text import BYPASSED, MISPLACED_DATA, NODES_UNUSED, WORKER_LOST
 from splitbrain.runner.result import RunResult
 
 
@@ -58,6 +58,7 @@ def totals_of(
             undecided[unknown_reason(run, observation)] = run_tally
         counted += HuntTotals(
             simulated_s=run.seconds,
+            runs_with_faults=int(_has_tested_fault(run)),
             undecided=undecided,
             places={
                 name: run_tally
@@ -71,12 +72,23 @@ def totals_of(
     return counted
 
 
+def _has_tested_fault(run: RunResult) -> bool:
+    """Whether a fault took effect, in a run that reached its end and had working clients."""
+    earned = run.result.checkers.get("earned")
+    if earned is None or run.reason in ("unfinished", "vacuous"):
+        return False
+    return any(counts["effective"] for counts in earned.stats.get("faults", {}).values())
+
+
 def warnings_of(reply: Reply) -> Iterator[str]:
     """Explain why a run tested little or nothing, if the user may be able to correct that."""
     run, observation = reply.value, reply.observation
     if isinstance(run, RunResult):
         yield from _outside_warnings(run)
         yield from _substrate_warnings(run)
+        earned = run.result.checkers.get("earned")
+        if earned and (text := earned.stats.get(UNVERIFIED_CLIENTS)):
+            yield f"assumed: {text}"
         comparison = run.result.checkers.get(REPLICA_COMPARISON)
         if run.valid and comparison and comparison.stats.get("inconclusive"):
             yield from (f"skipped: {text}" for text in unchecked(comparison))
@@ -114,6 +126,8 @@ def unknown_reason(run: RunResult, observation: Observation | None) -> str:
     if "misplaced-data" in statement_of(run.result).conditions:
         return MISPLACED_DATA
     earned = run.result.checkers.get("earned")
+    if earned is not None and SERVED_ELSEWHERE in earned.stats:
+        return NODES_UNUSED
     if earned is not None and UNIX_LINKS in earned.stats:
         return BYPASSED
     is_stopped = run.reason == "unfinished" and _never_served(run)

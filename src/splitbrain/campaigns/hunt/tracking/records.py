@@ -11,7 +11,6 @@ replaces the file atomically.
 from __future__ import annotations
 
 import contextlib
-import shutil
 from collections.abc import Mapping, Sequence
 from pathlib import Path, PurePath
 from typing import Any
@@ -30,6 +29,7 @@ from splitbrain.campaigns.hunt.outcomes.findings import (
 from splitbrain.campaigns.hunt.workers.tasks import command_of
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.env.nesting import decode_record
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.results.hunt_page import (
     Campaign,
@@ -116,7 +116,7 @@ class Records:
 
     def discard(self, run: Path) -> None:
         """Delete a run directory, and the ``latest`` link if it points there."""
-        shutil.rmtree(run, ignore_errors=True)
+        remove_directory(run, ignore_errors=True)
         with contextlib.suppress(OSError):
             if not (self.runs / "latest").exists():
                 (self.runs / "latest").unlink()
@@ -147,8 +147,9 @@ def write_page(
     catalog: Catalog,
     catalogs: Catalogs,
     left_out: Mapping[str, Mapping[str, str]] | None = None,
+    no_faults: str = "",
 ) -> None:
-    """Write the HTML page of the hunt directory. ``left_out`` is that of the latest hunt.
+    """Write the directory's HTML page. ``left_out`` and ``no_faults`` are the latest hunt's.
 
     Raises:
         HostError: the page cannot be written, or would overwrite a file that splitbrain did not
@@ -190,6 +191,7 @@ def write_page(
         tried=knowledge.tried,
         sequences=knowledge.sequences,
         left_out=left_out or {},
+        no_faults=no_faults,
         code=[_listed_code(*item, catalogs) for item in sorted(knowledge.code.items())],
         commands={
             name: command_of(tally.configurations[-1], catalogs)
