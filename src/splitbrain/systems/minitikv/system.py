@@ -27,6 +27,7 @@ from splitbrain.env import Pacer
 from splitbrain.env.random import Random
 from splitbrain.errors import RequestError, Unsupported
 from splitbrain.history.history import History
+from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.systems.minitikv.knobs import drawn_knobs, drawn_options, hunt_options
 from splitbrain.systems.minitikv.node_roles import (
     MEMBERS,
@@ -200,6 +201,12 @@ class MinitikvSystem(SelfManaged, Instrumented):
 
     def validate(self, spec: TestSpec) -> None:
         """Raise RequestError for invalid options."""
+        if DockerOptions.of(spec).attached:
+            raise RequestError(
+                "the test has no client for the containers in --compose or --container. Add "
+                "--client-program COMMAND, or name their system with --system",
+                setting="client-program",
+            )
         check_roles(spec)
         if spec.vocabulary not in READ_FROM:  # a client program may declare further operations
             raise Unsupported(
