@@ -61,6 +61,7 @@ class DockerSettings(msgspec.Struct, frozen=True, kw_only=True):
     node_services: tuple[str, ...] = ()
     client_service: str = ""
     port: int = 0
+    confine_clients: bool = True
 
     @property
     def attached(self) -> bool:

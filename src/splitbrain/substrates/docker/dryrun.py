@@ -271,7 +271,8 @@ class DryTestbed:
             ips[target.node] = {
                 name: ip or f"IP-OF-{target.name}" for name, ip in target.ips.items()
             }
-            address = f"{ips[target.node][target.network]}:{target.port}"
+            port = self.options.ports_of(self.spec.nodes).get(target.node) or target.port
+            address = f"{ips[target.node][target.network]}:{port}"
             self.nodes[target.node] = DryNode(target.node, target.name, address, self)
             pools = client.api.inspect_network(target.network)["IPAM"]["Config"] or [{}]
             gateway = pools[0].get("Gateway", "")
@@ -283,9 +284,9 @@ class DryTestbed:
         self.say(f"{compose} up --detach")
         self._end_lines.append(f"{compose} down --volumes")
         ips = {}
-        for name in self.spec.nodes:
+        for name, port in self.options.ports_of(self.spec.nodes).items():
             ips[name] = {"default": f"IP-OF-{name}"}
-            address = f"IP-OF-{name}:{self.options.port or 0}"
+            address = f"IP-OF-{name}:{port}"
             self.nodes[name] = DryNode(name, f"splitbrain-dry-run-{name}", address, self)
         self._link(ips, "GATEWAY", image_tag())
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Sequence
 from typing import Literal
 
 from splitbrain.contracts.option import option
+from splitbrain.contracts.option_values import invalid_value
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.packets.testbed import PortOptions
@@ -55,6 +57,11 @@ class DockerOptions(PortOptions, owner="docker"):
         "Compose service, or with --container the container, in which the client program runs. "
         "By default, it runs on this machine.",
     )
+    confine_clients: bool = option(
+        True,
+        "In a copy of a Compose project, let client programs and a system file's commands connect "
+        "only to the copy. If false, the test does not start while the original is running.",
+    )
 
     @property
     def compose_files(self) -> tuple[str, ...]:
@@ -81,6 +88,16 @@ class DockerOptions(PortOptions, owner="docker"):
         """The ``memory`` option in bytes, or 0 for no limit."""
         return memory_bytes(self.memory)
 
+    def ports_of(self, nodes: Sequence[str]) -> dict[str, int]:
+        """Return each node's port according to ``port``, or 0 if that does not determine it."""
+        ports = self.ports
+        if len(ports) == 1:
+            return dict.fromkeys(nodes, ports[0])
+        if len(ports) != len(nodes):
+            expected = f"expected one port, or one for each of the nodes {', '.join(nodes)}"
+            raise invalid_value("port", self.port, expected)
+        return dict(zip(nodes, ports, strict=True))
+
     def validate(self, spec: TestSpec) -> None:
         memory_bytes(self.memory)
         if 0 < self.cpus < 0.01:
@@ -94,8 +111,9 @@ class DockerOptions(PortOptions, owner="docker"):
                 "--compose and --container cannot be used together", setting="compose"
             )
         require_compose_files(self)
+        has_ports = any(self.ports)
         if not self.attached:
-            if self.port:
+            if has_ports:
                 raise RequestError(
                     f"--option port={self.port} applies only to existing containers. Remove "
                     "the option, or select existing containers with --compose or --container",

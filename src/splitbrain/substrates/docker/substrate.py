@@ -151,7 +151,8 @@ class DockerSubstrate(RealSubstrate, FindsNodes, FindsPorts, Rehearses, Diagnose
                 raise RequestError(
                     f"cannot determine the port of {node}: its container does not expose "
                     f"exactly one TCP port (exposed: {exposed}). "
-                    "Specify the port, for example with --option port=8000. If clients do not "
+                    "Specify the port, for example with --option port=8000, or one for each node, "
+                    "as in port=7001,7002. If clients do not "
                     "connect to this service, list the others in --option node-services=A,B, or "
                     "in a stack, name another entry"
                 )
@@ -235,13 +236,12 @@ def _containers_of(services: Sequence[str], names: Sequence[str]) -> Collection[
 def _candidate_ports(spec: TestSpec) -> Mapping[str, Sequence[int]]:
     """Return the ports at which each node may serve clients."""
     options = DockerOptions.from_spec(spec)
-    if not options.is_copy:
-        return {
-            each.node: [each.port] if each.port else each.exposed for each in _targets(spec)
-        }
-    if options.port:
-        return dict.fromkeys(spec.nodes, (options.port,))
-    return {node: cluster_file(options).ports_of(node) for node in spec.nodes}
+    given = {node: [port] for node, port in options.ports_of(spec.nodes).items() if port}
+    if options.is_copy:
+        file = cluster_file(options)
+        return {node: given.get(node) or file.ports_of(node) for node in spec.nodes}
+    found = {each.node: [each.port] if each.port else each.exposed for each in _targets(spec)}
+    return found | given
 
 
 def _prepare_copy(spec: TestSpec) -> dict[str, int]:

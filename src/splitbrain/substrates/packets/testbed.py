@@ -13,7 +13,8 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from splitbrain.contracts.fault import Fault
-from splitbrain.contracts.option import option
+from splitbrain.contracts.option import option, split_list
+from splitbrain.contracts.option_values import invalid_value
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.substrates.addresses import PORT, split_address
 from splitbrain.substrates.packets.client import AGENT_ARGV, missing_faults
@@ -21,6 +22,8 @@ from splitbrain.substrates.packets.net import PacketNet
 from splitbrain.substrates.real.node import Host
 from splitbrain.substrates.real.testbed import RealOptions, RealTestbed
 from splitbrain.substrates.tools.agent import Agent
+
+_PORT_MAX = 65_535
 
 NEW_NETWORK = ("unshare", "--net")
 """The command prefix that creates a new network namespace."""
@@ -62,12 +65,19 @@ def missing_link_faults(prefix: Sequence[str] = ()) -> Mapping[Fault, str]:
 
 
 class PortOptions(RealOptions, owner="docker, ssh"):
-    port: int | None = option(
+    port: int | str | None = option(
         None,
         f"Port that the nodes listen on. The default is {PORT} on SSH hosts, and the exposed "
-        "port for existing containers.",
-        between=(0, 65_535),
+        "port for existing containers. Containers can have one port each, as in 7001,7002.",
     )
+
+    @property
+    def ports(self) -> tuple[int, ...]:
+        """The numbers in ``port``, where 0 stands for the default."""
+        items = split_list(0 if self.port is None else self.port)
+        if not items or not all(item.isdecimal() and int(item) <= _PORT_MAX for item in items):
+            raise invalid_value("port", self.port, f"expected an integer from 0 to {_PORT_MAX}")
+        return tuple(map(int, items))
 
 
 class PacketHost(Host):

@@ -234,6 +234,7 @@ def _read(file: str) -> tuple[Entry, ...]:
 
 
 class SshOptions(PortOptions, owner="ssh"):
+    port: int | None  # all hosts use the same one
     hosts: str = option(
         "",
         "SSH hosts to run the nodes on. You normally use --node or --hosts instead of this "
@@ -256,9 +257,9 @@ class SshOptions(PortOptions, owner="ssh"):
                 "created under it",
                 option="remote-dir",
             )
-        if self.port == 0:
+        if self.port is not None and not 1 <= self.port <= 65_535:
             raise RequestError(
-                "invalid value 0 for option port: expected a port from 1 to 65535",
+                f"invalid value {self.port} for option port: expected a port from 1 to 65535",
                 option="port",
             )
 

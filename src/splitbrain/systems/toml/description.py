@@ -89,7 +89,7 @@ class TomlSystem(SystemUnderTest):
         form = cls.form
         docker = DockerOptions.named(
             node_services=",".join(form.services),
-            port=form.port or 0,
+            port=",".join(map(str, form.port)) if isinstance(form.port, tuple) else form.port,
             client_service=form.client_service,
         )
         return {**form.options, **{name: value for name, value in docker.items() if value}}

@@ -38,6 +38,7 @@ _NEED_COMMAND: Final = (
     *("bootstrap", "join", "setup", "nodes", "ports", "same-addresses"),
     *("env", "files", "settings", "presets"),
 )
+_Port = Annotated[int, Meta(ge=1, le=65_535)]
 _NEED_CONTAINERS: Final = ("compose", "services", "port", "client-service")
 
 
@@ -68,7 +69,7 @@ class SystemForm(msgspec.Struct, frozen=True, kw_only=True, rename="kebab"):
 
     compose: str = ""
     services: tuple[str, ...] = ()
-    port: Annotated[int, Meta(ge=1, le=65_535)] | None = None
+    port: _Port | tuple[_Port, ...] | None = None
     client_service: str = ""
 
     @property
