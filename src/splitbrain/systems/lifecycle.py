@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.system import SystemUnderTest
 from splitbrain.contracts.testbed import Testbed
 from splitbrain.env import Pacer
@@ -42,6 +44,11 @@ async def start_system(
     uses_program = has_client_program(spec)
     if uses_program and spec.has_endpoints:
         return DeployedCluster(system, spec, testbed, client_adapter.ProgramDeployment)
+    if provides(testbed, ConfinesClients):
+        is_in_process = isinstance(system, SelfManaged) or not issubclass(
+            system.Deployment, client_adapter.ServedByProgram
+        )
+        await testbed.reject_original(has_clients_in_process=is_in_process)
     if isinstance(system, SelfManaged):
         running = await system.start(spec, testbed, random, pacer)
     else:

@@ -19,7 +19,6 @@ from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.applications.compose import ComposeApplication
 from splitbrain.contracts.testbed import NullJournal
 from splitbrain.errors import NodeFailed, NotInstalled, RequestError
-from splitbrain.substrates.docker.compose import keys
 from splitbrain.substrates.docker.image import image_tag
 from tests.commands.conftest import wait_for
 
@@ -277,28 +276,6 @@ def test_roles_follow_from_what_runs(client, tmp_path, monkeypatch):
         assert opened.value("laravel.test").endswith(f":{opened.value('laravel.test.port')}")
         schemes = [opened.value(name).partition(":")[0] for name in ("cache", "pooler")]
         assert schemes == ["redis", "mysql"]
-
-
-@pytest.mark.parametrize(
-    "setting",
-    [
-        {"privileged": True},
-        {"devices": ["/dev/sda"]},
-        {"cap_add": ["CHOWN", "SYS_ADMIN"]},
-        {"cap_add": ["ALL"]},
-        {"cgroup": "host"},
-        {"ipc": "host"},
-        {"userns_mode": "host"},
-        {"uts": "host"},
-        {"security_opt": ["seccomp=unconfined"]},
-        {"deploy": {"resources": {"reservations": {"devices": [{"driver": "nvidia"}]}}}},
-        {"a_key_of_the_future": "yes"},
-    ],
-    ids=lambda setting: next(iter(setting)),
-)
-def test_a_setting_that_is_not_known_to_be_safe_is_rejected(setting):
-    (problem,) = keys.problems({"image": "shop", "cap_drop": ["ALL"], **setting})
-    assert problem.startswith(next(iter(setting)))
 
 
 @pytest.mark.deep

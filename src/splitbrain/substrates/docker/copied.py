@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from docker import DockerClient
+from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.testbed import RunInfo
@@ -19,6 +20,7 @@ from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import address_of
 from splitbrain.substrates.docker.borrowed import BorrowedTestbed, Target
+from splitbrain.substrates.docker.compose.client_access import ClientAccess
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file, project_name
 from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.compose.replica import (
@@ -36,7 +38,7 @@ _SETTLED_S: Final = 1.0
 _ASSERTIONS: Final = "/splitbrain-assertions"
 
 
-class CopiedTestbed(BorrowedTestbed):
+class CopiedTestbed(BorrowedTestbed, ConfinesClients):
     """The containers of a project that exists only during the run.
 
     Args:
@@ -44,6 +46,7 @@ class CopiedTestbed(BorrowedTestbed):
     """
 
     has_new_containers = True
+    _access: ClientAccess
 
     def __init__(
         self,
@@ -66,6 +69,8 @@ class CopiedTestbed(BorrowedTestbed):
             "copy-project", self._name, engine=self.engine.url, undo="remove-container"
         )
         subnet = await make_internal_network(self.engine, self._name, run.label)
+        refusals, is_enabled = Path(self.files.log("_refused")), self._options.confine_clients
+        self._access = ClientAccess(self._file, subnet, refusals, is_enabled=is_enabled)
         content = self._file.copy(self._name, subnet, labels(run.label), await self._storage())
         self._adapt(content["services"])
         path = Path(self.files.sockets) / "compose.json"
@@ -74,6 +79,14 @@ class CopiedTestbed(BorrowedTestbed):
         await run_compose((*argv, "up", "--detach"), run, Path(self.files.log("_compose")))
         await self._end_restart_policies(subnet)
         await super()._open()
+
+    def confined(self, argv: Sequence[str], proxies: Collection[str] = ()) -> Sequence[str]:
+        return self._access.command(argv, proxies)
+
+    async def reject_original(self, *, has_clients_in_process: bool) -> None:
+        reason = "the system's own clients follow any address that a node advertises"
+        if has_clients_in_process or (reason := await self._access.why_unconfined()):
+            await self._access.reject_original(await self.engine.call("containers"), reason)
 
     async def _targets(self) -> Mapping[str, Target]:
         targets = await super()._targets()
@@ -148,6 +161,8 @@ class CopiedTestbed(BorrowedTestbed):
         return str(state["StartedAt"])
 
     async def _clean_hosts(self) -> None:
+        if hasattr(self, "_access"):
+            self._access.report_refusals()
         try:
             await super()._clean_hosts()
             await self._save_other_logs()

@@ -12,6 +12,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from splitbrain.contracts.clients import OperationOptions
+from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.contracts.declarations import FaultModel, Server, Timeouts
 from splitbrain.contracts.deployment import Deployment
 from splitbrain.contracts.evidence import Evidence, call_explain
@@ -218,7 +219,11 @@ class NodeClients:
         docker = DockerOptions.of(spec)
         if docker.client_service and provides(testbed, HasRunInfo):
             argv = [*client_service.exec_argv(docker, testbed.run.label), *argv]
-        self._clients = Clients(argv, op_timeout_of(system, spec), system.driver.login)
+        confining = None
+        if not docker.client_service and provides(testbed, ConfinesClients):
+            confining = testbed
+        timeout_s = op_timeout_of(system, spec)
+        self._clients = Clients(argv, timeout_s, system.driver.login, confining)
         self._testbed = testbed
         self.prefix = testbed.key_prefix if provides(testbed, Inhabited) else ""
         self.openers: Mapping[str, Opener] = {

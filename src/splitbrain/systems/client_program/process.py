@@ -21,6 +21,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
 from splitbrain.contracts.clients import proxied
+from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.errors import HarnessError, HostError, Undetermined
 from splitbrain.systems.client_program.operations import declared_in
 from splitbrain.systems.jsonlines import (
@@ -196,11 +197,17 @@ class Clients:
     Args:
         timeout_s: the timeout for each reply.
         login: environment variables that contain the login credentials.
+        copy: the testbed to which the processes are confined.
     """
 
     def __init__(
-        self, argv: Sequence[str], timeout_s: float, login: Mapping[str, str] = {}
+        self,
+        argv: Sequence[str],
+        timeout_s: float,
+        login: Mapping[str, str] = {},
+        copy: ConfinesClients | None = None,
     ) -> None:
+        self._copy = copy
         self._argv = argv
         self._login = login
         self._timeout_s = timeout_s
@@ -217,7 +224,8 @@ class Clients:
         """
         addresses = {each: await proxied(address) for each, address in addresses.items()}
         name = f"c{next(self._client_numbers)}"
-        process = await ClientProcess.start(self._argv, name, self._login)
+        argv = self._copy.confined(self._argv, addresses.values()) if self._copy else self._argv
+        process = await ClientProcess.start(argv, name, self._login)
 
         async def ask(body: Mapping[str, Any]) -> Mapping[str, Any]:
             is_init = body["type"] == "init"

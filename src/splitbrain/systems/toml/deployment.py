@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from functools import partial
 from typing import Final
 
+from splitbrain.contracts.confinement import ConfinesClients
 from splitbrain.contracts.deployment import accepts_connections, poll_leaders
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.substrate_capabilities import HasRunFiles, provides
@@ -79,8 +80,11 @@ class TomlDeployment(ServedByProgram):
     async def _output_of(self, key: str, node: str) -> str:
         """Run one of the file's commands on this machine. Raise Definite if it fails."""
         values = self.system.placeholders(self.spec, self.testbed.node(node), self._address_of)
+        argv = values.argv(getattr(self.system.form, key))
+        if provides(self.testbed, ConfinesClients):
+            argv = list(self.testbed.confined(argv))
         process = await asyncio.create_subprocess_exec(
-            *values.argv(getattr(self.system.form, key)),
+            *argv,
             cwd=self.system.directory,
             stdin=asyncio.subprocess.DEVNULL,
             stdout=asyncio.subprocess.PIPE,

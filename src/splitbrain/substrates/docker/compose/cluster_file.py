@@ -24,9 +24,10 @@ from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
 
 _BUILT: Final = "SPLITBRAIN_BUILT_IMAGES"
-"""The variable that lists what this command has built. Its worker processes inherit it."""
+"""The variable that lists what this command has built and reported. Its worker processes inherit it."""
 _JOB: Final = "service_completed_successfully"
 _ERROR_LINES: Final = 15
+_LOG: Final = logging.getLogger(__name__)
 
 
 def project_name(label: str) -> str:
@@ -36,6 +37,14 @@ def project_name(label: str) -> str:
 
 def _digest(value: object) -> str:
     return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()[:12]
+
+
+def _finished_steps() -> list[str]:
+    return os.environ.get(_BUILT, "").split()
+
+
+def _record_step(step: str) -> None:
+    os.environ[_BUILT] = " ".join([*_finished_steps(), step])
 
 
 def cluster_file(options: DockerOptions) -> ClusterFile:
@@ -76,11 +85,10 @@ class ClusterFile:
                     "has its own subnet. Use host names, or start the project and pass its name "
                     "to --compose"
                 )
-        builds = [
-            entry.get("build") for entry in project.templates("", {})["services"].values()
-        ]
-        self._images = f"splitbrain-compose-{_digest(builds)}"
-        self._has_builds = any(builds)
+        self._images = f"splitbrain-compose-{_digest(list(project.builds.definitions.items()))}"
+        if (report := f"report-{_digest(str(project.file))}") not in _finished_steps():
+            project.report_changes(is_sweep=False)
+            _record_step(report)
 
     def containers_of(self, service: str) -> list[str]:
         if service not in self.project.services:
@@ -119,16 +127,19 @@ class ClusterFile:
 
     def build(self) -> None:
         """Build the project's images, unless this command has already done so."""
-        built = os.environ.get(_BUILT, "").split()
-        if not self._has_builds or self._images in built:
+        if self._images in _finished_steps():
             return
-        logging.getLogger(__name__).warning("note: building the images of the Compose project")
-        done = self.compose(self._templates(), ("build",))
-        if done.returncode:
-            lines = (done.stdout + done.stderr).decode(errors="replace").strip().splitlines()
-            problem = "Compose could not build the project's images"
-            raise CannotError("\n    ".join([problem, *lines[-_ERROR_LINES:]]))
-        os.environ[_BUILT] = " ".join([*built, self._images])
+        with self.project.build_plan(self._images, {}) as (content, groups):
+            if groups:
+                _LOG.warning("note: building the images of the Compose project")
+            for group in groups:
+                done = self.compose(content, ("build", *group))
+                if done.returncode:
+                    output = (done.stdout + done.stderr).decode(errors="replace").strip()
+                    problem = "Compose could not build the project's images"
+                    lines = output.splitlines()[-_ERROR_LINES:]
+                    raise CannotError("\n    ".join([problem, *lines]))
+        _record_step(self._images)
 
     def compose(
         self, content: Mapping[str, Any], verb: Sequence[str], *, timeout_s: float | None = None
@@ -176,15 +187,31 @@ class ClusterFile:
         """
         content = self._templates()
         services, volumes = {}, {}
+        ips = {
+            each: address_of(subnet, list(self.containers), each) for each in self.containers
+        }
+        resolved = {service: self._resolved_by(service) for service in self.project.services}
+        aliases: dict[str, set[str]] = {}
+        for hosts in resolved.values():
+            for host, owners in hosts.items():
+                aliases.setdefault(host, set()).update(owners)
         for container, service_name in self.containers.items():
             service = self.project.services[service_name]
             entry = services[container] = dict(content["services"][service_name])
-            entry.pop("build", None)
             del entry["network_mode"]
             network = {
-                "ipv4_address": address_of(subnet, list(self.containers), container),
-                "aliases": self._host_names(container),
+                "ipv4_address": ips[container],
+                "aliases": [host for host, owners in aliases.items() if container in owners],
             }
+            # On one network, such a name would also lead to the containers of other networks.
+            if pinned := [
+                f"{host}:{ips[owner]}"
+                for host, owners in resolved[service_name].items()
+                if owners != aliases[host]
+                for owner in sorted(owners)
+            ]:
+                entry["extra_hosts"] = [*_host_entries(entry.get("extra_hosts", ())), *pinned]
+            linked = dict.fromkeys(service.links.values(), "service_started")
             entry |= {
                 "container_name": f"{name}-{container}",
                 "labels": {**entry["labels"], **labels},
@@ -193,7 +220,8 @@ class ClusterFile:
                 "volumes": list(entry["volumes"]),
                 "depends_on": {
                     each: {"condition": condition}
-                    for other, condition in service.depends_on.items()
+                    | ({"required": False} if other in service.optional else {})
+                    for other, condition in (linked | dict(service.depends_on)).items()
                     if other in self.project.services
                     for each in self.containers_of(other)
                 },
@@ -205,15 +233,20 @@ class ClusterFile:
         networks = {"default": {"name": name, "external": True}}
         return {**content, "services": services, "volumes": volumes, "networks": networks}
 
-    def _host_names(self, container: str) -> list[str]:
-        """Return all names under which the original project would resolve a container."""
-        services, own = self.project.services, self.containers[container]
-        names = [name for aliases in services[own].aliases.values() for name in aliases]
-        for service in services.values():
-            names += (alias for alias, linked in service.links.items() if linked == own)
-        number = str(self.containers_of(own).index(container) + 1)
-        names += (separator.join((self.project.name, own, number)) for separator in "-_")
-        return list(dict.fromkeys(names))
+    def _resolved_by(self, caller: str) -> dict[str, set[str]]:
+        """Return the containers behind each name that a service would resolve in the original."""
+        owners: dict[str, set[str]] = {}
+        for service in self.project.services:
+            for number, container in enumerate(self.containers_of(service), 1):
+                for host in self.project.host_names(caller, service, number):
+                    owners.setdefault(host, set()).add(container)
+        return owners
+
+
+def _host_entries(extra_hosts: Sequence[str] | Mapping[str, Any]) -> list[str]:
+    if isinstance(extra_hosts, Mapping):  # Compose 1 keeps this form
+        return [f"{host}:{address}" for host, address in extra_hosts.items()]
+    return list(extra_hosts)
 
 
 def _volume_entry(mount: ServiceMount, source: str) -> dict[str, Any]:

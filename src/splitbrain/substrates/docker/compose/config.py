@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import json
+import logging
 import os
+import re
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from splitbrain.env.install_hints import install_hint
 from splitbrain.errors import NotInstalled, RequestError
 from splitbrain.substrates.docker.compose import keys
+from splitbrain.substrates.docker.compose.builds import Builds
 
 HARMLESS_DEVICES: Final = ("/dev/null", "/dev/random", "/dev/urandom", "/dev/zero")
-_MOUNT_KEYS: Final = frozenset(
-    {"type", "source", "target", "read_only", "consistency", "bind", "tmpfs", "volume"}
-)
+_RESTARTS: Final = {"any": "always", "none": "no"}
+_DEFINED: Final = ("networks", "volumes", "secrets", "configs")
+"""The keys with which a service refers to definitions at the top level."""
+_LISTED_MAX: Final = 3
 
 
 @dataclass(frozen=True)
@@ -35,6 +41,14 @@ class ServiceMount:
     starts_empty: bool = False
 
 
+class PublishedPort(NamedTuple):
+    """A TCP port of this machine that leads to ``target``. ``host`` may be empty."""
+
+    host: str
+    number: int
+    target: int
+
+
 @dataclass(frozen=True)
 class ComposeService:
     """What a service's container does not show.
@@ -45,6 +59,8 @@ class ComposeService:
         depends_on: the condition for each service that must start first.
         aliases: its host names in each of its networks.
         links: the service behind each additional host name that it uses.
+        restart: its restart policy, from ``restart`` or ``deploy.restart_policy``.
+        optional: the dependencies that may fail.
     """
 
     image: str
@@ -56,6 +72,8 @@ class ComposeService:
     mounts: tuple[ServiceMount, ...]
     restart: str = "no"
     has_fixed_address: bool = False
+    published: tuple[PublishedPort, ...] = ()
+    optional: frozenset[str] = frozenset()
 
 
 class Project:
@@ -70,18 +88,26 @@ class Project:
         self.command, is_v1 = _find_compose()
         config = _resolve(self.command, files, is_v1=is_v1)
         self._config = config
-        self._directory = Path(files[0]).absolute().parent
-        self.name: str = config.get("name") or self._directory.name.lower()
-        self._entries: dict[str, dict[str, Any]] = config.get("services") or {}
-        self._built = {
-            entry["image"]: name
-            for name, entry in self._entries.items()
-            if "build" in entry and "image" in entry
-        }
+        self.file = Path(files[0]).absolute()
+        self._directory = self.file.parent
+        self.name: str = config.get("name") or _default_name(self._directory)
+        everything = self._entries = config.get("services") or {}
+        if is_v1:
+            self._entries = {
+                name: each for name, each in everything.items() if _is_active(each)
+            }
+        elif any("build" in entry for entry in everything.values()):
+            with contextlib.suppress(RequestError):  # an unused profile need not be valid
+                complete = _resolve((*self.command, "--profile=*"), files, is_v1=False)
+                everything = complete["services"] | everything
+                config["secrets"] = complete.get("secrets", {})
+        self.builds = Builds(self.name, everything)
         services = {name: self._service(name, entry) for name, entry in self._entries.items()}
         self.services = {
             name: service for name, service in services.items() if service.replicas
         }
+        for finding in keys.findings(config, ""):
+            raise RequestError(f"cannot copy {files[0]}, because it uses {_problem(finding)}")
         for name in self.services:
             for problem in self._problems(self._entries[name]):
                 raise RequestError(
@@ -91,28 +117,64 @@ class Project:
         if not self.services:
             raise RequestError(f"{files[0]} has no services")
 
+    def _definitions(self, entry: Mapping[str, Any], kind: str) -> dict[str, Any]:
+        """Return the networks, volumes, secrets or configs that a service uses."""
+        if kind == "volumes":
+            names = [_mount(volume).source for volume in entry.get(kind, ())]
+        else:
+            used = entry.get(kind) or (["default"] if kind == "networks" else [])
+            names = [each if isinstance(each, str) else each["source"] for each in used]
+        defined = self._config.get(kind) or {}
+        return {name: defined[name] or {} for name in names if name in defined}
+
+    def _findings(self, entry: Mapping[str, Any]) -> Iterator[keys.Finding]:
+        yield from keys.findings(entry, "services.*")
+        for kind in _DEFINED:
+            for name, definition in self._definitions(entry, kind).items():
+                yield from keys.findings(definition, f"{kind}.*", f"{kind}.{name}.")
+
     def _problems(self, entry: Mapping[str, Any]) -> Iterator[str]:
-        yield from keys.problems(entry)
+        yield from (_problem(each) for each in self._findings(entry) if each.rule.rejection)
         for kind in ("secrets", "configs"):
-            for used in entry.get(kind, ()):
-                name = used if isinstance(used, str) else used["source"]
-                definition = self._config.get(kind, {}).get(name, {})
+            for name, definition in self._definitions(entry, kind).items():
                 if "file" in definition:
                     yield from _source_problems(definition["file"])
                 else:
                     yield f"{name!r} in {kind}, which is not a file"
-        for volume in entry.get("volumes", ()):
-            mount = self._resolve_mount(volume)
+        for mount in map(self._resolve_mount, entry.get("volumes", ())):
             if mount.kind == "bind":
                 yield from _source_problems(mount.source)
-            elif mount.kind not in ("volume", "tmpfs"):
-                yield f"a mount of type {mount.kind}, which cannot be copied"
-            if isinstance(volume, dict):
-                options = volume.keys() - _MOUNT_KEYS
-                options |= volume.get("volume", {}).keys() - {"nocopy", "labels"}
-                for option in sorted(options):
-                    if not option.startswith("x-"):
-                        yield f"{option} in the mount at {mount.target}, which cannot be copied"
+
+    def report_changes(self, *, is_sweep: bool) -> None:
+        """Print how a copy differs from the result of ``compose up``, if the file is affected."""
+        users: dict[str, dict[str, list[str]]] = {}
+        for name in self.services:
+            for key, rule, _ in self._findings(self._entries[name]):
+                if text := rule.in_sweeps if is_sweep else rule.in_runs:
+                    users.setdefault(text, {}).setdefault(key, []).append(name)
+        lines = [
+            f"{', '.join(f'{key} ({_listed(names)})' for key, names in by_key.items())}: {text}"
+            for text, by_key in users.items()
+        ]
+        networks = [set(service.aliases) for service in self.services.values()]
+        if any(first.isdisjoint(second) for first in networks for second in networks):
+            lines.append("networks: services without a common network can reach each other")
+        if lines:
+            heading = f"the copy differs from {self.file.name} in these keys:"
+            note_once("\n  ".join([heading, *lines]))
+
+    def host_names(self, caller: str, callee: str, number: int) -> list[str]:
+        """Return the names under which a service resolves a container, which is numbered from 1."""
+        own = self.services[caller]
+        generated = [separator.join((self.name, callee, str(number))) for separator in "-_"]
+        names = [alias for alias, linked in own.links.items() if linked == callee]
+        for network, aliases in self.services[callee].aliases.items():
+            if network in own.aliases:
+                definition = (self._config.get("networks") or {}).get(network) or {}
+                default = network if definition.get("external") else f"{self.name}_{network}"
+                for name in (*aliases, *generated):
+                    names += (name, f"{name}.{definition.get('name') or default}")
+        return list(dict.fromkeys(names))
 
     def _resolve_mount(self, entry: str | Mapping[str, Any]) -> ServiceMount:
         """Identify a volume by its name in Docker, or by the directory that its driver binds."""
@@ -133,7 +195,7 @@ class Project:
         mounts = map(self._resolve_mount, entry.get("volumes", ()))
         networks = entry.get("networks") or {"default": None}
         return ComposeService(
-            image="" if self._builder(name) else entry.get("image", ""),
+            image="" if self.builds.builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
             depends_on={
@@ -146,22 +208,35 @@ class Project:
             },
             links={alias or service: service for service, _, alias in links},
             mounts=tuple(mount for mount in mounts if mount.kind != "tmpfs"),
-            restart=entry.get("restart") or "no",
+            restart=_restart_policy(entry),
             has_fixed_address=any("ipv4_address" in (each or {}) for each in networks.values()),
+            published=tuple(
+                port for each in entry.get("ports", ()) for port in _published(each)
+            ),
+            optional=frozenset(
+                other
+                for other, dependency in entry.get("depends_on", {}).items()
+                if dependency.get("required") is False
+            ),
         )
 
-    def _builder(self, name: str) -> str | None:
-        """Return the service whose build produces this service's image."""
-        entry = self._entries[name]
-        return name if "build" in entry else self._built.get(entry.get("image"))
+    @contextlib.contextmanager
+    def build_plan(
+        self, prefix: str, labels: Mapping[str, str]
+    ) -> Iterator[tuple[dict[str, Any], list[list[str]]]]:
+        """Yield a Compose file for the images of ``templates``, and the groups to build in turn."""
+        with self.builds.plan(self.services, prefix, labels) as (services, groups):
+            yield {"services": services, **self._shared()}, groups
+
+    def _shared(self) -> dict[str, Any]:
+        return {kind: self._config.get(kind) or {} for kind in ("secrets", "configs")}
 
     def templates(self, prefix: str, labels: Mapping[str, str]) -> dict[str, Any]:
         """Return a Compose file for containers named PREFIX-SERVICE, without networks or volumes."""
         services = {}
-        tags = {name: f"{prefix}:{number}" for number, name in enumerate(self._entries)}
         for name in self.services:
             old = self._entries[name]
-            new = {key: value for key, value in old.items() if key in keys.KEPT}
+            new = {key: value for key, value in old.items() if key in keys.PASSED_ON}
             services[name] = new
             new |= {"container_name": f"{prefix}-{name}", "network_mode": "none"}
             new["labels"] = {**old.get("labels", {}), **labels}
@@ -170,16 +245,62 @@ class Project:
             ]
             if resources := old.get("deploy", {}).get("resources"):
                 new["deploy"] = {"resources": resources}
-            if builder := self._builder(name):
-                new["image"] = tags[builder]
-            if "build" in old:
-                new["build"] = {**old["build"], "labels": dict(labels)}
-                for output in ("tags", "cache_to"):
-                    new["build"].pop(output, None)
-        shared: dict[str, Any] = {
-            kind: self._config[kind] for kind in ("secrets", "configs") if kind in self._config
-        }
-        return {"services": services, **shared}
+            if builder := self.builds.builder(name):
+                new["image"] = self.builds.tag(prefix, builder)
+            elif old.get("pull_policy") == "never":
+                new["pull_policy"] = "never"
+        return {"services": services, **self._shared()}
+
+
+@functools.cache
+def note_once(text: str) -> None:
+    """Print a note, unless another copy of this process has already done so."""
+    logging.getLogger(__name__).warning("note: %s", text)
+
+
+def _problem(finding: keys.Finding) -> str:
+    setting = f"{finding.key}: {finding.value}" if finding.value else finding.key
+    return f"{setting}, so {finding.rule.rejection}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    names = list(dict.fromkeys(names))
+    return ", ".join(names) if len(names) <= _LISTED_MAX else f"{len(names)} services"
+
+
+def _restart_policy(entry: Mapping[str, Any]) -> str:
+    """As in Compose, ``deploy.restart_policy`` takes priority, and its delays have no effect.
+
+    >>> _restart_policy({"deploy": {"restart_policy": {"condition": "on-failure", "max_attempts": 3}}})
+    'on-failure:3'
+    """
+    policy = entry.get("deploy", {}).get("restart_policy")
+    if policy is None:
+        return entry.get("restart") or "no"
+    condition: str = policy.get("condition", "any")
+    if condition == "on-failure" and policy.get("max_attempts"):
+        return f"{condition}:{policy['max_attempts']}"
+    return _RESTARTS.get(condition, condition)
+
+
+def _published(entry: str | int | Mapping[str, Any]) -> Iterator[PublishedPort]:
+    """Yield the fixed ports of this machine in an entry of ``ports``.
+
+    >>> [tuple(port) for port in _published("127.0.0.1:80-81:8000-8001/tcp")]
+    [('127.0.0.1', 80, 8000), ('127.0.0.1', 81, 8001)]
+    """
+    first_target = tcp_port(entry)
+    if isinstance(entry, Mapping):
+        host, numbers = entry.get("host_ip", ""), str(entry.get("published") or "")
+        is_range = False
+    else:
+        outside, _, inside = str(entry).rpartition(":")
+        host, _, numbers = outside.rpartition(":")
+        is_range = "-" in inside
+    if numbers and first_target:
+        first, _, last = numbers.partition("-")
+        for offset, number in enumerate(range(int(first), int(last or first) + 1)):
+            yield PublishedPort(host.strip("[]"), number, first_target + offset * is_range)
 
 
 def tcp_port(entry: str | int | Mapping[str, Any]) -> int | None:
@@ -261,14 +382,23 @@ def _resolve(
         raise NotInstalled(
             f"Docker Compose 1 requires the Python package pyyaml. {install_hint('pyyaml')}"
         ) from None
-    config: dict[str, Any] = yaml.safe_load(result.stdout)
+    return dict(yaml.safe_load(result.stdout))
+
+
+def _is_active(entry: Mapping[str, Any]) -> bool:
+    """Compose 1 also lists the services of the other profiles."""
     active = set(os.environ.get("COMPOSE_PROFILES", "").split(","))
-    config["services"] = {
-        name: entry
-        for name, entry in config["services"].items()
-        if "profiles" not in entry or active.intersection(entry["profiles"])
-    }
-    return config
+    return "profiles" not in entry or not active.isdisjoint(entry["profiles"])
+
+
+def _default_name(directory: Path) -> str:
+    """Compose 1 does not print the project's name."""
+    name = os.environ.get("COMPOSE_PROJECT_NAME")
+    with contextlib.suppress(OSError):
+        variables = (directory / ".env").read_text("utf-8", "replace")
+        if assignment := re.search(r"^COMPOSE_PROJECT_NAME=(\S+)", variables, re.MULTILINE):
+            name = name or assignment[1]
+    return re.sub(r"[^-_a-z0-9]", "", (name or directory.name).lower())
 
 
 def _run(argv: Sequence[str]) -> subprocess.CompletedProcess[str]:

@@ -9,6 +9,7 @@ import json
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
+from ipaddress import IPv4Network
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +34,7 @@ from splitbrain.substrates.tools.child import spawn
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
 _SUBNET_ATTEMPTS: Final = 20
+_DEAD_END: Final = 9
 _BUILD_S: Final = 3600.0
 _NAMESPACE_POLLS: Final = 1200
 
@@ -73,6 +75,7 @@ class ProjectReplica:
     async def build(self) -> None:
         """Have Compose build or pull the images, and create the templates."""
         run, engine = self._run, self._engine
+        self._project.report_changes(is_sweep=True)
         self._image = await asyncio.to_thread(find_image, engine.client, DockerOptions(), {})
         self._acts = [
             run.intend("copy-project", self._name, engine=engine.url, undo="remove-container"),
@@ -81,10 +84,13 @@ class ProjectReplica:
         make_private(self._directory, run.label)
         file = Path(self._directory) / "compose.json"
         log = self._logs / "compose.log"
+        compose = (*self._project.command, "-p", self._name, "-f", str(file))
+        with self._project.build_plan(self._name, labels(run.label)) as (content, groups):
+            file.write_text(json.dumps(content))
+            for group in groups:
+                await run_compose((*compose, "build", *group), run, log)
         file.write_text(json.dumps(self._project.templates(self._name, labels(run.label))))
-        for verb in (["build"], ["up", "--no-start", "--no-build"]):
-            argv = (*self._project.command, "-p", self._name, "-f", str(file), *verb)
-            await run_compose(argv, run, log)
+        await run_compose((*compose, "up", "--no-start"), run, log)
         for service in self._project.services:
             name = f"{self._name}-{service}"
             self.templates[service] = await engine.call("inspect_container", name)
@@ -189,16 +195,15 @@ class ProjectReplica:
         self, caller: str, proxied: Collection[tuple[str, str]]
     ) -> Iterator[tuple[str, str]]:
         """Return the names that Compose would resolve in a container, each with its IP address."""
-        services, router = self._project.services, self.router
-        own = services[self._nodes[caller]]
+        router = self.router
         for callee in sorted(self._nodes, key=lambda node: node != caller):
             service = self._nodes[callee]
-            aliases = services[service].aliases
-            names = [name for network in own.aliases for name in aliases.get(network, ())]
-            names += (alias for alias, linked in own.links.items() if linked == service)
+            replicas = [node for node, other in self._nodes.items() if other == service]
+            number = replicas.index(callee) + 1
+            names = self._project.host_names(self._nodes[caller], service, number)
             is_proxied = (caller, callee) in proxied
             address = router.alias(callee) if is_proxied else router.address(callee)
-            yield from ((name, address) for name in dict.fromkeys(names))
+            yield from ((name, address) for name in names)
 
     async def close(self) -> None:
         """Save the logs, and remove everything."""
@@ -220,11 +225,19 @@ class ProjectReplica:
 
 
 async def make_internal_network(engine: Engine, name: str, label: str) -> str:
-    """Create a network from which no other network can be reached, and return its subnet."""
+    """Create a network from which no other network can be reached, and return its subnet.
+
+    Some versions of Docker give even an internal network a default route. It would lead to all
+    addresses of this machine, and so to the original's published ports. It gets an unused gateway.
+    """
     problem = ""
     subnets = free_subnets(label, await asyncio.to_thread(routes))
     for subnet in itertools.islice(subnets, _SUBNET_ATTEMPTS):
-        pool = {"Subnet": subnet, "Gateway": gateway_of(subnet)}
+        pool = {
+            "Subnet": subnet,
+            "Gateway": gateway_of(subnet),
+            "AuxiliaryAddresses": {"DefaultGatewayIPv4": str(IPv4Network(subnet)[_DEAD_END])},
+        }
         try:
             await engine.call(
                 "create_network",
