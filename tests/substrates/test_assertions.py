@@ -2,25 +2,28 @@
 
 import asyncio
 import contextlib
-import io
 import json
 import math
 import os
 import re
+import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.contracts.testbed import Program
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.substrates.real.assertion_format import AssertionReader
+from splitbrain.substrates.tools.spool import Piece, Spool, _waiting_pids
 from tests.commands.conftest import tool, wait_for  # noqa: F401
 
 pytestmark = pytest.mark.processes
 
 OWN_SERVICE = Path(__file__).parents[2] / "examples" / "own_service"
+GO_HEADER = '{"antithesis_sdk": {"language": {"name": "Go"}}}'
 
 
 def line(message, kind="always", **fields):
@@ -29,28 +32,27 @@ def line(message, kind="always", **fields):
     return json.dumps({"antithesis_assert": assertion}) + "\n"
 
 
-def failing_command(counter, redirection=">"):
+def failing_command(counter, redirection=">", then=":"):
     """Return a command that fails an assertion, whose name is the number of its start."""
     script = f"""
         echo >>{counter}; n=$(wc -l <{counter})
         printf '{line("%s")}' $n {redirection}${OUTPUT_VARIABLE}
-        echo written $n; exec sleep 600
+        {then}; echo written $n; exec sleep 600
     """
     return "sh", "-c", script
 
 
-def assertions_after_kills(case, starts=(1, 2, 3)):
+def with_node(case, steps):
+    """Return the assertions of a node after ``await steps(node)``, as the end of a run reads them."""
+
     async def main():
         testbed = await case.substrate.open(replace(case.run_info(), reads_assertions=True))
         try:
             node = testbed.node(case.nodes[0])
-            program = Program(name="sh", argv=failing_command(f"{node.data_dir}/starts"))
-            for start in starts:
-                await node.start(program)
-                while f"written {start}" not in await node.log_tail():  # noqa: ASYNC110
-                    await asyncio.sleep(0.02)
-                await node.kill()
+            await steps(node)
             await node.collect_assertions()
+            node.begin_shutdown()
+            await node.finish_assertions()
             return node.assertions()
         finally:
             await testbed.close()
@@ -58,7 +60,24 @@ def assertions_after_kills(case, starts=(1, 2, 3)):
     return case.substrate.run(main)
 
 
-@pytest.mark.parametrize(
+async def start(node, argv, logged):
+    await node.start(Program(name="sh", argv=argv))
+    while logged not in await node.log_tail():  # noqa: ASYNC110
+        await asyncio.sleep(0.02)
+    await node.collect_assertions()
+
+
+def assertions_after_kills(case, starts=(1, 2, 3), **arguments):
+    async def steps(node):
+        argv = failing_command(f"{node.data_dir}/starts", **arguments)
+        for number in starts:
+            await start(node, argv, f"written {number}")
+            await node.kill()
+
+    return with_node(case, steps)
+
+
+on_each_substrate = pytest.mark.parametrize(
     "case",
     [
         "local",
@@ -68,71 +87,242 @@ def assertions_after_kills(case, starts=(1, 2, 3)):
     ],
     indirect=True,
 )
-def test_a_start_that_empties_the_file_loses_no_failure(case):
-    found = assertions_after_kills(case)
-    assert [violation.invariant for violation in found.violations] == ["1", "2", "3"]
+
+
+@on_each_substrate
+def test_a_process_that_empties_the_file_loses_no_failure(case):
+    found = assertions_after_kills(case, then=f": >${OUTPUT_VARIABLE}")
+    assert names(found) == ["1", "2", "3"]
     assert (found.damage, found.skipped) == ("", [])
 
 
-@pytest.mark.docker
-@pytest.mark.parametrize("redirection", [">", ">>"])
-def test_only_the_new_failures_of_an_existing_container_count(docker_case, redirection):
+@on_each_substrate
+def test_buffered_lines_count_after_the_final_stop_and_a_kill_is_reported(case):
+    script = f"""
+        flush() {{ sleep 0.1; echo '{line("buffered")}' >&3; exit; }}
+        exec 3>${OUTPUT_VARIABLE}; trap flush TERM
+        echo >>$0; echo opened $(wc -l <$0); while :; do sleep 0.05; done
+    """
+
+    async def steps(node):
+        argv = "sh", "-c", script, f"{node.data_dir}/starts"
+        await start(node, argv, "opened 1")
+        await node.kill()
+        await start(node, argv, "opened 2")
+
+    found = with_node(case, steps)
+    assert names(found) == ["buffered"]
+    assert found.skipped == [
+        f"any assertions that {case.nodes[0]} had buffered but not flushed when it was killed"
+    ]
+
+
+@pytest.mark.parametrize("case", ["local"], indirect=True)
+@pytest.mark.parametrize(
+    ("first", "on_term", "failures", "skipped"),
+    [
+        (":", "fail", ["late"], ""),
+        (":", "exit", [], "when it stopped"),  # the wrapper has died of the signal
+        ("echo {} >&3", "fail", [], "during the final shutdown"),
+        (f"echo '{GO_HEADER}' >&3", "fail", [], ""),
+    ],
+    ids=["buffered", "not-flushed", "flushing", "known-sdk"],
+)
+def test_the_final_stop_of_a_server_below_a_wrapper(case, first, on_term, failures, skipped):
+    script = f"""
+        fail() {{ sleep 0.1; echo '{line("late")}' >&3; exit; }}
+        (exec 3>${OUTPUT_VARIABLE}; trap {on_term} TERM; {first}
+         echo opened; while :; do sleep 0.05; done); :
+    """
+    found = with_node(case, lambda node: start(node, ("sh", "-c", script), "opened"))
+    assert names(found) == failures
+    assert [skipped in text for text in found.skipped] == [True] * bool(skipped)
+
+
+def test_a_spool_reports_what_it_cannot_keep_apart(tmp_path):
+    path = tmp_path / "file"
+    with contextlib.closing(Spool(str(path))) as spool:
+        with path.open("wb", buffering=0) as file:
+            file.write(b"one")
+            assert spool.take()[-1] == Piece(1, b"one", is_open=True)
+            file.truncate(0)
+            file.write(b"two")
+        assert spool.take() == [Piece(1, b"\0\0\0two", was_overwritten=True)]
+
+        path.unlink()
+        path.write_bytes(b"replaced")
+        assert [piece.is_shared for piece in spool.take() if piece.data == b"replaced"] == [
+            True
+        ]
+
+        with spool._lock:  # both processes arrive before the spool can react
+            shells = [subprocess.Popen(["sh", "-c", f"echo >{path}"]) for _ in range(2)]
+            wait_for(lambda: len(_waiting_pids(path.stat().st_ino)) == 2, "both processes")
+        assert [shell.wait() for shell in shells] == [0, 0]
+        assert spool.take()[-1].is_shared
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="requires root, to run a process as another user")
+def test_a_process_of_another_user_may_change_the_mode_of_its_file(tmp_path):
+    tmp_path.chmod(0o755)
+    script = "exec 3>file; chmod 644 /proc/self/fd/3"
+    with contextlib.closing(Spool(str(tmp_path / "file"))) as spool:
+        subprocess.run(["sh", "-c", script], cwd=tmp_path, user=12345, check=True)
+        assert spool.take()[-1] == Piece(1, has_new_mode=True)
+
+
+@contextlib.contextmanager
+def existing_container(case, argv):
     from splitbrain.substrates.docker.image import connect, image_tag
 
     with contextlib.closing(connect()) as client:
         network = client.networks.create(f"assertions-{os.getpid()}")
         container = client.containers.run(
             image_tag(),
-            list(failing_command("starts", redirection)),
+            list(argv),
             environment={OUTPUT_VARIABLE: "assertions.jsonl"},
             working_dir="/tmp",
             detach=True,
             network=network.name,
         )
         try:
-            wait_for(container.logs, "the first failure")
-            container.kill()
-            container.wait()
-            docker_case.nodes = (container.name,)
-            docker_case.options = {"containers": container.name, "port": 1}
-            found = assertions_after_kills(docker_case, starts=(2, 3))
+            wait_for(container.logs, "the container's first output")
+            case.nodes = (container.name,)
+            case.options = {"containers": container.name, "port": 1}
+            yield container
         finally:
             container.remove(force=True, v=True)
             network.remove()
-    assert [violation.invariant for violation in found.violations] == ["2", "3"]
+
+
+@pytest.mark.docker
+@pytest.mark.parametrize("redirection", [">", ">>"])
+def test_only_the_new_failures_of_an_existing_container_count(docker_case, redirection):
+    with existing_container(docker_case, failing_command("starts", redirection)) as container:
+        container.kill()
+        container.wait()
+        found = assertions_after_kills(docker_case, starts=(2, 3))
+    assert set(names(found)) == {"2", "3"}  # a rewritten file can be read twice
     assert found.skipped == [
         f"a failure on {container.name} before this run: always('1') was false"
     ]
     assert not found.damage
 
 
+@pytest.mark.docker
+def test_emptying_the_file_of_an_existing_container_is_noticed_even_if_it_looks_empty(
+    docker_case,
+):
+    script = f"while :; do : >${OUTPUT_VARIABLE}; echo emptied; sleep 0.1; done"
+
+    async def main():
+        run = replace(docker_case.run_info(), reads_assertions=True)
+        testbed = await docker_case.substrate.open(run)
+        try:
+            node = testbed.node(docker_case.nodes[0])
+            async with asyncio.timeout(30):
+                while not (damage := node.assertions().damage):  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
+            return damage
+        finally:
+            await testbed.close()
+
+    with existing_container(docker_case, ("sh", "-c", script)):
+        assert "was emptied" in docker_case.substrate.run(main)
+
+
+def read(*parts):
+    reader, found = AssertionReader("n1"), NodeAssertions()
+    for part in parts:
+        reader.read(part, found)
+    reader.finish(found)
+    return found
+
+
+def names(found):
+    return [violation.invariant for violation in found.violations]
+
+
 def test_each_kind_of_assertion_is_read_from_a_file_that_grows_by_single_bytes():
     lines = [
         '{"antithesis_sdk": {}}\n',
+        '{"antithesis_guidance": {"left": nan}}\n',
         line("declared", hit=False),
         line("held", condition=True),
-        line("optional", must_hit=False, details={"ratio": math.nan}),
+        "\0\0" + line("optional", must_hit=False, details={"ratio": math.nan}),
         line("never", "sometimes"),
         line("once", "sometimes", condition=True),
         line("reached", "reachability", condition=True),
         line("avoided", "reachability", must_hit=False, hit=False),
         line("forbidden", "reachability", must_hit=False).strip(),
     ]
-    content = "".join(lines).encode()
-    reader = AssertionReader("n1")
-    for size in range(len(content) + 1):
-        reader.read(io.BytesIO(content[:size]), is_last=size == len(content))
-    found = reader.take()
-    assert [violation.invariant for violation in found.violations] == ["optional", "forbidden"]
+    found = read(*(character.encode() for character in "".join(lines)))
+    assert names(found) == ["optional", "forbidden"]
     assert found.met == {"held", "once", "reached"}
     assert found.declared.keys() - found.met == {"declared", "never"}
     assert (found.damage, found.skipped) == ("", [])
 
-    reader.read(io.BytesIO(line("new").encode() + content[:-1]), is_last=True)
-    found = reader.take()
-    assert found.violations[0].invariant == "new"
-    assert "emptied" in found.damage
-    assert "had not finished writing" in found.skipped[0]
+
+KEY_ORDERS = {
+    "C++, Rust": "assert_type condition details display_type hit id location message must_hit",
+    "Go": "location details assert_type display_type message id hit must_hit condition",
+    "Java": "assert_type display_type condition message location hit must_hit id details",
+    "Python": "condition must_hit hit id message display_type assert_type location details",
+}
+
+
+def record(order, details, *, condition, hit=True):
+    values = json.loads(line("m", condition=condition, hit=hit))["antithesis_assert"]
+    values |= {"id": "m", "display_type": "Always", "location": {"file": "f"}, "details": "@"}
+    fields = {key: values[key] for key in KEY_ORDERS[order].split()}
+    text = json.dumps({"antithesis_assert": fields}, separators=(",", ":"))
+    return text.encode().replace(b'"@"', details) + b"\n"
+
+
+@pytest.mark.parametrize("order", KEY_ORDERS)
+def test_damaged_details_neither_hide_a_failure_nor_cause_one(order):
+    failure = line("quoted").encode()
+    for details in (
+        b'{"a":nan,"b":-inf}',
+        b'{"a":"\xff\0\r\x1b\\x"}',
+        b'{"a":"say "hi"}',
+        b'{"a":"one\n\ntwo\nthree"}',
+        b'{"a":%b}' % (b"9" * 100_000),
+        b"[" * 20_000 + b"]" * 20_000,
+        b'{"a":nan,"b":%b}' % failure.strip(),
+        b'{"a":"text\n%bmore"}' % failure,
+        b'{"a":"x"},"condition":false,"hit":true,"message":"quoted","b":{"c":"y"}',
+        b'{"a":"x"},"condition":true,"hit":false,"must_hit":true,"b":{"c":"y"}',
+    ):
+        for condition in (False, True):
+            found = read(record(order, details, condition=condition), line("next").encode())
+            assert names(found) == (["next"] if condition else ["m", "next"]), details[:80]
+            assert (found.damage, found.skipped) == ("", []), details[:80]
+
+
+@pytest.mark.parametrize("order", KEY_ORDERS)
+def test_a_record_that_is_cut_off_is_a_failure_only_if_it_shows_one(order):
+    failed = record(order, b'{"a":1}', condition=False)
+    held = record(order, b'{"condition":false}', condition=True)
+    declared = record(order, b"{}", condition=False, hit=False)
+    for harmless in (held, declared):
+        for size in range(1, len(harmless)):
+            assert not read(harmless[:size]).violations
+            assert names(read(harmless[:size], line("next").encode())) == ["next"]
+    proof = {"C++, Rust": b'"details":{"', "Go": b":false", "Java": b'"hit":true'}
+    proof = proof.get(order, b'"Always"')
+    for size in range(1, len(failed)):
+        found = read(failed[:size])
+        assert len(found.violations) == (proof in failed[:size]), failed[:size]
+        assert found.violations or "had not finished writing" in found.skipped[0]
+
+
+BUFFERING_CODE = f"""
+import os, signal
+file = open(os.environ["{OUTPUT_VARIABLE}"], "w")
+file.write({line("buffered")!r})
+signal.signal(signal.SIGTERM, lambda *_: (file.flush(), os._exit(0)))
+"""
 
 
 def service_with(directory, code):
@@ -161,6 +351,12 @@ def service_with(directory, code):
         ),
         ("import splitbrain; splitbrain.always(0, 'a')", {}, 1, r"false at \S*server.py:1 "),
         (
+            BUFFERING_CODE,
+            {},
+            1,
+            "was flushed when the node stopped",
+        ),
+        (
             f"import os; os.system('echo oops >${OUTPUT_VARIABLE}')",
             {},
             3,
@@ -173,7 +369,7 @@ def service_with(directory, code):
             "skipped +the assertions of kv",
         ),
     ],
-    ids=["sdk", "splitbrain", "malformed", "own-value"],
+    ids=["sdk", "splitbrain", "buffered", "malformed", "own-value"],
 )
 def test_assertions_decide_the_verdict(tool, code, environment, status, pattern):  # noqa: F811
     run = tool.call("run", *service_with(tool.directory, code), **environment)

@@ -374,6 +374,14 @@ class ReportsAssertions(Protocol):
         """Read that file to its end, even if it must be downloaded."""
 
     @abstractmethod
+    def begin_shutdown(self) -> bool:
+        """Stop counting new failures. Return whether stopping the node may flush earlier ones."""
+
+    @abstractmethod
+    async def finish_assertions(self) -> None:
+        """Stop the node in that case, and account for all lines that are still incomplete."""
+
+    @abstractmethod
     def assertions(self) -> NodeAssertions:
         """Return what has been read since the previous call."""
 

@@ -593,6 +593,8 @@ class _Driver:
             self.record_event("probes", probes)
             for event in setup.system_events():
                 self._recorder.event({"time_ns": self._now(), **event})
+            for observer in self._observers:
+                await observer.before_end()
         self.record_event("phase", self._end_marker(failure))
         if self._flush_timer is not None:
             self._flush_timer.cancel()

@@ -30,7 +30,15 @@ SUPERVISOR = (
     "substrates/ssh/remote/supervisor.py",
     *(
         f"substrates/tools/{name}.py"
-        for name in ("cgroups", "keeper", "mounts", "process_tree", "procfs", "syscalls")
+        for name in (
+            "cgroups",
+            "keeper",
+            "mounts",
+            "process_tree",
+            "procfs",
+            "spool",
+            "syscalls",
+        )
     ),
 )
 """The supervisor that runs on each SSH host. It requires only the standard library."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -31,11 +32,17 @@ class Assertions(RunObserver):
                 self._damage_by_node.setdefault(name, found.damage)
             self._skipped.update(found.skipped)
 
-    async def after_final(self) -> None:
-        for _, node in self._nodes():
-            await node.collect_assertions()
-
     def finish(self) -> None:
+        self.poll()
+
+    async def before_end(self) -> None:
+        """A program may write its buffered lines only when it exits, so stop it before the end."""
+        nodes = [node for _, node in self._nodes()]
+        await asyncio.gather(*(node.collect_assertions() for node in nodes))
+        need_stop = [node.begin_shutdown() for node in nodes]
+        if any(need_stop):
+            await self._run.setup.stop_system(failed=False)
+        await asyncio.gather(*(node.finish_assertions() for node in nodes))
         self.poll()
 
     def end_marker(self) -> Mapping[str, Any]:

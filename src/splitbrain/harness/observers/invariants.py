@@ -19,3 +19,6 @@ class Invariants(RunObserver):
 
     def finish(self) -> None:
         self.poll()
+
+    async def before_end(self) -> None:
+        self.poll()

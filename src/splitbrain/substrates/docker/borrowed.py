@@ -34,6 +34,7 @@ import posixpath
 import time
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 
 import docker.errors
@@ -41,7 +42,7 @@ import msgspec
 
 from docker import DockerClient
 from splitbrain.contracts.substrate_capabilities import ChecksHealth
-from splitbrain.contracts.testbed import Inhabited, Program
+from splitbrain.contracts.testbed import Inhabited, Program, RunInfo
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
 from splitbrain.substrates.clocks.client import PATCH
@@ -57,7 +58,10 @@ from splitbrain.substrates.docker.node import (
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.substrates.docker.testbed import DockerTestbed
 from splitbrain.substrates.journal import Act
-from splitbrain.substrates.real.assertion_files import RemoteAssertionFile
+from splitbrain.substrates.real.assertion_files import (
+    DownloadedAssertionFile,
+    LocalAssertionFile,
+)
 from splitbrain.substrates.real.node import Paths
 from splitbrain.substrates.real.testbed import gather_all
 
@@ -442,23 +446,22 @@ class BorrowedContainer(ContainerHost):
         super().__init__(target.node, paths, testbed)
         self.target, self.ips = target, target.ips
         self.container = target.container
+        self.is_new = is_new
         since_s = _EARLIEST_S if is_new else time.time_ns() / 1e9
         self._logs = LogCopy(self._engine, self.container, paths.log, since_s)
         self._start_times: set[str] = set()
         self._kill_act: int | None = None
         self._borrow_act: int | None = None
 
-    async def find_assertions(self, *, is_new: bool) -> None:
+    async def find_assertions(self) -> None:
         """Follow the file that the container's environment names, if there is one."""
         config = (await self._engine.call("inspect_container", self.container))["Config"]
-        for entry in config.get("Env") or ():
-            name, _, value = entry.partition("=")
-            if name == OUTPUT_VARIABLE and value:
-                path = posixpath.join(config.get("WorkingDir") or "/", value)
-                file = RemoteAssertionFile(self.name, path, self.get)
-                if not is_new:
-                    await file.skip_earlier_failures()
-                self.assertion_file = file
+        variables = dict(entry.partition("=")[::2] for entry in config.get("Env") or ())
+        if value := variables.get(OUTPUT_VARIABLE):
+            path = posixpath.join(config.get("WorkingDir") or "/", value)
+            file = DownloadedAssertionFile(self.name, path, lambda: self.download(path))
+            self.assertion_file = file
+            await file.follow(is_running=self.target.state != STOPPED)
 
     def has_variable(self, program: Program, name: str) -> bool:
         """The container keeps its own environment, so that of ``program`` has no effect."""
@@ -493,6 +496,8 @@ class BorrowedContainer(ContainerHost):
                 f"container's restart policy is {self.target.restart_policy or 'none'})"
             )
         if not running and not await self._has_finished():
+            if isinstance(self.assertion_file, DownloadedAssertionFile):
+                await self.assertion_file.before_restart()
             await self._start()
         details = await self._engine.call("inspect_container", self.container)
         self.instance = instance = _BorrowedInstance(
@@ -577,7 +582,8 @@ class BorrowedContainer(ContainerHost):
             container=self.container,
             name=self.target.name,
             former_state=self.target.state,
-            was_killed=not await self._has_finished(),  # also restart it after a crash
+            # An existing container is also restarted after a crash.
+            was_killed=not (self.is_new or await self._has_finished()),
             was_paused=True,
             start_times=frozenset(self._start_times),
         )
@@ -596,7 +602,9 @@ class _BorrowedInstance(ContainerInstance):
         self._host = host
 
     async def stop(self, timeout_s: float) -> None:
-        """Do nothing, because the container must keep running after the test."""
+        """Stop only a copy, to flush its assertions. An existing container must keep running."""
+        if self._host.is_new and self._host.assertion_file.needs_stop:
+            await super().stop(timeout_s)
 
     async def kill(self) -> None:
         """Send SIGKILL, and journal the kill so that the container will be restarted."""
@@ -610,6 +618,26 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited, ChecksHealth)
 
     has_new_containers = False
     """Whether they were created for this run, so that their whole logs and all assertions count."""
+
+    def __init__(
+        self, run: RunInfo, options: DockerOptions, client: DockerClient, image: str
+    ) -> None:
+        super().__init__(run, options, client, image)
+        self._assertion_files: dict[str, LocalAssertionFile] = {}
+
+    def assertion_directory(self, node: str) -> Path:
+        """Create the directory that a new container must mount for its file ``sdk.jsonl``."""
+        directory = Path(self.files.sockets) / f"assertions-{node}"
+        directory.mkdir()
+        directory.chmod(0o777)  # the image may run its program as any user
+        path = str(directory / "sdk.jsonl")
+        self._assertion_files[node] = LocalAssertionFile(node, path, path)
+        self._assertion_files[node].create()
+        return directory
+
+    async def _end_assertions(self) -> None:
+        await super()._end_assertions()
+        await gather_all(file.close() for file in self._assertion_files.values())
 
     @property
     def key_prefix(self) -> str:
@@ -641,7 +669,10 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited, ChecksHealth)
             )
             self.add(BorrowedContainer(target, paths, self, is_new=self.has_new_containers))
         for node in self.nodes.values():
-            await node.host.find_assertions(is_new=self.has_new_containers)
+            if node.name in self._assertion_files:
+                node.host.assertion_file = self._assertion_files[node.name]
+            else:
+                await node.host.find_assertions()
             await node.host.borrow(image=self._image)
         for name, target in (await self._targets()).items():
             # A stopped container has no address until it is started.

@@ -26,6 +26,7 @@ import shutil
 import signal
 import tarfile
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -272,14 +273,22 @@ class ContainerHost(PacketHost):
 
     async def get(self, path: str) -> bytes:
         """Read a file from the container, which does not need to be running."""
-        stream, _ = await self._engine.call("get_archive", self._require_container(), path)
-        content = await asyncio.to_thread(b"".join, stream)
-        with tarfile.open(fileobj=io.BytesIO(content)) as archive:
-            first = archive.next()
-            file = archive.extractfile(first) if first is not None else None
-            if file is None:
-                raise FileNotFoundError(f"node {self.name}: {path} is not a file")
-            return file.read()
+        return (await self.download(path))[0]
+
+    async def download(self, path: str) -> tuple[bytes, int, float]:
+        """Return a file's content, and its size and modification time just before."""
+        stream, status = await self._engine.call("get_archive", self._require_container(), path)
+        try:
+            content = await asyncio.to_thread(b"".join, stream)
+            with tarfile.open(fileobj=io.BytesIO(content)) as archive:
+                first = archive.next()
+                file = archive.extractfile(first) if first is not None else None
+                data = file.read() if file is not None else None
+        except (OSError, tarfile.TarError) as error:
+            raise HostError(f"node {self.name}: cannot download {path}: {error}") from error
+        if data is None:
+            raise FileNotFoundError(f"node {self.name}: {path} is not a file")
+        return data, int(status["size"]), datetime.fromisoformat(status["mtime"]).timestamp()
 
     def _require_container(self) -> str:
         if not self.container:

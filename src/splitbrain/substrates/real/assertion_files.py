@@ -1,117 +1,330 @@
-"""Collects the file to which a node's program writes its assertions.
+"""Collects what a node's processes write to the file for their assertions.
 
-Some SDKs empty the file when a process starts, so it is read to its end before each restart. Its path
+Some SDKs empty that file when a process starts, so a ``Spool`` gives each process its own. Its path
 stays the same, because a container would have to be recreated to change its environment.
+
+The SDK for C++ buffers its lines until the buffer is full or the process exits. A process therefore
+counts as *buffering* while it has its file open, unless its output shows that it flushes. Killing it
+is reported in the verdict, and the lines that it writes during the final shutdown count.
 """
 
 from __future__ import annotations
 
 import asyncio
-import io
-from collections.abc import Awaitable, Callable
-from pathlib import Path
+import contextlib
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
 
 from splitbrain.contracts.node_assertions import NodeAssertions
+from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HostError
-from splitbrain.substrates.real.assertion_format import AssertionReader
+from splitbrain.substrates.real.assertion_format import AssertionReader, note_damage
+from splitbrain.substrates.tools.spool import Piece, Spool, Tail
+
+_APPENDING_SDKS: Final = frozenset(("Java", "Python"))
+_FLUSHING_SDKS: Final = _APPENDING_SDKS | {"Go", "Rust"}
+_BUFFER_BYTES_MIN: Final = 4096
+_DOWNLOAD_INTERVAL_S: Final = 0.1
+_TIME_ERROR_S: Final = 0.05
+"""With fuse-overlayfs, the time of the same modification can be reported with small differences."""
+
+
+class _Writer:
+    """What is known about the process that writes one file."""
+
+    def __init__(self, node: str) -> None:
+        self.reader = AssertionReader(node)
+        self.state = Piece(0)
+        self.size = 0
+        self.has_whole_lines = False
+        self._has_flushed = False
+
+    def record(self, piece: Piece) -> None:
+        self.state = piece._replace(data=b"", was_overwritten=False)
+        if piece.data:
+            self.size += len(piece.data)
+            self.has_whole_lines = piece.data.endswith(b"\n")
+            self._has_flushed |= piece.is_open and self.size < _BUFFER_BYTES_MIN
+
+    @property
+    def is_cpp(self) -> bool:
+        """Its first line may still be buffered, but only this SDK changes the file's mode."""
+        language = self.reader.language
+        return language == "C++" if language else self.state.has_new_mode
+
+    @property
+    def may_buffer(self) -> bool:
+        return self.state.is_open and self.reader.language not in _FLUSHING_SDKS
+
+    @property
+    def is_buffering(self) -> bool:
+        return self.may_buffer and (self.is_cpp or not self._has_flushed)
 
 
 class AssertionFile:
-    """The file of one node. This base class reads nothing.
+    """The file of one node. This base class reads only the pieces that are passed to ``add``.
 
     Attributes:
         path: the file's path as the program sees it.
+        needs_stop: whether the final shutdown has begun, and may flush some lines.
     """
 
     def __init__(self, node: str, path: str = "") -> None:
         self.path = path
+        self.needs_stop = False
         self._node = node
-        self._reader = AssertionReader(node)
+        self._found = NodeAssertions()
+        self._writers: dict[int, _Writer] = {}
+        self._has_output = self._has_foreign_writer = self._has_skipped_buffers = False
+        self._buffering_at_shutdown: set[int] | None = None
 
     def skip(self, text: str) -> None:
         """Name something in the verdict that does not count."""
-        self._reader.found.skipped.append(text)
+        if text not in self._found.skipped:
+            self._found.skipped.append(text)
 
     async def before_start(self) -> None:
-        """Read all that the previous incarnation has written, and prepare for the next one."""
+        """Prepare for the next incarnation."""
 
     async def collect(self) -> None:
-        """Read the file to its end."""
+        """Read all that has been written."""
+        self._poll()
+
+    async def close(self) -> None:
+        """Stop reading."""
 
     def take(self) -> NodeAssertions:
         """Return what is new since the previous call."""
-        return self._reader.take()
+        self._poll()
+        found, self._found = self._found, NodeAssertions()
+        return found
+
+    def buffering(self) -> dict[int, int]:
+        """Return the current sizes of the files whose processes are buffering, by number."""
+        self._poll()
+        return {
+            number: each.size for number, each in self._writers.items() if each.is_buffering
+        }
+
+    def before_kill(self) -> None:
+        if self.buffering():
+            self._skip_buffers("when it was killed")
+
+    async def after_stop(self, buffering: dict[int, int], *, has_exited: bool) -> None:
+        """Report the buffers that a stop may have discarded.
+
+        Args:
+            buffering: the result of ``buffering`` before the stop.
+            has_exited: whether all processes have exited normally.
+        """
+        await self.collect()
+        for number, size in buffering.items():
+            writer = self._writers[number]
+            is_flushed = writer.size > size and writer.has_whole_lines
+            if not (writer.state.is_open or is_flushed or has_exited):
+                self._skip_buffers("when it stopped")
+
+    def begin_shutdown(self) -> None:
+        """From now on, count only the failures that may have been buffered before."""
+        self._buffering_at_shutdown = set(self.buffering())
+        self.needs_stop = any(writer.may_buffer for writer in self._writers.values())
+
+    def finish(self) -> None:
+        """Account for all that is incomplete at the end of the run."""
+        if self.buffering():
+            self._skip_buffers("at the end of the run")
+        states = [writer.state for writer in self._writers.values()]
+        self.add(state._replace(is_open=False) for state in states if state.is_open)
+        if self._has_foreign_writer and not self._has_output:
+            self.skip(
+                f"any assertions of {self._node} from the SDK for C++, which must own its file. "
+                "Run splitbrain as root or as the node's user"
+            )
+
+    def add(self, pieces: Iterable[Piece]) -> None:
+        for piece in pieces:
+            if piece.error:
+                note_damage(self._found, self._node, f"could not be read: {piece.error}")
+            else:
+                self._add(piece)
+
+    def _add(self, piece: Piece) -> None:
+        if piece.file not in self._writers:
+            self._writers[piece.file] = _Writer(self._node)
+        writer, found = self._writers[piece.file], self._found
+        failure_count = len(found.violations)
+        if piece.was_overwritten:
+            note_damage(found, self._node, "was emptied or overwritten while the node ran")
+            writer.reader.finish(found)
+        writer.record(piece)
+        writer.reader.read(piece.data, found)
+        self._has_output |= bool(piece.data)
+        self._has_foreign_writer |= piece.is_foreign
+        if not piece.is_open:
+            self._end_writer(writer)
+        if self._buffering_at_shutdown is not None:
+            self._qualify(failure_count, was_buffered=piece.file in self._buffering_at_shutdown)
+
+    def _end_writer(self, writer: _Writer) -> None:
+        writer.reader.finish(self._found)
+        if writer.is_cpp and not writer.has_whole_lines and not self._has_skipped_buffers:
+            self._skip_buffers("when it stopped")
+        if writer.state.is_shared and writer.reader.language not in _APPENDING_SDKS:
+            self.skip(
+                f"any assertions that processes of {self._node} overwrote in a shared file"
+            )
+
+    def _qualify(self, start: int, *, was_buffered: bool) -> None:
+        """Handle the failures from index ``start``, which have arrived during the final shutdown."""
+        violations = self._found.violations
+        late = violations[start:]
+        del violations[start:]
+        for violation in late:
+            if was_buffered:
+                text = f"{violation.text}, in a line that was flushed when the node stopped"
+                violations.append(violation._replace(text=text))
+            else:
+                self.skip(
+                    f"a failure on {self._node} during the final shutdown: {violation.text}"
+                )
+
+    def _skip_buffers(self, when: str) -> None:
+        self._has_skipped_buffers = True
+        text = f"any assertions that {self._node} had buffered but not flushed {when}"
+        if any(writer.is_cpp for writer in self._writers.values()):
+            text += ". With the SDK for C++, call fflush(NULL) regularly"
+        self.skip(text)
+
+    def _poll(self) -> None:
+        """Read what is available without waiting."""
 
 
 class LocalAssertionFile(AssertionFile):
-    """A file on this machine, which is read continuously and replaced for each start."""
+    """A file on this machine."""
 
     def __init__(self, node: str, path: str, local_path: str) -> None:
         super().__init__(node, path)
-        self._file = Path(local_path)
-        self._is_created = False
+        self._local_path = local_path
+        self._spool: Spool | None = None
 
-    async def before_start(self) -> None:
-        self._read(is_last=True)
-        self._reader.rewind()
+    def create(self) -> None:
         try:
-            self._file.unlink(missing_ok=True)
-            self._file.touch()
-            self._file.chmod(0o666)  # an image may run its program as any user
+            self._spool = self._spool or Spool(self._local_path)
         except OSError as error:
             raise HostError(
-                f"node {self._node}: cannot create {self._file}: {error.strerror}. Set TMPDIR to "
-                "a writable directory"
+                f"node {self._node}: cannot create {self._local_path}: {error.strerror}. Set "
+                "TMPDIR to a writable directory"
             ) from error
-        self._is_created = True
 
-    async def collect(self) -> None:
-        self._read(is_last=True)
+    async def before_start(self) -> None:
+        self.create()
 
-    def take(self) -> NodeAssertions:
-        self._read(is_last=False)
-        return super().take()
+    async def close(self) -> None:
+        if self._spool is not None:
+            self._spool.close()
 
-    def _read(self, *, is_last: bool) -> None:
-        if not self._is_created:
-            return
-        try:
-            with self._file.open("rb") as file:
-                self._reader.read(file, is_last=is_last)
-        except OSError as error:
-            self._reader.note_damage(f"could not be read: {error.strerror}")
+    def _poll(self) -> None:
+        if self._spool is not None:
+            self.add(self._spool.take())
 
 
 class RemoteAssertionFile(AssertionFile):
-    """A file on an SSH host or in an existing container, which is downloaded but never changed."""
+    """A file on an SSH host, whose supervisor sends the pieces.
 
-    def __init__(self, node: str, path: str, get: Callable[[str], Awaitable[bytes]]) -> None:
+    Args:
+        flush: returns once all pieces have been passed to ``add``.
+    """
+
+    def __init__(self, node: str, path: str, flush: Callable[[], Awaitable[object]]) -> None:
         super().__init__(node, path)
-        self._get = get
-        self._has_started = False
-        self._lock = asyncio.Lock()
-
-    async def skip_earlier_failures(self) -> None:
-        """Exclude the failures that the file has now, because this run has not caused them."""
-        await self.collect()
-        violations = self._reader.found.violations
-        for violation in violations:
-            self.skip(f"a failure on {self._node} before this run: {violation.text}")
-        violations.clear()
-
-    async def before_start(self) -> None:
-        if self._has_started:
-            await self.collect()
-        self._has_started = True
-        self._reader.may_be_emptied = True
+        self._flush = flush
 
     async def collect(self) -> None:
+        try:
+            await self._flush()
+        except HostError as error:
+            self.skip(f"the last assertions of {self._node}: {error}")
+
+
+class DownloadedAssertionFile(AssertionFile):
+    """A file in an existing container, which belongs to the user and is therefore never changed.
+
+    Its processes share it. If it has been modified without growing, one of them has emptied it.
+
+    Args:
+        download: returns the file's content, size and modification time.
+    """
+
+    def __init__(
+        self, node: str, path: str, download: Callable[[], Awaitable[tuple[bytes, int, float]]]
+    ) -> None:
+        super().__init__(node, path)
+        self._download = download
+        self._tail = Tail()
+        self._size, self._modified_s = -1, 0.0
+        self._start_count = 0
+        self._is_starting = self._was_starting = False
+        self._lock = asyncio.Lock()
+        self._task: asyncio.Task[None] | None = None
+
+    async def follow(self, *, is_running: bool) -> None:
+        """Start reading. The failures that the file has now are not caused by this run."""
+        await self.collect()
+        if not is_running:
+            self._end_incarnation()
+        for violation in self._found.violations:
+            self.skip(f"a failure on {self._node} before this run: {violation.text}")
+        self._found.violations.clear()
+        self._task = asyncio.create_task(self._follow())
+
+    async def _follow(self) -> None:
+        while True:
+            await asyncio.sleep(_DOWNLOAD_INTERVAL_S)
+            with contextlib.suppress(HostError):  # the file may have shrunk during the download
+                await self._read()
+
+    async def before_restart(self) -> None:
+        await self.collect()
+        self._end_incarnation()
+
+    def _end_incarnation(self) -> None:
+        self.add([Piece(self._start_count)])
+        self._start_count += 1
+        self._is_starting = True
+
+    async def collect(self) -> None:
+        try:
+            await self._read()
+        except HostError as error:
+            self.skip(f"any assertions of {self._node}: {error}")
+
+    async def _read(self) -> None:
         async with self._lock:
-            try:
-                content = await self._get(self.path)
-            except FileNotFoundError:  # most programs have no assertions
-                content = b""
-            except HostError as error:  # an SSH server may not offer SFTP
-                self.skip(f"any assertions of {self._node}: {error}")
-                return
-            self._reader.read(io.BytesIO(content), is_last=True)
+            with contextlib.suppress(FileNotFoundError):
+                self._compare(*await self._download())
+
+    def _compare(self, content: bytes, size: int, modified_s: float) -> None:
+        is_rewritten = modified_s > self._modified_s + _TIME_ERROR_S and size <= self._size
+        self._size, self._modified_s = size, modified_s
+        data = None if is_rewritten else self._tail.advance(content[self._tail.start :])
+        if data is None:
+            is_rewritten = True
+            self._tail = Tail()
+            data = self._tail.advance(content) or b""
+        # A starting program may empty the file once. Two downloads can each see a part of that.
+        is_damaged = is_rewritten and not (self._is_starting or self._was_starting)
+        self._was_starting = self._is_starting
+        self._is_starting &= not (data or is_rewritten)
+        self.add([Piece(self._start_count, data, is_open=True, was_overwritten=is_damaged)])
+
+    def finish(self) -> None:
+        super().finish()
+        if self._size < 0:
+            self.skip(
+                f"any assertions of {self._node}, because {self.path} is missing or on a tmpfs"
+            )
+
+    async def close(self) -> None:
+        if self._task is not None:
+            async with self._lock:  # a canceled download would leave its connection open
+                await end_tasks([self._task])

@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import json
-from typing import BinaryIO, Final, Literal
+import re
+from typing import Any, Final, Literal
 
 import msgspec
 
 from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.env.coverage import Violation
+from splitbrain.substrates.real.assertion_recovery import (
+    START,
+    RawDetails,
+    partial_record,
+    whole_record,
+)
 
 _DETAILS_MAX: Final = 1000
 _EXCERPT_MAX: Final = 60
-_COMPARED_BYTES: Final = 1 << 16
-
-
-class _Location(msgspec.Struct):
-    file: str | None = None
-    begin_line: int | None = None
+_EVENT: Final = re.compile(r'\{\s*"[^"]+"\s*:')
 
 
 class _Assertion(msgspec.Struct):
@@ -28,7 +30,7 @@ class _Assertion(msgspec.Struct):
     hit: bool
     must_hit: bool
     condition: bool
-    location: _Location | None = None
+    location: object = None
     details: object = None
 
     @property
@@ -46,93 +48,135 @@ class _Assertion(msgspec.Struct):
         if function == "reachability":
             function = "reachable" if self.must_hit else "unreachable"
         text = f"{function}({self.message!r}) {outcome}".rstrip()
-        if self.location and self.location.file:
-            text += f" at {self.location.file}:{self.location.begin_line}"
+        if isinstance(self.location, dict) and self.location.get("file"):
+            text += f" at {self.location['file']}:{self.location.get('begin_line')}"
         return _encodable(text)
 
     def describe_failure(self) -> str:
         text = self.describe("was false" if self.assert_type == "always" else "was reached")
-        if self.details in (None, {}):
+        if self.details in (None, {}, ""):
             return text
-        details = json.dumps(self.details)
+        try:
+            details = json.dumps(self.details)
+        except RecursionError:
+            return text
+        if isinstance(self.details, RawDetails):
+            details = details[1:-1].replace('\\"', '"')  # control characters stay escaped
         if len(details) > _DETAILS_MAX:
             details = f"{details[:_DETAILS_MAX]}..."
         return f"{text}, with {details}"
 
 
-class _Line(msgspec.Struct):
-    """The other keys of a line are versions, hints for a search, and the program's own events."""
-
-    antithesis_assert: _Assertion | None = None
-
-
 class AssertionReader:
-    """Follows a node's file as it grows.
+    """Reads one stream of lines, and adds what they report to a ``NodeAssertions``.
+
+    Details can contain line breaks. A record without an end is therefore held back, together with
+    the lines after it. If a later line ends it, those lines were its details. If the stream ends
+    first, it was cut off, and they are records.
 
     Attributes:
-        found: what has been read since the last call of ``take``.
-        may_be_emptied: whether a new start of the program may have emptied the file.
+        language: the language of the SDK, if it has reported one.
     """
 
     def __init__(self, node: str) -> None:
-        self.found = NodeAssertions()
-        self.may_be_emptied = False
+        self.language = ""
         self._node = node
-        self._offset = 0
-        self._last_bytes = b""
+        self._partial_line = bytearray()
+        self._held: list[str] = []
 
-    def take(self) -> NodeAssertions:
-        found = self.found
-        self.found = NodeAssertions()
-        return found
+    def read(self, data: bytes, found: NodeAssertions) -> None:
+        complete, newline, rest = data.rpartition(b"\n")
+        if newline:
+            for line in (self._partial_line + complete).split(b"\n"):
+                self._read_line(line.decode(errors="replace") + "\n", found)
+            self._partial_line.clear()
+        self._partial_line += rest
 
-    def rewind(self) -> None:
-        self._offset = 0
-        self._last_bytes = b""
+    def finish(self, found: NodeAssertions) -> None:
+        """Read what is incomplete, because the stream has ended."""
+        self._read_line(self._partial_line.decode(errors="replace"), found)
+        self._partial_line.clear()
+        held, self._held = self._held, []
+        for text in held:
+            if not self._read_whole(text, found):
+                self._read_cut_off(text, found)
 
-    def read(self, file: BinaryIO, *, is_last: bool = False) -> None:
-        """Read the new lines. Only the last read of an incarnation includes an incomplete one."""
-        file.seek(self._offset - len(self._last_bytes))
-        if file.read(len(self._last_bytes)) != self._last_bytes:
-            if not self.may_be_emptied:
-                self.note_damage("was emptied or overwritten while the node ran")
-            self.rewind()
-            file.seek(0)
-        self.may_be_emptied = False
-        data = file.read()
-        if not is_last:
-            data = data[: data.rfind(b"\n") + 1]
-        self._offset += len(data)
-        self._last_bytes = (self._last_bytes + data)[-_COMPARED_BYTES:]
-        for line in data.splitlines(keepends=True):
-            if line.strip():
-                self._read_line(line)
+    def _read_line(self, line: str, found: NodeAssertions) -> None:
+        for text in _records(line):
+            if self._held:
+                self._held.append(text)
+                if not _EVENT.match(text) and (fields := whole_record("".join(self._held))):
+                    self._add(fields, self._held[0], found)
+                    self._held.clear()
+            elif not self._read_whole(text, found):
+                if START.match(text):
+                    self._held.append(text)
+                else:
+                    self._read_cut_off(text, found)
 
-    def note_damage(self, predicate: str) -> None:
-        if not self.found.damage:
-            self.found.damage = f"the file with the assertions of {self._node} {predicate}"
+    def _read_whole(self, text: str, found: NodeAssertions) -> bool:
+        """Read a record if it is complete. Keys that are not known here are the program's events."""
+        record = _decode(text)
+        if record is None:
+            if fields := whole_record(text) if START.match(text) else None:
+                self._add(fields, text, found)
+                return True
+            return bool(_EVENT.match(text)) and '"antithesis_assert"' not in text
+        match record:
+            case {"antithesis_assert": fields} if fields is not None:
+                self._add(fields, text, found)
+            case {"antithesis_sdk": {"language": {"name": str(language)}}}:
+                self.language = language
+        return True
 
-    def _read_line(self, line: bytes) -> None:
-        try:
-            assertion = _decode(line)
-        except (ValueError, msgspec.ValidationError, RecursionError) as error:
-            excerpt = line[:_EXCERPT_MAX].decode(errors="replace").strip()
-            if line.endswith(b"\n"):
-                self.note_damage(f"has the malformed line {excerpt!r}: {error}")
-            else:
-                text = f"an assertion that {self._node} had not finished writing: {excerpt!r}"
-                self.found.skipped.append(text)
+    def _read_cut_off(self, text: str, found: NodeAssertions) -> None:
+        failure_count = len(found.violations)
+        if fields := partial_record(text):
+            self._add(fields, text, found, only_failure=True)
+        if len(found.violations) > failure_count:
             return
-        if assertion is None:
+        if text.endswith("\n"):
+            note_damage(found, self._node, f"has the malformed line {_excerpt(text)}")
+        else:
+            excerpt = _excerpt(text)
+            found.skipped.append(
+                f"an assertion that {self._node} had not finished writing: {excerpt}"
+            )
+
+    def _add(
+        self, fields: object, text: str, found: NodeAssertions, *, only_failure: bool = False
+    ) -> None:
+        try:
+            assertion = msgspec.convert(fields, _Assertion)
+        except msgspec.ValidationError as error:
+            note_damage(found, self._node, f"has the malformed line {_excerpt(text)}: {error}")
             return
         name = _encodable(assertion.message)
-        if assertion.must_hit:
-            self.found.declared.setdefault(name, assertion.describe())
+        if assertion.must_hit and not only_failure:
+            found.declared.setdefault(name, assertion.describe())
             if assertion.is_met:
-                self.found.met.add(name)
+                found.met.add(name)
         if assertion.has_failed:
-            violation = Violation(name, assertion.describe_failure(), (self._node,))
-            self.found.violations.append(violation)
+            found.violations.append(
+                Violation(name, assertion.describe_failure(), (self._node,))
+            )
+
+
+def note_damage(found: NodeAssertions, node: str, predicate: str) -> None:
+    found.damage = found.damage or f"the file with the assertions of {node} {predicate}"
+
+
+def _records(line: str) -> list[str]:
+    """Remove a hole from a line, and separate a whole record from one that was cut off before it."""
+    line = line.lstrip("\0 \t\r\n")
+    starts = [match.start() for match in re.finditer(f"(?={START.pattern})", line)]
+    if starts and starts[-1] and _decode(line) is None and _decode(line[starts[-1] :]):
+        return [line[: starts[-1]], line[starts[-1] :]]
+    return [line] if line else []
+
+
+def _excerpt(text: str) -> str:
+    return repr(text[:_EXCERPT_MAX].strip())
 
 
 def _encodable(text: str) -> str:
@@ -140,6 +184,18 @@ def _encodable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
-def _decode(line: bytes) -> _Assertion | None:
+def _decode(text: str) -> dict[str, Any] | None:
     """Unlike msgspec's parser, the standard one accepts the NaN that Python writes in details."""
-    return msgspec.convert(json.loads(line), _Line).antithesis_assert
+    try:
+        record = json.loads(text, strict=False, object_pairs_hook=_unique_keys)
+    except (ValueError, RecursionError):
+        return None
+    return record if isinstance(record, dict) else None
+
+
+def _unique_keys(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Reject a repeated key, with which unescaped details could replace a field of the assertion."""
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        raise ValueError("repeated key")
+    return fields

@@ -95,12 +95,15 @@ class Instance(abc.ABC):
         returncode: None until an exit has been detected. A negative value is the signal that killed
             the process.
         ended_by: the reason for the exit, if the kernel or Docker reports one.
+        awaits_children: whether ``stop`` also gives the other processes time to exit.
+        was_forced: whether some were then still left, and had to be killed.
     """
 
     def __init__(self, **journal_fields: Any) -> None:
         self.journal_fields: Mapping[str, Any] = journal_fields
         self.returncode: int | None = None
         self.ended_by = ""
+        self.awaits_children = self.was_forced = False
         self._ended = asyncio.Event()
         self._listeners: list[Callable[[], None]] = []
 
@@ -127,6 +130,16 @@ class Instance(abc.ABC):
         except TimeoutError:
             return False
         return True
+
+    async def _wait_stopped(self, timeout_s: float) -> None:
+        """Wait for the effect of SIGTERM."""
+        deadline = time.monotonic() + timeout_s
+        await self.wait(timeout_s)
+        while self.awaits_children and await self.observe() is not None:
+            if time.monotonic() > deadline:
+                self.was_forced = True
+                return
+            await asyncio.sleep(0.02)
 
     @abc.abstractmethod
     async def observe(self) -> ProcessState | None:
@@ -379,6 +392,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
                 if self._instance.returncode is None:
                     return
                 self._read_log(is_last=True)
+                self.host.assertion_file.before_kill()
                 await self._instance.kill_leftovers()
             instance = await self._launch(self._program)
         await self._wait_ready(instance, self._program)
@@ -402,8 +416,14 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
             return
         self._read_log(is_last=True)
         self._last_command = "stop"
+        file = self.host.assertion_file
+        buffering = file.buffering()
+        instance.awaits_children = bool(buffering) or file.needs_stop
         await instance.stop(_STOP_S)
         self._mark_killed()
+        if buffering:
+            has_exited = (instance.returncode or 0) >= 0 and not instance.was_forced
+            await file.after_stop(buffering, has_exited=has_exited)
 
     async def kill(self) -> None:
         """Send SIGKILL to all of the node's processes. Everything that it has written is kept."""
@@ -411,6 +431,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         if instance is None:
             return
         self._read_log(is_last=True)
+        self.host.assertion_file.before_kill()
         if instance.returncode is not None:
             await instance.kill_leftovers()
             return
@@ -487,6 +508,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         act = self._run.intend("starve", self.name, undo="", **instance.journal_fields)
         self._read_log(is_last=True)
         self._last_command = "kill"
+        self.host.assertion_file.before_kill()
         await self.host.starve()
         self._run.journal.done(act)
         self._mark_killed()
@@ -586,6 +608,17 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
     async def collect_assertions(self) -> None:
         await self.host.assertion_file.collect()
 
+    def begin_shutdown(self) -> bool:
+        self.host.assertion_file.begin_shutdown()
+        return self.host.assertion_file.needs_stop
+
+    async def finish_assertions(self) -> None:
+        file = self.host.assertion_file
+        if file.needs_stop:
+            await self.stop()
+            await file.collect()
+        file.finish()
+
     def assertions(self) -> NodeAssertions:
         return self.host.assertion_file.take()
 
@@ -640,12 +673,12 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         file = self.host.assertion_file
         if not (self._run.reads_assertions and file.path):
             return {}
-        await file.before_start()
         if self.host.has_variable(program, OUTPUT_VARIABLE):
             file.skip(
                 f"the assertions of {program.name}, because {OUTPUT_VARIABLE} was already set"
             )
             return {}
+        await file.before_start()
         return {OUTPUT_VARIABLE: file.path}
 
     async def _clock_environment(self, program: Program) -> Mapping[str, str]:

@@ -166,7 +166,7 @@ class ProcessInstance(Instance, asyncio.Protocol):
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self.pid, signal.SIGTERM)
                 os.killpg(self.pid, signal.SIGCONT)  # it may have stopped itself
-            await self.wait(timeout_s)
+            await self._wait_stopped(timeout_s)
         await self.kill()
 
     async def kill(self) -> None:

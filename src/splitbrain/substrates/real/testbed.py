@@ -401,6 +401,7 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Gen
         for step in (
             self._stop_unix_watch,
             self._end_nodes,
+            self._end_assertions,
             self._end_clock_agents,
             self._end_links,
             self._clean_hosts,
@@ -423,6 +424,9 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Gen
 
     async def _end_nodes(self) -> None:
         await gather_all(node.kill() for node in self.nodes.values())
+
+    async def _end_assertions(self) -> None:
+        await gather_all(node.host.assertion_file.close() for node in self.nodes.values())
 
     async def _end_clock_agents(self) -> None:
         agents = (node.host.clocks for node in self.nodes.values())

@@ -24,6 +24,7 @@ import msgspec
 from splitbrain.errors import HostError
 from splitbrain.substrates.ssh.connection import ChannelStream
 from splitbrain.substrates.tools.child import RpcClient
+from splitbrain.substrates.tools.spool import Piece
 
 _CLOCK_READINGS = 7
 
@@ -35,6 +36,7 @@ class Supervisor:
         destination: the host, for error messages.
         log: the local file for the program's output.
         events: the local file for the program's events.
+        on_assertions: called with what the program has written to the file for its assertions.
         on_end: called with the incarnation number and exit code when the program exits.
     """
 
@@ -45,11 +47,13 @@ class Supervisor:
         *,
         log: str,
         events: str,
+        on_assertions: Callable[[Sequence[Piece]], None],
         on_end: Callable[[int, int], None],
     ) -> None:
         self._stream = stream
         self._log = log
         self._events = events
+        self._on_assertions = on_assertions
         self._on_end = on_end
         self._client = RpcClient(
             f"host {destination}", stream.reader, stream.write, self._on_push
@@ -104,6 +108,9 @@ class Supervisor:
             ).split(b"\n")
             text = b"".join(with_local_time(event, self.ahead_ns) + b"\n" for event in lines)
             append(self._events, text)
+        elif message["push"] == "assertions":
+            data = base64.b64decode(message["data"])
+            self._on_assertions([Piece(**message["piece"], data=data)])
         else:
             self._on_end(message["incarnation"], message["code"])
 

@@ -6,7 +6,7 @@ The run's directory on each host has mode 0700, and is removed after the run. It
     config/      the program's configuration files
     log          standard output and standard error
     events       events reported by the node
-    assertions   the outcomes of the program's assertions
+    assertions   the file for the program's assertions (see ``tools.spool``)
     control      the control socket, which is forwarded to a local socket
     run/pid      the program's {"pid": ..., "start": ...}
     run/cgroup   the path of the program's cgroup
@@ -169,7 +169,7 @@ class _RemoteInstance(Instance):
     async def stop(self, timeout_s: float) -> None:
         """Send SIGTERM to the process group, then kill whatever remains after exit or timeout."""
         await self._host.supervisor.call("term", pid=self.pid)
-        await self.wait(timeout_s)
+        await self._wait_stopped(timeout_s)
         await self.kill()
 
     async def kill(self) -> None:
@@ -264,7 +264,7 @@ class SshHost(PacketHost):
             control_file=files.control(entry.name),
         )
         host.assertion_file = RemoteAssertionFile(
-            entry.name, f"{directory}/assertions", host.get
+            entry.name, f"{directory}/assertions", lambda: host.supervisor.call("flush")
         )
         return host
 
@@ -306,6 +306,7 @@ class SshHost(PacketHost):
             stream,
             log=self.paths.log,
             events=self.paths.events,
+            on_assertions=self.assertion_file.add,
             on_end=self._on_end,
         )
         await self._supervisor.compare_clocks()

@@ -15,7 +15,7 @@ object per line::
     < {"n": 3, "ok": {"left": []}}
     < {"push": "end", "incarnation": 1, "code": -9}
 
-It streams the program's log and events in base64, and reports the program's exit after the last of
+It streams the program's log, events and assertions in base64, and reports its exit after the last of
 that output. The supervisor exits when its input closes, but the program keeps running. Each program
 runs under a *keeper* process, through which all of its processes can be paused or killed (see
 ``tools.process_tree``).
@@ -55,6 +55,7 @@ from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT, unmount_below, why_impossible
 from splitbrain.substrates.tools.process_tree import ProcessTree, command, keepers
 from splitbrain.substrates.tools.procfs import find_program, search_path
+from splitbrain.substrates.tools.spool import Piece, Spool
 
 Request = Mapping[str, Any]
 
@@ -77,6 +78,18 @@ def send(message: Request) -> None:
     data = json.dumps(message).encode() + b"\n"
     while data:
         data = data[os.write(1, data) :]
+
+
+def send_assertions(piece: Piece) -> None:
+    """Send a piece in parts. Only the first can overwrite the file, and only the last closes it."""
+    for start in range(0, len(piece.data) or 1, _CHUNK):
+        end = start + _CHUNK
+        fields = piece._replace(
+            was_overwritten=piece.was_overwritten and start == 0,
+            is_open=piece.is_open or end < len(piece.data),
+        )._asdict()
+        data = base64.b64encode(fields.pop("data")[start:end]).decode()
+        send({"push": "assertions", "piece": fields, "data": data})
 
 
 def make_run_directory(directory: str, label: str) -> None:
@@ -226,6 +239,7 @@ class Supervisor:
     def __init__(self, paths: Paths) -> None:
         self.paths = paths
         self.offsets = {"log": 0, "events": 0}
+        self.assertions = Spool(os.path.join(paths.directory, "assertions"))
         self.program: KeptProgram | None = None
         self.pending = b""
         self.verbs: Mapping[str, Callable[[Request], Request]] = {
@@ -343,6 +357,8 @@ class Supervisor:
                     file.write(b"\n")
 
     def stream(self) -> None:
+        for piece in self.assertions.take():
+            send_assertions(piece)
         for kind, path in (("log", self.paths.log), ("events", self.paths.events)):
             with contextlib.suppress(FileNotFoundError), open(path, "rb") as file:
                 file.seek(self.offsets[kind])
