@@ -11,7 +11,7 @@ import contextlib
 import graphlib
 import os
 import tempfile
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any, Final
 
@@ -27,15 +27,24 @@ class Builds:
 
     Args:
         entries: the services of all profiles.
+        inactive: those that ``compose up`` leaves out. They are built only as bases.
     """
 
-    def __init__(self, project: str, entries: Mapping[str, Mapping[str, Any]]) -> None:
+    def __init__(
+        self,
+        project: str,
+        entries: Mapping[str, Mapping[str, Any]],
+        inactive: Collection[str] = (),
+    ) -> None:
+        self._inactive = inactive
         self._entries = entries
         self.definitions: Mapping[str, Mapping[str, Any]] = {
             name: entry["build"] for name, entry in entries.items() if "build" in entry
         }
         self._builders: dict[str, str] = {}
-        for name, build in self.definitions.items():
+        for name, build in sorted(
+            self.definitions.items(), key=lambda item: item[0] in inactive
+        ):
             defaults = (f"{project}-{name}", f"{project}_{name}")
             own = [entries[name]["image"]] if "image" in entries[name] else defaults
             for image in (*own, *build.get("tags", ())):
@@ -45,7 +54,8 @@ class Builds:
         """Return the service whose build produces this service's image."""
         if service in self.definitions:
             return service
-        return self._builders.get(full_name(self._entries[service].get("image", "")))
+        builder = self._builders.get(full_name(self._entries[service].get("image", "")))
+        return None if builder in self._inactive else builder
 
     def tag(self, prefix: str, builder: str) -> str:
         return f"{prefix}:{list(self.definitions).index(builder)}"
@@ -99,7 +109,7 @@ class Builds:
                     **build["additional_contexts"],
                     key: _IMAGE + tag,
                 }
-        if len(self.definitions) == 1:
+        if len(self.definitions) == 1 or build.get("pull"):  # it then uses no local image
             return build, bases
         shadowed = set(map(full_name, contexts))
         try:
@@ -115,7 +125,7 @@ class Builds:
             ):
                 return build, bases
             raise RequestError(
-                f"cannot tell whether the service {name!r} is built from another image of the "
+                f"cannot determine whether the service {name!r} is built from another image of the "
                 f"project, which could be outdated: {error}. Build it yourself, and replace its "
                 "build with that image in an override file"
             ) from None

@@ -211,7 +211,6 @@ class ClusterFile:
                 for owner in sorted(owners)
             ]:
                 entry["extra_hosts"] = [*_host_entries(entry.get("extra_hosts", ())), *pinned]
-            linked = dict.fromkeys(service.links.values(), "service_started")
             entry |= {
                 "container_name": f"{name}-{container}",
                 "labels": {**entry["labels"], **labels},
@@ -221,7 +220,7 @@ class ClusterFile:
                 "depends_on": {
                     each: {"condition": condition}
                     | ({"required": False} if other in service.optional else {})
-                    for other, condition in (linked | dict(service.depends_on)).items()
+                    for other, condition in service.depends_on.items()
                     if other in self.project.services
                     for each in self.containers_of(other)
                 },

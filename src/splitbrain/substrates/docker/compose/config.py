@@ -101,7 +101,7 @@ class Project:
                 complete = _resolve((*self.command, "--profile=*"), files, is_v1=False)
                 everything = complete["services"] | everything
                 config["secrets"] = complete.get("secrets", {})
-        self.builds = Builds(self.name, everything)
+        self.builds = Builds(self.name, everything, everything.keys() - self._entries.keys())
         services = {name: self._service(name, entry) for name, entry in self._entries.items()}
         self.services = {
             name: service for name, service in services.items() if service.replicas
@@ -191,17 +191,16 @@ class Project:
     def _service(self, name: str, entry: Mapping[str, Any]) -> ComposeService:
         own = (name, *(entry[key] for key in ("container_name", "hostname") if key in entry))
         ports = (*entry.get("ports", ()), *entry.get("expose", ()))
-        links = (link.partition(":") for link in entry.get("links", ()))
+        links = [link.partition(":") for link in entry.get("links", ())]
+        dependencies = {service: {"condition": "service_started"} for service, _, _ in links}
+        dependencies |= entry.get("depends_on", {})
         mounts = map(self._resolve_mount, entry.get("volumes", ()))
         networks = entry.get("networks") or {"default": None}
         return ComposeService(
             image="" if self.builds.builder(name) else entry.get("image", ""),
             replicas=int(entry.get("scale", entry.get("deploy", {}).get("replicas", 1))),
             ports=tuple(dict.fromkeys(filter(None, map(tcp_port, ports)))),
-            depends_on={
-                other: dependency["condition"]
-                for other, dependency in entry.get("depends_on", {}).items()
-            },
+            depends_on={other: each["condition"] for other, each in dependencies.items()},
             aliases={
                 network: (*own, *(settings or {}).get("aliases", ()))
                 for network, settings in networks.items()
@@ -214,9 +213,7 @@ class Project:
                 port for each in entry.get("ports", ()) for port in _published(each)
             ),
             optional=frozenset(
-                other
-                for other, dependency in entry.get("depends_on", {}).items()
-                if dependency.get("required") is False
+                other for other, each in dependencies.items() if not each.get("required", True)
             ),
         )
 

@@ -47,7 +47,7 @@ def _not_isolated(kept_values: str = "") -> Rule:
 
 
 KEPT: Final = Rule()
-_UNKNOWN: Final = Rule("splitbrain cannot tell whether a copy would behave the same")
+_UNKNOWN: Final = Rule("a copy may behave differently (splitbrain does not support this key)")
 _IGNORED: Final = _changed("ignored")
 _UNCOPIED_MOUNT: Final = Rule("that mount cannot be copied")
 
