@@ -113,9 +113,7 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
                 entry["stdin_open"] = True  # its command may be the client, which then waits
             if name in self._ports:
                 # The image may have no directory in which its user can write.
-                directory = Path(self.files.sockets) / f"assertions-{name}"
-                directory.mkdir()
-                directory.chmod(0o777)
+                directory = self.assertion_directory(name)
                 mount = {"type": "bind", "source": str(directory), "target": _ASSERTIONS}
                 entry["volumes"].append(mount)
                 variables = entry.get("environment") or {}
