@@ -156,15 +156,24 @@ class _Group(DataType):
     """The rows of a group, for the durability check. A write is (row, old value, new value)."""
 
     def missing(self, key: KeyHistory, value: Any) -> Sequence[Write]:
-        """Return the writes that replace a value that is still there, and the missing inserts."""
+        """Return the first acknowledged write after the version of each row that was read.
+
+        An absent row has not been inserted, unless it may have been deleted.
+        """
         present = dict(value)
         deleted = {write.value[0] for write in key.writes if write.value[2] is None}
-        return [
-            write
-            for write in key.writes
-            for row, old, _ in [write.value]
-            if write.end and present.get(row) == old and (old is not None or row not in deleted)
-        ]
+        replacing: dict[tuple[int, int | None], list[Write]] = {}
+        for write in key.writes:
+            replacing.setdefault(write.value[:2], []).append(write)
+        rows = dict.fromkeys(
+            row for row, _ in replacing if row in present or row not in deleted
+        )
+        later = [write for row in rows for write in replacing.pop((row, present.get(row)), ())]
+        for write in later:  # the list grows during the loop
+            row, _, new = write.value
+            if write.end is None and new is not None:
+                later += replacing.pop((row, new), ())
+        return [write for write in later if write.end]
 
     def newest_present(self, key: KeyHistory, value: Any) -> Write | None:
         present = set(map(tuple, value))
@@ -173,10 +182,14 @@ class _Group(DataType):
 
     def describe_loss(self, key: KeyHistory, write: Write, value: Any) -> tuple[str, str]:
         row, old, new = write.value
-        if old is None:
-            return f"inserted row {row}", f"did not return row {row}"
         change = f"deleted row {row}" if new is None else f"updated row {row} to v = {new}"
-        return change, f"returned row {row} with v = {old}"
+        found = dict(value).get(row)
+        return (
+            f"inserted row {row}" if old is None else change,
+            f"did not return row {row}"
+            if found is None
+            else f"returned row {row} with v = {found}",
+        )
 
 
 def _writes(op: Op) -> list[Access]:

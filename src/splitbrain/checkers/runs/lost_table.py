@@ -38,10 +38,16 @@ def _misses_table(op: Op) -> bool:
 def _anomalies(history: History) -> Iterator[Anomaly]:
     """Yield an anomaly for each node that lost the table."""
     last_success: dict[str | None, Op] = {}
+    # A replica may get the table late, so a success counts only for operations that begin after it.
+    preceding: dict[int, Op | None] = {}
     for op in history:
-        if op.type == "ok" and op.process != NEMESIS:
+        if op.type == "invoke":
+            preceding[op.process] = last_success.get(op.node)
+        elif op.type == "ok" and op.process != NEMESIS:
             last_success[op.node] = op
-        elif _misses_table(op) and (last := last_success.pop(op.node, None)) is not None:
+        elif _misses_table(op) and (last := preceding.get(op.process)):
+            if last_success.pop(op.node, None) is None:
+                continue  # this loss has been reported
             node = op.node or "the system"
             detail = (op.error or "").partition(": ")[2]
             steps = [

@@ -374,16 +374,19 @@ class Inspection:
 
     def _check_atomicity(self) -> None:
         """I4: compare the commit records of each transaction across all key ranges."""
-        commits: dict[int, dict[str, tuple[int, int]]] = {}
+        commits: dict[int, dict[str, int]] = {}
+        commit_timestamps: dict[int, set[int]] = {}
         for replica in sorted(self.fresh, key=lambda replica: replica.index):
             for record in replica.part.writes:
                 if record.kind != "rollback" and record.commit_ts > replica.part.safe_point:
-                    keys = commits.setdefault(record.start_ts, {})
-                    keys.setdefault(record.key, (record.commit_ts, replica.index))
+                    commits.setdefault(record.start_ts, {}).setdefault(
+                        record.key, replica.index
+                    )
+                    commit_timestamps.setdefault(record.start_ts, set()).add(record.commit_ts)
         self.checked["I4"] += len(commits)
         for start_ts, keys in sorted(commits.items()):
-            timestamps = sorted({commit_ts for commit_ts, _ in keys.values()})
-            first_index = min(index for _, index in keys.values())
+            timestamps = sorted(commit_timestamps[start_ts])
+            first_index = min(keys.values())
             ops = self.ops(start_ts, first_index, min(keys))
             if len(timestamps) > 1:
                 text = (
@@ -478,7 +481,7 @@ class Inspection:
                 contents = _contents(first.part, safe_point) ^ _contents(other.part, safe_point)
                 differences = sorted(contents, key=repr)
                 if differences:
-                    record_type, key, timestamp, *_ = differences[0]
+                    record_type, key, timestamp, _ = differences[0]
                     text = (
                         f"{first.node} and {other.node} are at the same applied index in region "
                         f"{region}, but differ in {counted(len(differences), 'record')}, including "
@@ -580,13 +583,10 @@ class Inspection:
                 self.breach("I8", text, None, *ops, index, other_index)
 
 
-def _contents(part: Part, safe_point: int) -> set[tuple[str, str, int, int, str, str]]:
-    locks = {
-        ("lock", lock.key, lock.start_ts, lock.for_update_ts, lock.kind, repr(lock.value))
-        for lock in part.locks
-    }
+def _contents(part: Part, safe_point: int) -> set[tuple[str, str, int, str]]:
+    locks = {("lock", lock.key, lock.start_ts, repr(lock)) for lock in part.locks}
     writes = {
-        ("write", write.key, write.commit_ts, write.start_ts, write.kind, repr(write.value))
+        ("write", write.key, write.commit_ts, repr(write))
         for write in part.writes
         if write.commit_ts > safe_point
     }

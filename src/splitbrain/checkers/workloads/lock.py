@@ -2,8 +2,9 @@
 
 Each successful ``acquire`` returns a unique token, which its ``release`` passes back.  A process
 certainly holds the lock from the completion of its acquire to the invocation of its release, or to
-the end of the history if it never invoked one.  If two such intervals of one lock overlap, the
-anomaly is ``two-holders``.  Indeterminate acquires are ignored.
+the end of the history if it never invoked one.  A release that failed does not count, unless it found
+that the lock was ``not-held``.  If two such intervals of one lock overlap, the anomaly is
+``two-holders``.  Indeterminate acquires are ignored.
 """
 
 from __future__ import annotations
@@ -37,9 +38,10 @@ class HoldersChecker:
     """No lock had two holders at the same time."""
 
     def check(self, history: History, options: Mapping[str, Any], budget: Budget) -> Result:
-        releases = {
-            op.value: op.index for op in history if op.f == "release" and op.type == "invoke"
-        }
+        releases: dict[Any, int] = {}
+        for invoke, completion in history.invocations():
+            if invoke.f == "release" and not (completion and _keeps_lock(completion)):
+                releases.setdefault(invoke.value, invoke.index)
         spans: dict[Any, list[tuple[int, int, Op]]] = {}
         for invoke, end in acknowledged(history, "acquire"):
             release = releases.get(end.value, history[-1].index + 1)
@@ -71,6 +73,10 @@ class HoldersChecker:
         )
         observed = [at_least_one("acquisitions", count, "no lock was ever acquired")]
         return result("holders", anomalies, stats, summary, observations=observed)
+
+
+def _keeps_lock(release: Op) -> bool:
+    return release.type == "fail" and not (release.error or "").startswith("not-held")
 
 
 def _acquisition_text(completion: Op) -> str:

@@ -258,17 +258,29 @@ class _Queue:
                 )
 
     def lost_elements(self, *, in_time: bool) -> Iterator[Anomaly]:
-        for element in self._traffic.lost_elements(in_time=in_time):
+        for element in self._traffic.lost_elements(self._behind_drained(), in_time=in_time):
             text = f"enqueued {show(element)}; it was never dequeued, although the queue was drained"
             yield self._anomaly(
                 "lost-element", (self.enqueued[element], text), write=ACKNOWLEDGED
             )
 
+    def _behind_drained(self) -> Iterator[Any]:
+        """Yield the missing elements that were committed between a drained one and its drain."""
+        enqueue_ts = {element: _commit_ts(end) for element, end in self.enqueued.items()}
+        oldest: dict[int, int] = {}
+        for element, _, end in self.takes:
+            if end.f == "drain" and (ts := enqueue_ts.get(element)):
+                oldest[_commit_ts(end)] = min(ts, oldest.get(_commit_ts(end), ts))
+        for element in self._traffic.missing:
+            if any(first < enqueue_ts[element] < last for last, first in oldest.items()):
+                yield element
+
     def disorder(self, *, in_time: bool) -> Iterator[Anomaly]:
         timestamps = [
             (_commit_ts(take.end), _commit_ts(self.enqueued[take.element]), take)
             for take in self.takes
-            if take.end.f == "dequeue" and take.element in self.enqueued
+            if take.element in self.enqueued
+            and (take.end.f == "dequeue" or _commit_ts(take.end))
         ]
         has_timestamps = bool(timestamps) and all(
             dequeue_ts and enqueue_ts for dequeue_ts, enqueue_ts, _ in timestamps
@@ -302,7 +314,7 @@ class _Queue:
                 (second.end, f"dequeued {late}, which had been enqueued before {early}"),
             )
         if in_time and not has_timestamps:
-            lost_elements = set(self._traffic.lost_elements(in_time=True))
+            lost_elements = set(self._traffic.lost_elements((), in_time=True))
             for element in self._traffic.overdue_elements():
                 if element not in lost_elements:
                     text = (
@@ -354,13 +366,15 @@ class Traffic(NamedTuple):
     unknown: Sequence[int]
     atomic_drains: bool = True
 
-    def lost_elements(self, *, in_time: bool) -> list[Any]:
+    def lost_elements(self, known: Iterable[Any], *, in_time: bool) -> list[Any]:
         """Return the elements that drains missed and that no indeterminate take can have removed.
 
         In a FIFO queue, an element cannot have been taken while an earlier one, which an atomic
-        drain returned later, was still in the queue.
+        drain returned later, was still in the queue.  ``known`` lists the elements for which commit
+        timestamps show this.
         """
-        skipped = list(self._skipped_elements()) if in_time and self.atomic_drains else []
+        by_time = self._skipped_elements() if in_time and self.atomic_drains else ()
+        skipped = list(dict.fromkeys([*known, *by_time]))
         other_missing = dict(self.missing)
         for element in skipped:
             del other_missing[element]
