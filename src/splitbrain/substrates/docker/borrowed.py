@@ -142,7 +142,8 @@ def find_targets(client: DockerClient, options: DockerOptions) -> tuple[Target, 
         }
         names = {name for details in details_by_node.values() for name in _networks(details)}
         networks = {name: client.api.inspect_network(name) for name in sorted(names)}
-    return make_targets(details_by_node, networks, options.port or 0)
+    port = options.ports[0] if len(options.ports) == 1 else 0
+    return make_targets(details_by_node, networks, port)
 
 
 def _project_containers(containers: Sequence[Details], project: str) -> dict[str, Details]:
@@ -691,7 +692,11 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited, ChecksHealth)
                 f"the containers for {', '.join(missing)} no longer exist (found: "
                 f"{', '.join(by_node)}). Start the missing containers, and run the test again"
             )
-        return {name: by_node[name] for name in self.run.spec.nodes}
+        ports = self._options.ports_of(self.run.spec.nodes)
+        return {
+            name: msgspec.structs.replace(by_node[name], port=port or by_node[name].port)
+            for name, port in ports.items()
+        }
 
     async def _gateway(self, network: str) -> str:
         details: Any = await self.engine.call("inspect_network", network)
