@@ -17,7 +17,8 @@ from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.contracts.testbed import Program
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.substrates.real.assertion_format import AssertionReader
-from splitbrain.substrates.tools.spool import Piece, Spool, _waiting_pids
+from splitbrain.substrates.tools.pieces import Piece
+from splitbrain.substrates.tools.spool import Spool, _waiting_pids
 from tests.commands.conftest import tool, wait_for  # noqa: F401
 
 pytestmark = pytest.mark.processes

@@ -34,6 +34,7 @@ SUPERVISOR = (
             "cgroups",
             "keeper",
             "mounts",
+            "pieces",
             "process_tree",
             "procfs",
             "spool",

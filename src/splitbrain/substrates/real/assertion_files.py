@@ -13,13 +13,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HostError
 from splitbrain.substrates.real.assertion_format import AssertionReader, note_damage
-from splitbrain.substrates.tools.spool import Piece, Spool, Tail
+from splitbrain.substrates.tools.pieces import Piece, Tail
+
+if TYPE_CHECKING:
+    from splitbrain.substrates.tools.spool import Spool
 
 _APPENDING_SDKS: Final = frozenset(("Java", "Python"))
 _FLUSHING_SDKS: Final = _APPENDING_SDKS | {"Go", "Rust"}
@@ -208,6 +211,8 @@ class LocalAssertionFile(AssertionFile):
         self._spool: Spool | None = None
 
     def create(self) -> None:
+        from splitbrain.substrates.tools.spool import Spool  # it requires Linux
+
         try:
             self._spool = self._spool or Spool(self._local_path)
         except OSError as error:

@@ -24,7 +24,7 @@ import msgspec
 from splitbrain.errors import HostError
 from splitbrain.substrates.ssh.connection import ChannelStream
 from splitbrain.substrates.tools.child import RpcClient
-from splitbrain.substrates.tools.spool import Piece
+from splitbrain.substrates.tools.pieces import Piece
 
 _CLOCK_READINGS = 7
 

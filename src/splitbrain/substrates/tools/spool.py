@@ -18,55 +18,15 @@ import signal
 import stat
 import struct
 import threading
-from typing import NamedTuple
+
+from splitbrain.substrates.tools.pieces import Piece, Tail
 
 _SIGNAL = signal.SIGURG
 """Unlike SIGIO, which leases send by default, this signal is ignored unless it is awaited."""
 _F_SETOWN_EX, _F_OWNER_TID = 15, 0
 _MODE = 0o666  # an image may run its program as any user
-_COMPARED_BYTES = 1 << 16
 _CLOSED_FILES_MAX = 32
 """Closed files are kept for a while, in case a process has resolved the path but not opened it."""
-
-
-class Piece(NamedTuple):
-    """The new content and the current state of one file.
-
-    Attributes:
-        file: the number of the file.
-        is_open: whether a process may still have the file open for writing.
-        was_overwritten: whether earlier content has changed. ``data`` is then the whole file.
-        is_shared: whether several processes may have opened the file.
-        is_foreign: whether its writer is a user who is not permitted to change its mode.
-        has_new_mode: whether its writer has changed its mode.
-        error: why the spool has failed, or "".
-    """
-
-    file: int
-    data: bytes = b""
-    is_open: bool = False
-    was_overwritten: bool = False
-    is_shared: bool = False
-    is_foreign: bool = False
-    has_new_mode: bool = False
-    error: str = ""
-
-
-class Tail:
-    """The end of what has been read from a file that should only grow."""
-
-    def __init__(self) -> None:
-        self.start = 0
-        self._last_bytes = b""
-
-    def advance(self, content: bytes) -> bytes | None:
-        """Return what is new in the file's content from ``start``, or None if it was overwritten."""
-        if not content.startswith(self._last_bytes):
-            return None
-        data = content[len(self._last_bytes) :]
-        self._last_bytes = content[-_COMPARED_BYTES:]
-        self.start += len(content) - len(self._last_bytes)
-        return data
 
 
 class _File:

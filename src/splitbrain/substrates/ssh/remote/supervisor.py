@@ -53,9 +53,10 @@ from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.cgroups import writable_cgroups
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT, unmount_below, why_impossible
+from splitbrain.substrates.tools.pieces import Piece
 from splitbrain.substrates.tools.process_tree import ProcessTree, command, keepers
 from splitbrain.substrates.tools.procfs import find_program, search_path
-from splitbrain.substrates.tools.spool import Piece, Spool
+from splitbrain.substrates.tools.spool import Spool
 
 Request = Mapping[str, Any]
 
