@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 
@@ -11,8 +11,12 @@ class ConfinesClients(Protocol):
     """A testbed whose clients must not reach the servers of which it is a copy."""
 
     @abstractmethod
-    def confined(self, argv: Sequence[str], proxies: Collection[str] = ()) -> Sequence[str]:
-        """Return a command that runs a program with access only to the copy and to its proxies."""
+    def confined(self, argv: Sequence[str], proxies: Mapping[str, str] = {}) -> Sequence[str]:
+        """Return a command that runs a program with access only to the copy and to its proxies.
+
+        Args:
+            proxies: the address at which the program must reach each of these addresses.
+        """
 
     @abstractmethod
     async def reject_original(self, *, has_clients_in_process: bool) -> None:

@@ -132,7 +132,9 @@ def test_neither_clients_nor_nodes_reach_the_original(tool, run, original):
         extra_hosts=["outside:host-gateway"],
         environment={"ADVERTISES": f"localhost:{original}", "TRIES": f"outside:{original}"},
     )
-    result = run({"db": db})
+    result = run(
+        {"db": db}, "--nemesis", "lost-reply", "--nemesis-interval", "1", "--time-limit", "4"
+    )
     assert result.returncode == 0, result
     assert "cannot reach outside" in log_of(tool, "db")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -80,7 +80,7 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         await self._end_restart_policies(subnet)
         await super()._open()
 
-    def confined(self, argv: Sequence[str], proxies: Collection[str] = ()) -> Sequence[str]:
+    def confined(self, argv: Sequence[str], proxies: Mapping[str, str] = {}) -> Sequence[str]:
         return self._access.command(argv, proxies)
 
     async def reject_original(self, *, has_clients_in_process: bool) -> None:

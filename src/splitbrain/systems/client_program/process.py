@@ -222,9 +222,10 @@ class Clients:
             Definite, Undetermined: the program cannot connect to the node.
             HarnessError: the program violated the protocol.
         """
-        addresses = {each: await proxied(address) for each, address in addresses.items()}
+        proxies = {address: await proxied(address) for address in addresses.values()}
+        addresses = {each: proxies[address] for each, address in addresses.items()}
         name = f"c{next(self._client_numbers)}"
-        argv = self._copy.confined(self._argv, addresses.values()) if self._copy else self._argv
+        argv = self._copy.confined(self._argv, proxies) if self._copy else self._argv
         process = await ClientProcess.start(argv, name, self._login)
 
         async def ask(body: Mapping[str, Any]) -> Mapping[str, Any]:

@@ -13,13 +13,13 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.errors import HostError
-from splitbrain.substrates.addresses import address_of
+from splitbrain.substrates.addresses import address_of, split_address
 from splitbrain.substrates.docker.compose.cluster_file import ClusterFile
 from splitbrain.substrates.docker.compose.config import note_once
 
@@ -47,20 +47,23 @@ class ClientAccess:
         containers = list(file.containers)
         self._ips = {name: address_of(subnet, containers, name) for name in containers}
         self._published = [
-            (port.host, port.number, self._ips[container], port.target)
+            (port.host, port.number, f"{self._ips[container]}:{port.target}")
             for name, service in file.project.services.items()
             for container in file.containers_of(name)[:1]
             for port in service.published
         ]
 
-    def command(self, argv: Sequence[str], proxies: Collection[str]) -> Sequence[str]:
+    def command(self, argv: Sequence[str], proxies: Mapping[str, str]) -> Sequence[str]:
         if not (self._is_enabled and _can_confine()):
             return argv
         return _confined(
             argv,
             hosts=list(self._ips.values()),
-            proxies=list(proxies),
-            published=self._published,
+            proxies=list(proxies.values()),
+            published=[
+                (host, number, *split_address(proxies.get(address, address)))
+                for host, number, address in self._published
+            ],
             log=str(self._log.absolute()),
         )
 
@@ -84,7 +87,7 @@ class ClientAccess:
             if self._is_original(entry.get("Labels") or {})
         ]
         used = {port.get("PublicPort") for entry in running for port in entry["Ports"] or ()}
-        for host, number, _, _ in self._published:
+        for host, number, _ in self._published:
             local = host if host not in ("", "0.0.0.0", "::") else "127.0.0.1"  # noqa: S104
             if number in used or await accepts_connections(f"{local}:{number}"):
                 found.append(f"its published port {number} is in use")

@@ -7,6 +7,9 @@ The call then continues, is refused, or is led from a published port to the copy
 a network namespace, this needs no privileges, and the program keeps this machine's address, on which
 the faults of client links depend. It prevents accidents, but is no sandbox for a hostile program.
 
+Unlike ``sockets.interception``, it does not attach with ptrace, which would affect all of a client's
+blocking calls. A signal can interrupt only a held call, which has then sent nothing.
+
 This file starts for every client, so it imports only a few modules of the standard library.
 """
 
