@@ -46,6 +46,8 @@ socketserver.ThreadingTCPServer(("", int(sys.argv[1])), Handler).serve_forever()
 """
 CLIENT = """
 import json, socket, sys
+for port in sys.argv[1:]:
+    socket.socket().connect_ex(("localhost", int(port)))
 print('{"operations": ["read", "write"]}', flush=True)
 
 def connect(address):
@@ -133,7 +135,14 @@ def test_neither_clients_nor_nodes_reach_the_original(tool, run, original):
         environment={"ADVERTISES": f"localhost:{original}", "TRIES": f"outside:{original}"},
     )
     result = run(
-        {"db": db}, "--nemesis", "lost-reply", "--nemesis-interval", "1", "--time-limit", "4"
+        {"db": db},
+        "--nemesis",
+        "lost-reply",
+        "--nemesis-interval",
+        "1",
+        "--time-limit",
+        "4",
+        system=("--client-program", f"{sys.executable} client.py {original}"),
     )
     assert result.returncode == 0, result
     assert "cannot reach outside" in log_of(tool, "db")

@@ -14,6 +14,7 @@ from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.docker import client_service
+from splitbrain.substrates.docker.compose.client_access import before_copy
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.systems.client_program.operations import declared_in, first_line_of
 
@@ -66,7 +67,9 @@ def with_declared_operations(spec: TestSpec) -> TestSpec:
     argv = tuple(argv_of(spec))
     docker = DockerOptions.of(spec)
     if not docker.client_service:
-        line = _first_line(argv, _file_versions(argv))
+        is_confined = docker.is_copy and docker.confine_clients
+        command = tuple(before_copy(argv)) if is_confined else argv
+        line = _first_line(command, _file_versions(argv))
     elif docker.is_copy:
         line = client_service.first_line_in_image(docker, argv)
     else:

@@ -117,6 +117,15 @@ class ClientAccess:
             )
 
 
+def before_copy(argv: Sequence[str]) -> Sequence[str]:
+    """Confine a program while there is no copy. It may still download its dependencies."""
+    if not _can_confine():
+        return argv
+    return _confined(
+        argv, hosts=[], proxies=[], published=[], log=os.devnull, allows_remote=True
+    )
+
+
 def _confined(argv: Sequence[str], **policy: object) -> Sequence[str]:
     return (*_PYTHON, _CONFINEMENT, json.dumps(policy), *argv)
 

@@ -62,6 +62,7 @@ class Policy:
         proxies: further addresses that lead to the copy, as ``host:port``.
         published: for each published port, its host (or ""), its number, and the address behind it.
         log: the file to which each refused address is appended.
+        allows_remote: whether only the addresses of this machine are refused.
     """
 
     def __init__(
@@ -70,7 +71,9 @@ class Policy:
         proxies: list[str],
         published: list[tuple[str, int, str, int]],
         log: str,
+        allows_remote: bool = False,
     ) -> None:
+        self._allows_remote = allows_remote
         self._hosts = hosts
         self._proxies = proxies
         self._published = published
@@ -85,7 +88,7 @@ class Policy:
         if host in self._hosts or f"{host}:{port}" in self._proxies or port == _DNS_PORT:
             return address
         if not _is_local(host):
-            return None
+            return address if self._allows_remote else None
         matches = [entry for entry in self._published if entry[1] == port]
         if matches:
             _, _, container, target = max(matches, key=lambda entry: entry[0] == host)
