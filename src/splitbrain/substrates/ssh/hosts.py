@@ -22,6 +22,7 @@ import ipaddress
 import re
 import shlex
 from collections.abc import Iterable, Sequence
+from typing import TYPE_CHECKING
 
 import msgspec
 
@@ -234,7 +235,8 @@ def _read(file: str) -> tuple[Entry, ...]:
 
 
 class SshOptions(PortOptions, owner="ssh"):
-    port: int | None  # all hosts use the same one
+    if TYPE_CHECKING:  # ``validate`` rejects a list
+        port: int | None
     hosts: str = option(
         "",
         "SSH hosts to run the nodes on. You normally use --node or --hosts instead of this "
@@ -257,7 +259,7 @@ class SshOptions(PortOptions, owner="ssh"):
                 "created under it",
                 option="remote-dir",
             )
-        if self.port is not None and not 1 <= self.port <= 65_535:
+        if self.port == 0 or len(self.ports) > 1:
             raise RequestError(
                 f"invalid value {self.port} for option port: expected a port from 1 to 65535",
                 option="port",
