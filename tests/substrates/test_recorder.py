@@ -2,8 +2,10 @@
 
 import json
 import platform
+import shutil
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
@@ -41,14 +43,16 @@ raise SystemExit(7 if ctypes.get_errno() == errno.EAGAIN else ctypes.get_errno()
 
 
 def recorded_calls(program, tmp_path):
-    """Run a program that must exit with 7."""
+    """Run a command, or a program in Python, that must exit with 7."""
     path = tmp_path / "records"
     prefix = command_prefix(str(path), (), is_server=False)
-    keeper = command([sys.executable, "-S", "-c", program])
+    keeper = command(
+        [sys.executable, "-S", "-c", program] if isinstance(program, str) else program
+    )
     done = subprocess.run([*prefix, *keeper], capture_output=True, check=True, timeout=60)
     assert json.loads(done.stdout.splitlines()[-1]) == {"code": 7}, done.stderr
     records = [json.loads(line) for line in path.read_text().splitlines()]
-    if records[0]["kind"] == "off":
+    if records and records[0]["kind"] == "off":
         pytest.skip(records[0]["reason"])
     return [record["kind"] for record in records]
 
@@ -60,3 +64,12 @@ def test_signals_do_not_make_connect_fail(tmp_path):
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 restarts the call")
 def test_the_exit_of_a_child_does_not_interrupt_connect(tmp_path):
     assert "connect" in recorded_calls(BLOCKED_PROGRAM, tmp_path)
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 restarts the calls")
+@pytest.mark.skipif(not shutil.which("cc"), reason="requires a C compiler")
+def test_ignored_signals_neither_shorten_nor_interrupt_a_call(tmp_path):
+    program = tmp_path / "blocking"
+    subprocess.run(["cc", "-o", program, Path(__file__).with_name("blocking.c")], check=True)
+    assert subprocess.run([program], check=False).returncode == 7
+    recorded_calls([str(program)], tmp_path)

@@ -19,6 +19,11 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from typing import Protocol
 
+if __package__:
+    from splitbrain.substrates.sockets import resumption
+else:
+    import resumption  # type: ignore[import-not-found,no-redef]
+
 _MACHINES = {
     "x86_64": (0xC000003E, {
         "seccomp": 317, "connect": 42, "bind": 49, "listen": 50, "sendto": 44, "sendmsg": 46,
@@ -66,16 +71,12 @@ _SPEC_ALLOW = 4
 _CONTINUE, _SEIZE, _LISTEN, _GET_SYSCALL_INFO = 7, 0x4206, 0x4208, 0x420E
 _DETACH, _FINISH_CALL = 17, 24
 _FAULTS = (signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
-_OPTIONS = 0x8F
-"""Follow fork, vfork and clone, report the calls that the filter selects, and mark their ends."""
+_OPTIONS = 0x9F
+"""Follow fork, vfork, clone and exec, report the calls that the filter selects, and mark their ends."""
 _END_OF_CALL = 0x85
 _POLL_S = 0.001
-_EVENT_SECCOMP, _EVENT_STOP = 7, 128
+_EVENT_EXEC, _EVENT_SECCOMP, _EVENT_STOP = 4, 7, 128
 _WAIT_ALL = 0x40000000
-_PEEK_USER, _POKE_USER = 3, 6
-_RAX, _ORIGINAL_RAX = 80, 120
-"""Offsets in x86-64's ``struct user``."""
-_RESTART_UNLESS_HANDLED = -514
 _SYSCALL_INFO = struct.Struct("=24x7Q")
 """The number and the arguments in ``struct ptrace_syscall_info``. Later, the result is first."""
 
@@ -130,6 +131,7 @@ class Interceptor:
         self._held: dict[int, int] = {}
         """The request of ptrace that resumes each held thread."""
         self._in_call: set[int] = set()
+        self._resumptions = resumption.Resumptions()
         self._examine = examine
         self._on_failure = on_failure
         self._libc = ctypes.CDLL(None, use_errno=True)
@@ -173,6 +175,7 @@ class Interceptor:
                 if os.WIFSTOPPED(status):
                     self._resume(thread, status >> 16, os.WSTOPSIG(status))
                     continue
+                self._resumptions.forget(thread)
                 if self._holder and thread in self._in_call:
                     self._in_call.remove(thread)
                     self._held.pop(thread, None)
@@ -218,32 +221,30 @@ class Interceptor:
 
     def _resume(self, thread: int, event: int, signum: int) -> None:
         """Handle a stop. Its requests fail only if the thread has been killed meanwhile."""
-        ptrace = self._libc.ptrace
+        ptrace, resumptions = self._libc.ptrace, self._resumptions
         if event == _EVENT_SECCOMP:
-            self._begin_call(thread)
+            if not resumptions.is_in_step(thread):
+                self._begin_call(thread)
+        elif signum == _END_OF_CALL and resumptions.follows(thread):
+            resumptions.on_call_boundary(thread)
         elif signum == _END_OF_CALL:
             self._end_call(thread)
-        elif not event and os.uname().machine == "x86_64":
-            self._restart_connect(thread)
+        elif event == _EVENT_EXEC:
+            resumptions.forget(thread)
+        elif event:
+            resumptions.abandon(thread)
+        else:
+            resumptions.on_signal(thread, signum)
         if thread in self._held:
             return
-        if event == _EVENT_STOP and signum != signal.SIGTRAP:
+        if resumptions.follows(thread):  # any signal is an ignored one
+            ptrace(_FINISH_CALL, thread, 0, 0)
+        elif event == _EVENT_STOP and signum != signal.SIGTRAP:
             ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
         elif _is_crash_of_init(thread, signum):
             ptrace(_DETACH, thread, 0, signum)
         else:
-            ptrace(_CONTINUE, thread, 0, 0 if event else signum)
-
-    def _restart_connect(self, thread: int) -> None:
-        """Undo the EINTR of a connect with a timeout, unless the program handles the signal.
-
-        Tracing makes even an ignored signal interrupt such a call. A restart begins the timeout
-        again, so restarting calls such as ``epoll_wait`` could starve a program's timers.
-        """
-        ptrace = self._libc.ptrace
-        is_connect = ptrace(_PEEK_USER, thread, _ORIGINAL_RAX, 0) == self._numbers["connect"]
-        if is_connect and ptrace(_PEEK_USER, thread, _RAX, 0) == -errno.EINTR:
-            ptrace(_POKE_USER, thread, _RAX, _RESTART_UNLESS_HANDLED)
+            ptrace(_CONTINUE, thread, 0, 0 if event or signum == _END_OF_CALL else signum)
 
 
 def _version(release: str) -> tuple[int, ...]:
@@ -252,17 +253,11 @@ def _version(release: str) -> tuple[int, ...]:
     )
 
 
-def status_of(thread: int) -> dict[str, str]:
-    with open(f"/proc/{thread}/status", encoding="utf-8", errors="replace") as file:
-        fields = (line.partition(":") for line in file)
-        return {name: value.strip() for name, _, value in fields}
-
-
 def _is_crash_of_init(thread: int, signum: int) -> bool:
     """A container's process 1 cannot crash while it is traced, and would repeat the fault forever."""
     if signum in _FAULTS:
         with contextlib.suppress(OSError):
-            status = status_of(thread)
+            status = resumption.status_of(thread)
             is_handled = int(status["SigCgt"], 16) & 1 << (signum - 1)
             return status["Tgid"] == "1" and not is_handled
     return False

@@ -34,11 +34,12 @@ import threading
 from collections.abc import Collection, Iterator, Mapping, Sequence
 
 if __package__:
-    from splitbrain.substrates.sockets import file_changes, interception, listeners
+    from splitbrain.substrates.sockets import file_changes, interception, listeners, resumption
 else:
     import file_changes  # type: ignore[import-not-found,no-redef]
     import interception  # type: ignore[import-not-found,no-redef]
     import listeners  # type: ignore[import-not-found,no-redef]
+    import resumption  # type: ignore[import-not-found,no-redef]
 
 SWITCH = "SPLITBRAIN_RECORD_CONNECTIONS"
 """An environment variable that disables the recorder if it is 0."""
@@ -53,7 +54,6 @@ _ADDRESS_BYTES_MAX = 128
 _MESSAGE = struct.Struct("PI52x")
 """The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
 _MESSAGES_MAX = 1024
-_PIDFD_OPEN, _PIDFD_GETFD = 434, 438
 _EPOLL_CTL_ADD = 1
 
 Record = dict[str, "str | int"]
@@ -171,17 +171,8 @@ class _Recorder:
         self._sends[key] = record
         # The key is there twice, because struct epoll_event is packed only on x86.
         event = struct.pack("4I", select.EPOLLOUT | select.EPOLLET, key, key, 0)
-        with contextlib.ExitStack() as descriptors:
-            process = self._open(descriptors, _PIDFD_OPEN, _process_of(thread), 0)
-            borrowed = self._open(descriptors, _PIDFD_GETFD, process, fd, 0)
+        with resumption.borrowed(thread, fd) as borrowed:
             self._libc.epoll_ctl(self._events.fileno(), _EPOLL_CTL_ADD, borrowed, event)
-
-    def _open(self, descriptors: contextlib.ExitStack, *call: int) -> int:
-        fd: int = self._libc.syscall(*map(ctypes.c_long, call))
-        if fd < 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-        descriptors.callback(os.close, fd)
-        return fd
 
 
 def _addresses(thread: int, name: str, arguments: Sequence[int]) -> Iterator[bytes]:
@@ -214,10 +205,6 @@ def _unix_path(thread: int, address: bytes) -> str:
         return "@" + name.strip(b"\0").decode(errors="backslashreplace")
     path = os.fsdecode(name.partition(b"\0")[0]).replace("/proc/self/", f"/proc/{thread}/")
     return os.path.realpath(os.path.join(f"/proc/{thread}/cwd", path))
-
-
-def _process_of(thread: int) -> int:
-    return int(interception.status_of(thread)["Tgid"])
 
 
 def _reason_to_abstain(program: str) -> str:

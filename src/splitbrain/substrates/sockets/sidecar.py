@@ -22,10 +22,11 @@ import time
 from collections.abc import Callable, Mapping
 
 if __package__:
-    from splitbrain.substrates.sockets import file_changes, interception
+    from splitbrain.substrates.sockets import file_changes, interception, resumption
 else:
     import file_changes  # type: ignore[import-not-found,no-redef]
     import interception  # type: ignore[import-not-found,no-redef]
+    import resumption  # type: ignore[import-not-found,no-redef]
 
 RECORDS, PROXY_SOCKET = "records", "proxy"
 CALLS = (*file_changes.FileChanges.calls, "io_uring_setup")
@@ -62,7 +63,7 @@ def _find_process(executable: str) -> int:
 
 def _reason_to_abstain(pid: int, search_path: str) -> str:
     """A process with a filter can no longer gain privileges."""
-    status = interception.status_of(pid)
+    status = resumption.status_of(pid)
     if "Seccomp" not in status:
         return "Linux was built without seccomp"
     if status["Uid"].startswith("0") or status["NoNewPrivs"] == "1":

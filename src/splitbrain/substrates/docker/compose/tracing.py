@@ -24,7 +24,13 @@ from splitbrain.substrates.docker.compose import launcher
 from splitbrain.substrates.docker.compose.container import Container
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.real.testbed import gather_all
-from splitbrain.substrates.sockets import file_changes, interception, recorder, sidecar
+from splitbrain.substrates.sockets import (
+    file_changes,
+    interception,
+    recorder,
+    resumption,
+    sidecar,
+)
 
 _DEFAULT_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _ATTACH_S: Final = 30.0
@@ -89,7 +95,7 @@ class TracedContainer(Container):
         executable.write_bytes(launcher.generate(program, search_path, seccomp_filter))
         for path in (self._shared, executable):
             path.chmod(0o755)
-        for module in (file_changes, interception, sidecar):
+        for module in (file_changes, interception, resumption, sidecar):
             shutil.copy(str(module.__file__), self._directory)
         (self._directory / sidecar.RECORDS).touch()
 

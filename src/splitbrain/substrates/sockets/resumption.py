@@ -1,0 +1,296 @@
+"""Continues the system calls that an ignored signal has interrupted, on x86-64.
+
+The kernel discards an ignored signal, such as that of a child's exit, unless the process is traced.
+It then wakes a thread, whose call ends with EINTR or a short count. The tracer makes the thread
+repeat the rest of the call, and then restores its registers, with the combined result.
+
+The tracer has not seen the call begin, so its timeout begins again at the first signal. Later signals
+keep that deadline. Keepers import this file as a top-level module, so it uses only the standard
+library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import errno
+import math
+import os
+import signal
+import socket
+import stat
+import struct
+import time
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+_NUMBERS = {
+    "read": 0, "write": 1, "readv": 19, "writev": 20, "sendfile": 40, "connect": 42, "accept": 43,
+    "sendto": 44, "recvfrom": 45, "sendmsg": 46, "recvmsg": 47, "semop": 65, "sigtimedwait": 128,
+    "io_getevents": 208, "semtimedop": 220, "epoll_wait": 232, "epoll_pwait": 281, "accept4": 288,
+    "recvmmsg": 299, "sendmmsg": 307, "epoll_pwait2": 441,
+}  # fmt: skip
+"""The calls that the kernel does not always restart. See signal(7)."""
+_NAMES = {number: name for name, number in _NUMBERS.items()}
+_SENDING = ("write", "writev", "sendfile", "connect", "sendto", "sendmsg", "sendmmsg")
+_MILLISECONDS = ("epoll_wait", "epoll_pwait")
+"""Their fourth argument is a timeout."""
+_TIMESPECS = {"sigtimedwait": 2, "semtimedop": 3, "epoll_pwait2": 3, "io_getevents": 4}
+"""The position of the argument that points to a timeout."""
+_RETURNING_EVENTS = (*_MILLISECONDS, "epoll_pwait2", "io_getevents")
+_IGNORED_BY_DEFAULT = (signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH)
+
+_GET_REGISTERS, _SET_REGISTERS = 12, 13
+_Registers = ctypes.c_long * 27
+_RESULT, _NUMBER, _INSTRUCTION, _CODE_SEGMENT = 10, 15, 16, 17
+_ARGUMENTS = (14, 13, 12, 7, 9, 8)
+"""Indexes in ``struct user_regs_struct``."""
+_LONG_MODE = 0x33
+_SYSCALL_BYTES = 2
+_PIDFD_OPEN, _PIDFD_GETFD = 434, 438
+_PAIR = struct.Struct("qq")
+"""``struct iovec``, ``struct timespec`` or ``struct timeval``."""
+_VECTORS_OFFSET = 16
+"""Where ``struct msghdr`` has the address and the number of its vectors."""
+
+_libc = ctypes.CDLL(None, use_errno=True)
+_libc.ptrace.argtypes = (ctypes.c_long,) * 4
+
+
+class _Step(NamedTuple):
+    """A call that a thread makes for the tracer. ``size`` is the count that completes it."""
+
+    name: str
+    arguments: Sequence[int]
+    size: int = -1
+
+
+class _Call:
+    """An interrupted call.
+
+    Attributes:
+        registers: those with which it returns.
+        steps: what remains to be done. Once it is empty, only the deadline is kept, for a signal
+            that has ended the last step.
+        is_in_step: whether the thread has entered the first of them.
+    """
+
+    def __init__(self, registers: Sequence[int], steps: list[_Step], deadline_s: float) -> None:
+        self.registers = list(registers)
+        self.steps = steps
+        self.deadline_s = deadline_s
+        self.is_in_step = False
+
+
+class Resumptions:
+    """The interrupted calls of all threads. Each method requires that its thread is stopped."""
+
+    def __init__(self) -> None:
+        self._calls: dict[int, _Call] = {}
+        self._is_supported = os.uname().machine == "x86_64"
+
+    def follows(self, thread: int) -> bool:
+        """Whether the thread must stop at the beginning and the end of its next call."""
+        return thread in self._calls
+
+    def on_signal(self, thread: int, signum: int) -> None:
+        """Continue the thread's call if it ignores the signal that it is about to receive."""
+        earlier = self._calls.get(thread)
+        self.abandon(thread)
+        if not self._is_supported:
+            return
+        registers = _Registers()
+        _libc.ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+        if registers[_CODE_SEGMENT] == _LONG_MODE and registers[_NUMBER] in _NAMES:
+            with contextlib.suppress(
+                OSError, struct.error
+            ):  # the program gets the result as it is
+                if _is_ignored(thread, signum):
+                    self._continue(thread, list(registers), earlier)
+
+    def on_call_boundary(self, thread: int) -> None:
+        call = self._calls[thread]
+        if not call.steps:  # the program has begun its next call
+            del self._calls[thread]
+            return
+        call.is_in_step = not call.is_in_step
+        if not call.is_in_step:
+            _end_step(thread, call)
+
+    def abandon(self, thread: int) -> None:
+        """Let the thread's call return what it has achieved so far."""
+        call = self._calls.pop(thread, None)
+        if call is not None and call.steps:
+            _set_registers(thread, call.registers)
+
+    def forget(self, thread: int) -> None:
+        """The thread has exited, or another one has taken its ID by executing a program."""
+        self._calls.pop(thread, None)
+
+    def is_in_step(self, thread: int) -> bool:
+        """Whether the thread is in a call that the program has not made itself."""
+        return thread in self._calls and self._calls[thread].is_in_step
+
+    def _continue(self, thread: int, registers: list[int], earlier: _Call | None) -> None:
+        name, result = _NAMES[registers[_NUMBER]], registers[_RESULT]
+        arguments = [registers[index] for index in _ARGUMENTS]
+        if result == -errno.EINTR:
+            steps = [_Step(name, arguments)]
+        else:
+            steps = _remainder(thread, name, arguments, result) if result > 0 else []
+        if not steps:
+            return
+        now_s = time.monotonic()
+        if earlier is not None and earlier.registers == registers:
+            deadline_s = earlier.deadline_s
+        else:
+            deadline_s = now_s + _timeout_s(thread, name, arguments)
+        if now_s >= deadline_s:
+            if result < 0 and name != "connect":
+                registers[_RESULT] = 0 if name in _RETURNING_EVENTS else -errno.EAGAIN
+                _set_registers(thread, registers)
+            return
+        if name in _MILLISECONDS and deadline_s < math.inf:
+            arguments[3] = math.ceil(1000 * (deadline_s - now_s))
+        self._calls[thread] = call = _Call(registers, steps, deadline_s)
+        _begin_step(thread, call)
+
+
+def _begin_step(thread: int, call: _Call) -> None:
+    """Move the thread back to the instruction that made the call."""
+    step = call.steps[0]
+    registers = list(call.registers)
+    registers[_INSTRUCTION] -= _SYSCALL_BYTES
+    registers[_RESULT] = _NUMBERS[step.name]
+    registers[_NUMBER] = -1  # the kernel must not restart anything
+    for index, value in zip(_ARGUMENTS, step.arguments, strict=False):
+        registers[index] = value
+    _set_registers(thread, registers)
+
+
+def _end_step(thread: int, call: _Call) -> None:
+    """As in the kernel, an error is returned only if no byte has been transferred."""
+    registers = _Registers()
+    _libc.ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+    result = registers[_RESULT]
+    if call.registers[_RESULT] > 0:
+        call.registers[_RESULT] += max(result, 0)
+    else:
+        call.registers[_RESULT] = result
+    step = call.steps.pop(0)
+    if call.steps and result == step.size:
+        _begin_step(thread, call)
+    else:
+        call.steps.clear()
+        _set_registers(thread, call.registers)
+
+
+def _set_registers(thread: int, values: Sequence[int]) -> None:
+    registers = _Registers(*values)
+    _libc.ptrace(_SET_REGISTERS, thread, 0, ctypes.addressof(registers))
+
+
+def _remainder(thread: int, name: str, arguments: Sequence[int], done: int) -> list[_Step]:
+    """Return the steps that complete a short transfer, if it should have been complete."""
+    fd = ctypes.c_int(arguments[0]).value
+    if name in ("write", "sendto", "recvfrom"):
+        buffers = [(arguments[1], arguments[2])]
+    elif name == "writev":
+        buffers = _pairs(thread, arguments[1], arguments[2] & 0xFFFFFFFF)
+    elif name in ("sendmsg", "recvmsg"):
+        buffers = _pairs(thread, *_pairs(thread, arguments[1] + _VECTORS_OFFSET, 1)[0])
+    elif name == "sendfile":
+        buffers = [(0, arguments[3])]
+    else:
+        return []
+    flags = 0
+    if name in ("sendto", "recvfrom", "sendmsg", "recvmsg"):
+        flags = arguments[2 if name.endswith("msg") else 3] & 0xFFFFFFFF
+    rest = list(_skip(buffers, done))
+    if not rest or not _transfers_everything(thread, fd, name, flags):
+        return []
+    if name == "sendfile":
+        return [_Step(name, [*arguments[:3], size], size) for _, size in rest]
+    plain = {"writev": "write", "sendmsg": "sendto", "recvmsg": "recvfrom"}.get(name, name)
+    return [_Step(plain, [fd, address, size, flags, 0, 0], size) for address, size in rest]
+
+
+def _skip(buffers: Sequence[tuple[int, int]], count: int) -> Iterator[tuple[int, int]]:
+    for address, size in buffers:
+        if size > count:
+            yield address + count, size - count
+        count = max(0, count - size)
+
+
+def _transfers_everything(thread: int, fd: int, name: str, flags: int) -> bool:
+    if flags & (socket.MSG_DONTWAIT | socket.MSG_PEEK | socket.MSG_OOB):
+        return False
+    if int(fields_of(f"/proc/{thread}/fdinfo/{fd}")["flags"], 8) & os.O_NONBLOCK:
+        return False
+    link = f"/proc/{thread}/fd/{fd}"
+    if name in _SENDING:
+        return not stat.S_ISREG(os.stat(link).st_mode)
+    protocol = os.getxattr(link, "system.sockprotoname")
+    # The rest of a recvmsg on a Unix socket could carry descriptors, which a step would lose.
+    is_stream = b"TCP" in protocol or (b"STREAM" in protocol and name == "recvfrom")
+    return is_stream and bool(flags & socket.MSG_WAITALL)
+
+
+def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
+    if name in _MILLISECONDS:
+        milliseconds = ctypes.c_int(arguments[3]).value
+        return math.inf if milliseconds < 0 else milliseconds / 1000
+    if name in _TIMESPECS:
+        if not (pointer := arguments[_TIMESPECS[name]]):
+            return math.inf
+        ((seconds, nanoseconds),) = _pairs(thread, pointer, 1)
+        return seconds + nanoseconds / 1e9
+    if name == "semop":
+        return math.inf
+    option = socket.SO_SNDTIMEO if name in _SENDING else socket.SO_RCVTIMEO
+    value = ctypes.create_string_buffer(_PAIR.size)
+    size = ctypes.c_int(_PAIR.size)
+    with contextlib.suppress(OSError), borrowed(thread, arguments[0] & 0xFFFFFFFF) as fd:
+        _libc.getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
+    seconds, microseconds = _PAIR.unpack(value.raw)
+    return float(seconds + microseconds / 1e6) or math.inf
+
+
+def _pairs(thread: int, pointer: int, count: int) -> list[tuple[int, int]]:
+    with open(f"/proc/{thread}/mem", "rb", buffering=0) as memory:
+        data = os.pread(memory.fileno(), count * _PAIR.size, pointer)
+    return [_PAIR.unpack_from(data, index * _PAIR.size) for index in range(count)]
+
+
+def _is_ignored(thread: int, signum: int) -> bool:
+    status = status_of(thread)
+    bit = 1 << (signum - 1)
+    if int(status["SigCgt"], 16) & bit:
+        return False
+    return signum in _IGNORED_BY_DEFAULT or bool(int(status["SigIgn"], 16) & bit)
+
+
+def status_of(thread: int) -> dict[str, str]:
+    return fields_of(f"/proc/{thread}/status")
+
+
+def fields_of(path: str) -> dict[str, str]:
+    with open(path, encoding="utf-8", errors="replace") as file:
+        fields = (line.partition(":") for line in file)
+        return {name: value.strip() for name, _, value in fields}
+
+
+@contextlib.contextmanager
+def borrowed(thread: int, fd: int) -> Iterator[int]:
+    """Duplicate a descriptor of a traced thread into this process."""
+    with contextlib.ExitStack() as descriptors:
+
+        def obtain(*call: int) -> int:
+            new: int = _libc.syscall(*map(ctypes.c_long, call))
+            if new < 0:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            descriptors.callback(os.close, new)
+            return new
+
+        process = obtain(_PIDFD_OPEN, int(status_of(thread)["Tgid"]), 0)
+        yield obtain(_PIDFD_GETFD, process, fd, 0)
