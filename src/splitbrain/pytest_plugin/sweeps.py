@@ -156,7 +156,9 @@ class SweptTest:
         shown = runs[max(runs)]  # not a control
         if record.failure in runs:
             shown = runs[record.failure]
-        if record.verdict == "valid" and not self._runs[0].failures:
+        runs = {number: run for number, run in runs.items() if number not in sweeper.disowned}
+        has_failed_first = 1 in runs and runs[1].failures
+        if record.verdict == "valid" and not has_failed_first:
             return _Ending("pass", run=shown)
         action = "fail"
         if record.verdict == "unknown" and not _has_failed_without_faults(record, runs):

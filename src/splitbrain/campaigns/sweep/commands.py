@@ -66,7 +66,7 @@ class CommandTest:
         def check() -> None:
             if not self._check:  # only wait until the application is quiet
                 return
-            code, text = self._run(sweep, self._check, environment)
+            code, text = self._run(self._check[0], _expand(sweep, self._check), environment)
             if code < 0 or code in _CANNOT_RUN:
                 raise CommandFailed(text)
             if code:
@@ -76,15 +76,15 @@ class CommandTest:
         sweep.eventually(check)
 
     def _act(self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]) -> None:
-        code, text = self._run(sweep, words, environment)
+        with sweep._attempt.action_traffic.recording(_expand(sweep, words)) as argv:
+            code, text = self._run(words[0], argv, environment)
         if code:
             raise CommandFailed(text)
 
     def _run(
-        self, sweep: Sweep, words: Sequence[str], environment: Mapping[str, str]
+        self, name: str, argv: Sequence[str], environment: Mapping[str, str]
     ) -> tuple[int, str]:
         """Return a command's exit status, and a description that ends with its output."""
-        argv = [expand(word, sweep.url) for word in words]
         with tempfile.TemporaryFile() as output:
             try:
                 process = self._process = subprocess.Popen(
@@ -96,25 +96,25 @@ class CommandTest:
                     start_new_session=True,
                 )
             except OSError as error:
-                raise CannotError(f"cannot run {words[0]!r}: {error.strerror}") from error
+                raise CannotError(f"cannot run {name!r}: {error.strerror}") from error
             try:
                 code = process.wait(_TIMEOUT_S)
             except subprocess.TimeoutExpired:
-                raise CommandFailed(f"{words[0]} ran for more than {_TIMEOUT_S:g} s") from None
+                raise CommandFailed(f"{name} ran for more than {_TIMEOUT_S:g} s") from None
             finally:
                 _signal(process, signal.SIGKILL)
                 process.wait()
             output.seek(max(0, output.tell() - _OUTPUT_BYTES))
             lines = output.read().decode(errors="replace").strip().splitlines()
         return code, "\n".join(
-            [f"{words[0]} ended with {describe_exit(code)}", *lines[-_OUTPUT_LINES:]]
+            [f"{name} ended with {describe_exit(code)}", *lines[-_OUTPUT_LINES:]]
         )
 
     async def kill(self) -> bool:
         return await self._change_state(signal.SIGKILL, "ZX")
 
     async def pause(self) -> bool:
-        return await self._change_state(signal.SIGSTOP, "T")
+        return await self._change_state(signal.SIGSTOP, "Tt")  # t: stopped under a tracer
 
     async def resume(self) -> None:
         if self._process is not None:
@@ -133,6 +133,10 @@ class CommandTest:
                 return True
             await asyncio.sleep(0.01)
         return False
+
+
+def _expand(sweep: Sweep, words: Sequence[str]) -> list[str]:
+    return [expand(word, sweep.url) for word in words]
 
 
 def _signal(process: subprocess.Popen[bytes], number: signal.Signals) -> None:

@@ -145,6 +145,7 @@ class Sweeper:
         self._job: Job | None = None
         self._tried: Tried | None = None
         self._is_batch = False
+        self._traced_attempts = 0
         self._surroundings = Surroundings(0, store.absolute(), output_files())
         self._footprints: list[Footprint] = []
         self._activity = "starting the servers"
@@ -169,6 +170,11 @@ class Sweeper:
         return self._next is not None and self._next.schedule.control is not None
 
     @property
+    def disowned(self) -> range:
+        """The numbers of the attempts before the tracers were given up, whose failures do not count."""
+        return range(1, self._traced_attempts + 1)
+
+    @property
     def record(self) -> SweepRecord:
         """The state of the sweep. It has a verdict after the ``with`` block."""
         return self._records.sweep
@@ -186,12 +192,15 @@ class Sweeper:
         findings = self._trials.findings
         with self._resources, self._turn:
             self._jobs.dismiss()
+            self._jobs.add_escapes(self._executor.bypasses)
             self._activity = "cleaning up"
             if self._tried is not None:
                 self._add_own_attempt(self._tried)
             elif self.directory is not None:
                 shutil.rmtree(self._unnumbered, ignore_errors=True)
-            if error is not None:
+            if self._trials.has_escape:
+                self._report_escapes()
+            if error is not None or findings.escapes:
                 self._search.end_early()
             if isinstance(error, KeyboardInterrupt):
                 findings.obstacle = "interrupted", "the sweep was interrupted"
@@ -204,7 +213,7 @@ class Sweeper:
     def advance(self) -> bool:
         """Choose the next attempt for this process, and return False if there is none."""
         tried = self._complete_attempt()
-        while True:
+        while not self._trials.has_escape:
             if self._is_batch:
                 self._job = self._jobs.take()
                 if self._job is not None:
@@ -212,6 +221,7 @@ class Sweeper:
                     break
                 self._is_batch = False
                 tried = None
+                continue
             try:
                 step = self._steps.send(tried)
             except StopIteration:
@@ -222,6 +232,8 @@ class Sweeper:
                 break
             self._jobs.begin(step)
             self._is_batch = True
+        if self._trials.has_escape:
+            return False
         assert self._next is not None
         if self._is_batch:
             self._turn.enter_context(self._neighbors.running(is_alone=False))
@@ -259,6 +271,8 @@ class Sweeper:
         assert self._next is not None
         if self.directory is None:
             self._open()
+        if not (self._trials.is_traced or self._executor.tracer_problem or self.disowned):
+            self._traced_attempts = len(self._records.attempts)
         schedule = self._next.schedule
         if schedule == NO_FAULTS:
             self._activity = "recording"
@@ -270,6 +284,8 @@ class Sweeper:
         sweep = self._executor.begin(assignment)
         if not self._executor.can_preload:
             self._trials.may_preload = False
+        if self._executor.tracer_problem and self._trials.is_traced:
+            self._trials.give_up_tracers(self._executor.tracer_problem)
         return sweep
 
     def end(self, error: BaseException | None) -> None:
@@ -313,7 +329,9 @@ class Sweeper:
 
     def _complete_attempt(self) -> Tried | None:
         tried = self._tried
+        bypasses = self._executor.bypasses
         self._executor.stop()
+        self._jobs.add_escapes(bypasses)
         self._turn.close()
         if tried is not None:
             self._add_own_attempt(tried)
@@ -353,11 +371,29 @@ class Sweeper:
             elapsed_s = self._records.elapsed_s
             self._display.show(f"{elapsed_s:.0f} s, {text}, now {self._activity}", elapsed_s)
 
+    def _report_escapes(self) -> None:
+        findings = self._trials.findings
+        findings.escapes = self._trials.bypasses.gaps()
+        findings.advice = list(self._trials.bypasses.advice())
+        findings.obstacle = findings.escapes[0]
+        findings.gaps += findings.escapes
+        last = self._records.attempts[-1:]
+        if last and last[0].result == "failed":
+            text = f"attempt {last[0].number} failed, but was not repeated: {last[0].text}"
+            findings.remarks.append(("warning", text))
+
     def _conclude(self) -> None:
         trials, records = self._trials, self._records
         findings = trials.findings
-        remarks = [*self._application.remarks()] if records.attempts else []
+        remarks = self._executor.remarks() if records.attempts else []
         findings.remarks += dict.fromkeys([*remarks, *self._jobs.remarks])
+        if failures := trials.tracer_failures:
+            text = (
+                f"{plural(len(failures), 'attempt')} failed under the tracer (ptrace), but passed "
+                f"without it, such as attempt {failures[0].record.number}"
+            )
+            limit = f"in those repetitions, {self._application.untraced_limit}"
+            findings.tracer_lines += [("untraced", text), ("", limit)]
         programs = set(self._application.programs)
         services = self._application.services.items()
         owners = {name for name, nodes in services if programs.intersection(nodes)}
@@ -376,7 +412,7 @@ class Sweeper:
             report_states(trials, self.directory, self._repeat)
         verdict, reason, sentence, lines = conclude(findings, trials.plan, trials.settings)
         if reason == DRY_RUN:
-            lines = [*self.record.estimate]
+            lines = [*self.record.estimate, *(labeled(*line) for line in findings.tracer_lines)]
         made = plural(len(records.attempts), "attempt")
         records.save(
             verdict=verdict,

@@ -27,6 +27,7 @@ _ERROR, _DONE = 2, 3
 _DESTROYED_TCP_GROUPS: Final = 0b0101
 _TIME_WAIT, _CLOSE, _CLOSE_WAIT, _LAST_ACK, _LISTEN = (1 << state for state in range(6, 11))
 _ALL_STATES: Final = 0xFFF
+_OPEN_STATES: Final = _ALL_STATES & ~(_TIME_WAIT | _CLOSE | _LISTEN)
 _BYTECODE, _INFO = 1, 2
 _JUMP, _SOURCE_PORT_IS, _DESTINATION_PORT_IS = 1, 11, 12
 _SO_ATTACH_FILTER: Final = 26
@@ -97,9 +98,8 @@ class Connections:
             _attach_filter(self._announcements, self._ports)
 
     def open_now(self) -> list[TcpConnection]:
-        states = _ALL_STATES & ~(_TIME_WAIT | _CLOSE | _LISTEN)
         conditions = [(_DESTINATION_PORT_IS, port) for port in self._ports]
-        return list(_parse(_dump(states, conditions), self._ports))
+        return list(_parse(_dump(_OPEN_STATES, conditions), self._ports))
 
     def lingering(self) -> Callable[[], set[Ends]]:
         """Find the connections that are closed, but of which one end is still in the kernel's table.
@@ -147,6 +147,19 @@ def _parse(datagrams: Iterable[bytes], ports: Collection[int]) -> Iterator[TcpCo
             yield TcpConnection(port, host_of(own_host[:size]), own_port, 0, received)
 
 
+def open_connections(inodes: Collection[int]) -> list[TcpConnection]:
+    """Describe those of these sockets that are TCP connections, with their own end as the caller."""
+    connections = []
+    for message in _messages(_dump(_OPEN_STATES, None)):
+        (inode,) = struct.unpack_from("I", message, _INODE)
+        if inode in inodes:
+            family, own_port, port, _, host = _ENDS.unpack_from(message, _HEADER.size)
+            host = host_of(host[: 4 if family == socket.AF_INET else 16])
+            _, sent = _data_segments(message)
+            connections.append(TcpConnection(own_port, host, port, inode, sent))
+    return connections
+
+
 def unix_peers() -> Iterator[tuple[int, int]]:
     """Yield the inodes of each connected Unix socket and its peer.
 
@@ -188,15 +201,17 @@ def _netlink() -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_SOCK_DIAG)
 
 
-def _dump(states: int, conditions: Collection[tuple[int, int]]) -> list[bytes]:
-    """Return the datagrams that describe the sockets for which any of the conditions holds."""
+def _dump(states: int, conditions: Collection[tuple[int, int]] | None) -> list[bytes]:
+    """Return the datagrams that describe all sockets, or those for which any condition holds."""
+    body = struct.pack("BxxB48xI4x", socket.AF_INET, 1 << (_INFO - 1), states)
+    if conditions is None:
+        return _request(_TCPDIAG_GETSOCK, body)
     # Each operation has two distances: one if it holds, and one if it does not. _JUMP always takes
     # the second. A jump to the end of the code accepts the socket, and one beyond it rejects.
     code = struct.pack("BBH", _JUMP, 4, 8)
     for operation, port in conditions:
         test = struct.pack("BBHxxH", operation, 8, 12, port)
         code = test + struct.pack("BBH", _JUMP, 4, 4 + len(code)) + code
-    body = struct.pack("BxxB48xI4x", socket.AF_INET, 1 << (_INFO - 1), states)
     body += struct.pack("HH", 4 + len(code), _BYTECODE) + code
     return _request(_TCPDIAG_GETSOCK, body)
 

@@ -124,9 +124,9 @@ class Interceptor:
             raise OSError(errno.ENOSYS, f"{system.machine} is not supported")
         if _version(system.release) < _OLDEST_LINUX:
             raise OSError(errno.ENOSYS, "Linux is older than 5.5")
-        _, self._numbers = _MACHINES[system.machine]
+        _, numbers = _MACHINES[system.machine]
         calls = {*calls, *(holder.calls if holder else ())}
-        self._names = {number: name for name, number in self._numbers.items() if name in calls}
+        self._names = {number: name for name, number in numbers.items() if name in calls}
         self._holder = holder
         self._held: dict[int, int] = {}
         """The request of ptrace that resumes each held thread."""
@@ -151,7 +151,7 @@ class Interceptor:
         if not self.attach(os.getpid()):  # without a tracer, the filter would fail the calls
             return
         try:
-            _install(self._libc, self._numbers["seccomp"], filter_for(self._names.values()))
+            install(self._names.values())
         except OSError as error:
             self._on_failure(str(error.strerror))
 
@@ -285,7 +285,11 @@ def filter_for(calls: Collection[str]) -> bytes:
     return b"".join(struct.pack("HBBI", *instruction) for instruction in [*program, allow])
 
 
-def _install(libc: ctypes.CDLL, seccomp: int, program: bytes) -> None:
+def install(calls: Collection[str]) -> None:
+    """Pass these calls of this process and its descendants to its tracer."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    _, numbers = _MACHINES[os.uname().machine]
+    seccomp, program = numbers["seccomp"], filter_for(calls)
     instructions = ctypes.create_string_buffer(program)
     description = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
     call = (*map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, _SPEC_ALLOW)), description)

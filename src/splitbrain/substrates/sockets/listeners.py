@@ -6,9 +6,10 @@ Keepers import this file as a top-level module, so it uses only the standard lib
 from __future__ import annotations
 
 import contextlib
+import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 
 _LISTEN = "0A"
 _ADDRESS, _STATE, _INODE = 1, 3, 9
@@ -51,6 +52,17 @@ def listeners(protocol: str) -> Iterator[tuple[str, int, int]]:
                 numbers = struct.unpack(f">{len(words) // 8}I", bytes.fromhex(words))
                 host = host_of(struct.pack(f"={len(numbers)}I", *numbers))
                 yield host, int(port, 16), int(fields[_INODE])
+
+
+def unix_names(inodes: Collection[int]) -> Iterator[str]:
+    """Yield the real path, or ``@NAME``, of each of these sockets that is a bound Unix socket."""
+    with open("/proc/net/unix", "rb") as lines:
+        next(lines)
+        for line in lines:
+            inode, *names = line.rstrip(b"\n").split(maxsplit=7)[6:] or [b""]
+            if inode.isdigit() and int(inode) in inodes:
+                for name in map(os.fsdecode, names):
+                    yield name if name.startswith("@") else os.path.realpath(name)
 
 
 def accepts(bound_host: str, host: str) -> bool:

@@ -26,12 +26,13 @@ import importlib
 import json
 import os
 import select
+import signal
 import socket
 import stat
 import struct
 import sys
 import threading
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
 
 if __package__:
     from splitbrain.substrates.sockets import file_changes, interception, listeners, resumption
@@ -44,7 +45,7 @@ else:
 SWITCH = "SPLITBRAIN_RECORD_CONNECTIONS"
 """An environment variable that disables the recorder if it is 0."""
 
-_BOOTSTRAP = "import sys; sys.path.append(sys.argv.pop(1)); import recorder; recorder.main()"
+_BOOTSTRAP = "import sys; sys.path.append(sys.argv.pop(1)); import recorder; recorder.{}()"
 _CALLS = {
     "server": ("bind", "listen", "connect"),
     "program": ("bind", "listen", "connect", "sendto", "sendmsg", "sendmmsg", "io_uring_setup"),
@@ -55,6 +56,8 @@ _MESSAGE = struct.Struct("PI52x")
 """The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
 _MESSAGES_MAX = 1024
 _EPOLL_CTL_ADD = 1
+_PR_SET_PTRACER = 0x59616D61
+_CANNOT_EXECUTE = 126
 
 Record = dict[str, "str | int"]
 
@@ -74,7 +77,13 @@ def command_prefix(
     ports = ",".join(map(str, proxy_ports))
     directory = os.path.dirname(__file__)
     arguments = (directory, path, role, ports, json.dumps(files))
-    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP, *arguments]
+    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP.format("main"), *arguments]
+
+
+def exec_prefix(path: str, proxy_ports: Collection[int]) -> list[str]:
+    """Return the words that record a command without a keeper. It keeps its parent and its PID."""
+    arguments = (os.path.dirname(__file__), path, json.dumps(list(proxy_ports)))
+    return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP.format("execute"), *arguments]
 
 
 class _Recorder:
@@ -248,7 +257,72 @@ def main() -> None:
         recorder.write_off(reason)
         keeper.main()
     else:
-        # LeakSanitizer traces the process at its exit, and aborts if it cannot.
-        os.environ["LSAN_OPTIONS"] = f"{os.environ.get('LSAN_OPTIONS', '')}:detect_leaks=0"
+        _disable_leak_checks(os.environ)
         threading.Thread(target=recorder.record_sends, daemon=True).start()
         keeper.main(interceptor.enter, interceptor.wait)
+
+
+def _disable_leak_checks(environment: MutableMapping[str, str]) -> None:
+    """LeakSanitizer traces the process at its exit, and aborts if it cannot."""
+    environment["LSAN_OPTIONS"] = f"{environment.get('LSAN_OPTIONS', '')}:detect_leaks=0"
+
+
+def execute() -> None:
+    """Run with the arguments of ``exec_prefix``, followed by the command that replaces this process."""
+    path, ports, *command = sys.argv[1:]
+    with open("/proc/self/environ", "rb") as file:  # Python may have added a locale
+        entries = os.fsdecode(file.read()).split("\0")
+    environment = dict(entry.partition("=")[::2] for entry in entries if entry)
+    recorder = _Recorder(path, json.loads(ports), watches_sends=False)
+    try:
+        if reason := _reason_to_abstain(command[0]):
+            recorder.write_off(reason)
+        elif _start_tracer(recorder):
+            interception.install(_CALLS["program"])
+            _disable_leak_checks(environment)
+    except OSError as error:
+        recorder.write_off(str(error.strerror))
+    for ignored_by_python in (signal.SIGPIPE, signal.SIGXFSZ):
+        signal.signal(ignored_by_python, signal.SIG_DFL)
+    try:
+        os.execvpe(command[0], command, environment)  # noqa: S606
+    except OSError as error:
+        os.write(2, os.fsencode(f"cannot run {command[0]!r}: {error.strerror}\n"))
+        os._exit(_CANNOT_EXECUTE)
+
+
+def _start_tracer(recorder: _Recorder) -> bool:
+    """Return whether a new process traces this one. It is no child, and exits after its last tracee."""
+    traced = os.getpid()
+    own_end, tracer_end = socket.socketpair()
+    if child := os.fork():
+        tracer_end.close()
+        os.waitpid(child, 0)
+        if tracer := own_end.recv(32):
+            # With Yama, only an ancestor may trace a process, unless the process names its tracer.
+            ctypes.CDLL(None).prctl(_PR_SET_PTRACER, int(tracer), 0, 0, 0)
+            own_end.sendall(b"?")
+        return own_end.recv(1) == b"y"
+    try:
+        own_end.close()
+        os.setsid()  # a fault signals the command's whole group
+        if not os.fork():
+            _trace(traced, tracer_end, recorder)
+    finally:
+        os._exit(0)
+
+
+def _trace(pid: int, connection: socket.socket, recorder: _Recorder) -> None:
+    try:
+        interceptor = interception.Interceptor(
+            _CALLS["program"], recorder.record_call, recorder.write_off
+        )
+    except OSError as error:
+        recorder.write_off(str(error.strerror))
+        return
+    connection.sendall(b"%d" % os.getpid())
+    if connection.recv(1) and interceptor.attach(pid):
+        connection.sendall(b"y")
+        with contextlib.suppress(ChildProcessError):
+            while True:
+                interceptor.wait()

@@ -77,6 +77,8 @@ class SweptApplication(Protocol):
         setups: the services whose setup runs in each attempt.
         volatile: the servers whose data a snapshot may not hold.
         has_snapshot: whether ``save_snapshot`` has succeeded.
+        ports: those of 127.0.0.1 at which the proxy and the nodes listen.
+        untraced_limit: describes what is not tested if the programs run without their tracers.
     """
 
     spec: TestSpec
@@ -89,6 +91,8 @@ class SweptApplication(Protocol):
     setups: frozenset[str]
     volatile: frozenset[str]
     has_snapshot: bool
+    ports: Collection[int]
+    untraced_limit: str
     proxies: Proxies
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
@@ -110,6 +114,15 @@ class SweptApplication(Protocol):
             from_snapshot: whether to restore the snapshot, instead of the data that ``open`` saved.
             omitted_setups: the ``setups`` that do not run. Services that wait for them do not start.
         """
+
+    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+        """Choose whether programs are launched under their tracers from now on.
+
+        If that changes for the servers, the next ``start`` restarts them.
+        """
+
+    def has_tracer(self) -> bool:
+        """Return whether any node can run under a tracer, as far as is known."""
 
     async def save_snapshot(self) -> None:
         """Shut the programs down, and save all data as a second state. ``stop`` must follow.

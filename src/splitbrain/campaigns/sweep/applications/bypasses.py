@@ -1,8 +1,8 @@
 """Finds the traffic of a stack on local processes that does not go through the proxy.
 
-The nodes run under recorders, which show every destination of their processes. The test's processes
-do not. Their connections to a service are those that the test's own process has open, and those
-that neither the proxy nor a node accounts for.
+The nodes run under recorders, which show every destination of their processes. The test's connections
+to a service are those that the test's own process has open, and those that neither the proxy nor a
+node accounts for. ``actions`` finds its connections to the outside.
 """
 
 from __future__ import annotations
@@ -26,8 +26,10 @@ from splitbrain.substrates.proxy import Counts
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners
 from splitbrain.substrates.sockets.diagnostics import Connections, Ends, TcpConnection
+from splitbrain.substrates.tools.procfs import socket_inodes
 
 _ANNOUNCEMENT_S: Final = 0.02
+_SAMPLE_S: Final = 0.025
 _NO_DIAGNOSTICS: Final = "the kernel has no socket diagnostics ({})"
 
 
@@ -70,7 +72,7 @@ class BypassFinder:
         self._links = links
         self._counts = counts
         self._programs = {member.service for member in members if member.is_program}
-        self._destinations = Destinations(members, [port for port, _ in links.values()])
+        self.destinations = Destinations(members, [port for port, _ in links.values()])
         nodes = Counter(member.service for member in members if not member.is_program)
         self._monitored = {service for service, count in nodes.items() if count > 1}
         """The servers to which splitbrain itself may connect at any time, as for a failover."""
@@ -91,18 +93,30 @@ class BypassFinder:
         """The connections that bypass the proxy, with how much they had sent."""
         self._lingering: Callable[[], set[Ends]] = set
         """Connections of earlier periods, whose announcements may still arrive."""
+        self._sample()
+
+    def _sample(self) -> None:
+        with contextlib.suppress(OSError):  # ``find`` reports that
+            self.destinations.sample()
+        self._timer = asyncio.get_running_loop().call_later(_SAMPLE_S, self._sample)
 
     def begin_attempt(self) -> None:
         """Forget the previous attempt. The programs must be down."""
-        self._destinations.forget_programs()
-        self._kept = set(_sockets_of(os.getpid()))
+        self.destinations.forget_programs()
+        self._kept = socket_inodes(os.getpid())
         self._is_startup = True
         self._known_ends = set(self._open)
-        self._followed = {}
+        self._followed = {
+            ends: (sent, bypass)
+            for ends, (sent, bypass) in self._followed.items()
+            if ends in self._open and bypass.caller not in (CLIENT, *self._programs)
+        }
 
     async def find(self) -> set[Bypass]:
         """Implement ``SweptApplication.bypasses``."""
-        bypasses = self._destinations.read()
+        self._timer.cancel()
+        self._sample()
+        bypasses = self.destinations.read()
         if self._connections is not None and not self._problem:
             try:
                 bypasses |= await self._read_connections(self._connections)
@@ -119,13 +133,13 @@ class BypassFinder:
     def remarks(self) -> list[tuple[str, str]]:
         texts = [
             f"no unrecorded connection of {service} bypassed the proxy ({reason})"
-            for service, reason in self._destinations.gaps.items()
+            for service, reason in self.destinations.gaps.items()
             if service in self._programs
         ]
         with_files = {member.service for member in self._members if member.files}
         texts += [
             f"{service} made no unrecorded change to its files, which would get no kill ({reason})"
-            for service, reason in self._destinations.gaps.items()
+            for service, reason in self.destinations.gaps.items()
             if service in with_files
         ]
         texts += [
@@ -143,12 +157,13 @@ class BypassFinder:
         return [("assumed", text) for text in texts]
 
     def close(self) -> None:
+        self._timer.cancel()
         if self._connections is not None:
             self._connections.close()
 
     async def _read_connections(self, connections: Connections) -> set[Bypass]:
         """Find what the test has opened, and what has been sent on older connections."""
-        destinations, period = self._destinations, self._period
+        destinations, period = self.destinations, self._period
         explained, relayed = await self._explained()
         by_nodes = destinations.opened - period.by_nodes
         expected = explained - period.explained + period.pending
@@ -208,7 +223,7 @@ class BypassFinder:
 
     async def _explained(self) -> tuple[Counter[int], Counter[int]]:
         """Return, by port, the connections of the proxy and the nodes, and the proxy's open ones."""
-        explained = self._destinations.opened.copy()
+        explained = self.destinations.opened.copy()
         relayed = Counter[int]()
         for link, counts in (await self._counts()).items():
             _, callee_port = self._links[link]
@@ -217,7 +232,7 @@ class BypassFinder:
         return explained, relayed
 
     def _callee_of(self, connection: TcpConnection) -> _Callee | None:
-        service = self._destinations.own_ports.get(connection.port)
+        service = self.destinations.own_ports.get(connection.port)
         if service and connection.host == HOST:
             return _Callee(service, OWN_PORT)
         if connection.port in self._period.other_ports:
@@ -228,7 +243,7 @@ class BypassFinder:
 
     def _follow(self, new: Collection[TcpConnection]) -> None:
         """Remember the open connections that bypass the proxy."""
-        recorded = self._destinations.connections
+        recorded = self.destinations.connections
         holders = self._holders() if any(connection.inode for connection in new) else {}
         for connection in new:
             callee = self._callee_of(connection)
@@ -241,12 +256,15 @@ class BypassFinder:
 
     def _holders(self) -> dict[int, str]:
         """Return the sockets of the test's process and of the programs with gaps, by inode."""
-        holders = dict.fromkeys(_sockets_of(os.getpid()), CLIENT)
+        holders = dict.fromkeys(socket_inodes(os.getpid()), CLIENT)
         for member in self._members:
-            if member.is_program and member.service in self._destinations.gaps:
+            if member.is_program and self._has_gap(member.service):
                 for pid in member.host.pids():
-                    holders |= dict.fromkeys(_sockets_of(pid), member.service)
+                    holders |= dict.fromkeys(socket_inodes(pid), member.service)
         return holders
+
+    def _has_gap(self, service: str) -> bool:
+        return service in self.destinations.gaps or service in self.destinations.untraced
 
     def _anonymous(
         self, new: Iterable[TcpConnection], other_ports: Collection[int]
@@ -260,11 +278,11 @@ class BypassFinder:
             if callee.route == OTHER_PORT and connection.port not in other_ports:
                 continue  # the port may belong to another process by now
             is_server = callee.service not in self._programs
-            if is_server and callee.service in self._destinations.gaps:
+            if is_server and self._has_gap(callee.service):
                 continue  # the server may have called itself
             if (
                 connection.ends not in self._followed
-                or connection.inode in self._destinations.connections
+                or connection.inode in self.destinations.connections
             ):
                 anonymous[connection.ends] = callee
         return anonymous
@@ -276,7 +294,7 @@ class BypassFinder:
         earlier = self._lingering()
         remaining = {ends: callee for ends, callee in anonymous.items() if ends not in earlier}
         excess = _by_port(remaining) - (explained - period.explained + period.pending)
-        caller = "" if self._programs & self._destinations.unrecorded else CLIENT
+        caller = "" if self._programs & self.destinations.unobserved else CLIENT
         return {
             Bypass(caller, *callee)
             for (_, _, port), callee in remaining.items()
@@ -286,14 +304,3 @@ class BypassFinder:
 
 def _by_port(connections: Iterable[Ends]) -> Counter[int]:
     return Counter(port for _, _, port in connections)
-
-
-def _sockets_of(pid: int) -> list[int]:
-    inodes = []
-    with contextlib.suppress(OSError):
-        for fd in os.listdir(f"/proc/{pid}/fd"):
-            with contextlib.suppress(OSError):
-                kind, _, inode = os.readlink(f"/proc/{pid}/fd/{fd}").partition(":[")
-                if kind == "socket":
-                    inodes.append(int(inode.rstrip("]")))
-    return inodes

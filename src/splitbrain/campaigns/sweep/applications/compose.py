@@ -75,6 +75,7 @@ class ComposeApplication:
 
     proxies: Proxies
     given_data = frozenset[str]()
+    untraced_limit = "changes to files were not observed, and got no faults"
     _replica: ProjectReplica
     _roles: Roles
     _bypasses: ComposeBypasses
@@ -124,6 +125,7 @@ class ComposeApplication:
         """The test's port on this machine for each port of a node, where "" is the main one."""
         self._reader_ports: dict[str, int] = {}
         """The port through which splitbrain reads each server's data."""
+        self.ports: Collection[int] = ()
         self._starting: list[str] = []
         self._started: list[str] = []
         """The services of the latest ``start``."""
@@ -211,6 +213,7 @@ class ComposeApplication:
         link = LinkSpec(name=name, host=host, port=port, parses=True)
         self._entrances[node, field] = (await self.proxies.open([link], 0))[name]
         self.links = {**self.links, name: (CLIENT, node)}
+        self.ports = {*self.ports, self._entrances[node, field]}
 
     async def _set_up(self, setup_links: Mapping[str, str]) -> None:
         """Run the servers and jobs, and save the result if that preserves it.
@@ -290,6 +293,13 @@ class ComposeApplication:
             )
         ]
         await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
+
+    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+        for container in self._replica.containers.values():
+            container.is_tracing = is_enabled
+
+    def has_tracer(self) -> bool:
+        return any(container.has_tracer for container in self._replica.containers.values())
 
     async def save_snapshot(self) -> None:
         containers = self._containers(self._started)
@@ -428,6 +438,7 @@ class ComposeApplication:
             host = self._replica.router.address(node)
             link = LinkSpec(name=f"_reader->{node}", host=host, port=port)
             self._reader_ports[node] = (await self.proxies.open([link], 0))[link.name]
+            self.ports = {*self.ports, self._reader_ports[node]}
 
     async def read_files(self, node: str) -> ProgramFiles:
         """A volume that several programs share belongs to the first of them."""

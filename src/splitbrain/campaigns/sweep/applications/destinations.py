@@ -1,7 +1,9 @@
 """Runs the nodes of a stack under recorders, and finds the bypasses among their destinations.
 
 Every destination of a program other than the proxy is a bypass, because calls to it get no faults.
-The exceptions are its own service, DNS, and the sockets of the C library and of the preloader.
+The exceptions are its own service, DNS, and the sockets of the C library and of the preloader. A
+server's TCP connections count only if they leave the stack. Of a program without a recorder, only
+the TCP connections that are open during a ``sample`` are seen.
 """
 
 from __future__ import annotations
@@ -18,11 +20,15 @@ from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.substrates.real.process import ProcessHost, ProcessInstance
 from splitbrain.substrates.real.testbed import HOST
 from splitbrain.substrates.sockets import listeners, recorder
+from splitbrain.substrates.sockets.diagnostics import open_connections
+from splitbrain.substrates.tools.procfs import socket_inodes
 
 OWN_PORT: Final = "at its own port"
 OTHER_PORT: Final = "at another port"
 _ROUTES: Final = {"tcp": "over TCP", "udp": "over UDP", "unix": "over a Unix socket"}
 _DNS_PORTS: Final = (53, 5353)
+_PROBED_PORTS: Final = (0, 9)
+"""Resolvers connect a UDP socket to these, without sending, to sort the addresses of a name."""
 _SYSTEM_SOCKETS: Final = (
     "/dev/log", "/run/systemd/", "/run/nscd/", "/var/run/nscd/", "/run/nslcd/", "/var/lib/sss/",
     "/run/avahi-daemon/", "/run/samba/winbindd/",
@@ -44,7 +50,7 @@ class NodePorts(NamedTuple):
     files: Mapping[str, object] | None = None
 
 
-class _Record(msgspec.Struct, frozen=True):
+class SocketRecord(msgspec.Struct, frozen=True):
     """A line from a recorder."""
 
     kind: str
@@ -55,26 +61,44 @@ class _Record(msgspec.Struct, frozen=True):
     listener: int = 0
     reason: str = ""
 
+    @classmethod
+    def of(cls, protocol: str, host: str, port: int, socket: int = 0) -> SocketRecord:
+        """Describe a connection that no recorder has seen."""
+        listener = listeners.find_listener(protocol, host, port)
+        return cls("connect", protocol, host, port, socket, listener)
 
-class _Log:
-    """Makes a node start under a recorder, and reads the records."""
-
-    def __init__(self, member: NodePorts, proxy_ports: Collection[int]) -> None:
-        self.member = member
-        self._path = Path(f"{member.host.paths.control_file}.sockets")
-        self._path.write_bytes(b"")
-        self._position = 0
-        launch = member.host.launcher
-        prefix = recorder.command_prefix(
-            str(self._path), proxy_ports, is_server=not member.is_program, files=member.files
+    @property
+    def is_lookup(self) -> bool:
+        """Whether it is for DNS, or for the system's log and name services."""
+        if self.protocol == "unix":
+            return self.address.startswith(_SYSTEM_SOCKETS)
+        return self.port in _DNS_PORTS or (
+            self.protocol == "udp" and self.port in _PROBED_PORTS
         )
 
-        async def launch_recorded(argv: Sequence[str], **options: Any) -> ProcessInstance:
-            return await launch(argv, **{**options, "command_prefix": prefix})
+    @property
+    def leads_nowhere(self) -> bool:
+        return listeners.is_loopback(self.address) and not self.listener
 
-        member.host.launcher = launch_recorded
+    @property
+    def route(self) -> str:
+        return _ROUTES.get(self.protocol, "over a socket")
 
-    def read(self) -> list[_Record]:
+    def to_outside(self, caller: str) -> Bypass:
+        if self.protocol not in ("tcp", "udp"):
+            return Bypass(caller, self.address, self.route)
+        host = f"[{self.address}]" if ":" in self.address else self.address
+        return Bypass(caller, f"{host}:{self.port}", self.route)
+
+
+class RecordFile:
+    """The file to which a recorder appends."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._position = 0
+
+    def read(self) -> list[SocketRecord]:
         """Return the distinct records that are new."""
         with self._path.open("rb", buffering=0) as file:
             file.seek(self._position)
@@ -82,7 +106,27 @@ class _Log:
         text = text[: text.rfind(b"\n") + 1]  # the last line may be incomplete
         self._position += len(text)
         lines = dict.fromkeys(text.splitlines())
-        return [msgspec.json.decode(line, type=_Record) for line in lines]
+        return [msgspec.json.decode(line, type=SocketRecord) for line in lines]
+
+
+def _record_launches(
+    member: NodePorts, proxy_ports: Collection[int], untraced: Collection[str]
+) -> RecordFile:
+    """Make a node start under a recorder, unless its service is among ``untraced`` at that time."""
+    path = Path(f"{member.host.paths.control_file}.sockets")
+    path.write_bytes(b"")
+    launch = member.host.launcher
+    prefix = recorder.command_prefix(
+        str(path), proxy_ports, is_server=not member.is_program, files=member.files
+    )
+
+    async def launch_recorded(argv: Sequence[str], **options: Any) -> ProcessInstance:
+        if member.service not in untraced:
+            options["command_prefix"] = prefix
+        return await launch(argv, **options)
+
+    member.host.launcher = launch_recorded
+    return RecordFile(path)
 
 
 class Destinations:
@@ -91,14 +135,21 @@ class Destinations:
     Attributes:
         own_ports: the service of each reserved port.
         gaps: for each service whose records may be incomplete, the reason.
-        unrecorded: the services that run without a recorder.
-        connections: the programs' TCP connections that bypass the proxy, by inode and with their
+        unrecorded: the services whose recorder does not work.
+        untraced: the services that are to start without a recorder.
+        connections: the nodes' TCP connections that bypass the proxy, by inode and with their
             port.
         opened: by port, how many TCP connections the nodes have opened, other than to the proxy.
     """
 
     def __init__(self, members: Sequence[NodePorts], proxy_ports: Collection[int]) -> None:
-        self._logs = [_Log(member, proxy_ports) for member in members]
+        self.untraced: set[str] = set()
+        self._members = members
+        self._services = {member.service: member.is_program for member in members}
+        self._proxy_ports = proxy_ports
+        self._files = [_record_launches(each, proxy_ports, self.untraced) for each in members]
+        self._samples: list[tuple[NodePorts, SocketRecord]] = []
+        self._sampled: set[int] = set()
         self._zygotes = {
             os.path.realpath(f"{member.host.paths.control_file}.z") for member in members
         }
@@ -115,19 +166,54 @@ class Destinations:
         """Discard what the programs have done. They must be down."""
         self.read()
         self._listening.clear()
-        self.connections.clear()
+        self._sampled.clear()
+        self.connections = {
+            inode: (port, bypass)
+            for inode, (port, bypass) in self.connections.items()
+            if not self._services[bypass.caller]
+        }
+
+    @property
+    def unobserved(self) -> set[str]:
+        """The services that run without a recorder."""
+        return self.unrecorded | self.untraced
+
+    def sample(self) -> None:
+        """Find the open TCP connections from the nodes without a recorder to the outside."""
+        holders = {
+            inode: member
+            for member in self._members
+            if member.service in self.unobserved
+            for pid in member.host.pids()
+            for inode in socket_inodes(pid)
+        }
+        self._owners.update({inode: member.service for inode, member in holders.items()})
+        inodes = holders.keys() - self._sampled
+        for connection in open_connections(inodes) if inodes else ():
+            _, host, port, inode, _ = connection
+            self._sampled.add(inode)
+            if host == HOST and (port in self._proxy_ports or port in self.own_ports):
+                continue
+            record = SocketRecord.of("tcp", host, port, inode)
+            if not (record.leads_nowhere or record.listener in self._owners):
+                self._samples.append((holders[inode], record))
 
     def read(self) -> set[Bypass]:
-        """Return the bypasses that the programs have made since the previous call."""
-        records = [(log.member, record) for log in self._logs for record in log.read()]
+        """Return the bypasses that the nodes have made since the previous call."""
+        records, self._samples = self._samples, []
+        for member, file in zip(self._members, self._files, strict=True):
+            records += [(member, record) for record in file.read()]
         for member, record in records:
             self._learn(member, record)
         bypasses = set()
         for member, record in records:
-            if not (member.is_program and record.protocol) or self._is_plumbing(record):
+            if not record.protocol or self._is_plumbing(record):
                 continue
             bypass = self._bypass_of(member.service, record)
             if bypass.callee == member.service:
+                continue
+            is_outside = record.protocol == "tcp" and bypass.callee not in self._services
+            if not (member.is_program or is_outside):
                 continue
             bypasses.add(bypass)
             if record.kind == "unwatched":
@@ -148,7 +234,7 @@ class Destinations:
                     ports[port] = host, self._owners[inode]
         return ports
 
-    def _learn(self, member: NodePorts, record: _Record) -> None:
+    def _learn(self, member: NodePorts, record: SocketRecord) -> None:
         if record.socket:
             self._owners[record.socket] = member.service
         if record.kind == "bind" and record.address:
@@ -162,21 +248,16 @@ class Destinations:
         if record.kind in ("off", "gap"):
             self.gaps.setdefault(member.service, record.reason)
 
-    def _is_plumbing(self, record: _Record) -> bool:
-        if record.protocol != "unix":
-            return record.port in _DNS_PORTS and record.listener not in self._owners
-        return record.address in self._zygotes or record.address.startswith(_SYSTEM_SOCKETS)
+    def _is_plumbing(self, record: SocketRecord) -> bool:
+        is_lookup = record.is_lookup and record.listener not in self._owners
+        return is_lookup or record.address in self._zygotes
 
-    def _bypass_of(self, caller: str, record: _Record) -> Bypass:
-        route = _ROUTES.get(record.protocol, "over a socket")
-        if record.protocol not in ("tcp", "udp"):
-            return Bypass(caller, self._owners.get(record.address, record.address), route)
-        callee = self._owners.get(record.listener)
+    def _bypass_of(self, caller: str, record: SocketRecord) -> Bypass:
+        callee = self._owners.get(record.listener or record.address)
         if record.protocol == "tcp":
             own = self.own_ports.get(record.port)
             if own and (callee == own or record.address == HOST):
                 return Bypass(caller, own, OWN_PORT)
             if callee:
                 return Bypass(caller, callee, OTHER_PORT)
-        host = f"[{record.address}]" if ":" in record.address else record.address
-        return Bypass(caller, callee or f"{host}:{record.port}", route)
+        return Bypass(caller, callee, record.route) if callee else record.to_outside(caller)

@@ -118,7 +118,12 @@ class StackApplication:
     services: Mapping[str, tuple[str, ...]]
     links: Mapping[str, tuple[str, str]]
     proxies: Proxies
+    ports: Collection[int]
     volatile = frozenset[str]()
+    untraced_limit = (
+        "changes to files were not observed, and got no faults; writes outside the stack were "
+        "noticed only on TCP connections that a program kept open"
+    )
     _running: RunningStack
     _view: OutsideView
     _reader_view: OutsideView
@@ -177,6 +182,7 @@ class StackApplication:
         self._preloaders: list[Preloader] = []
         self._finder: BypassFinder | None = None
         self._is_fresh = True
+        self._must_restart_servers = False
 
     @property
     def _bed(self) -> LocalTestbed:
@@ -201,6 +207,7 @@ class StackApplication:
         self._preloaders = [Preloader(testbed.node(name).host) for name in self.programs]
         links = await self._open_links(("", *server.ports)) | await self._open_reader_links()
         self._finder = BypassFinder(await self._members(), links, self.proxies.counts)
+        self.ports = {port for ends in links.values() for port in ends}
         self._running = RunningStack(
             self._stack,
             self._system,
@@ -319,6 +326,10 @@ class StackApplication:
         from_snapshot: bool = False,
         omitted_setups: Collection[str] = (),
     ) -> None:
+        if self._must_restart_servers:  # restoring their data starts them again
+            self._must_restart_servers = False
+            servers = (node for name in self._servers for node in self.services[name])
+            await gather_all(self.node(name).stop() for name in servers)
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
@@ -332,6 +343,18 @@ class StackApplication:
         )
         async with self._time_limit(None):
             await self._running.bring_up(self._commands, starter, omitted_setups)
+
+    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+        assert self._finder is not None
+        untraced = self._finder.destinations.untraced
+        services = {*self._commands, *(self._servers if includes_servers else ())}
+        changed = services & untraced if is_enabled else services - untraced
+        untraced.symmetric_difference_update(changed)
+        self._must_restart_servers |= not changed.isdisjoint(self._servers)
+
+    def has_tracer(self) -> bool:
+        assert self._finder is not None
+        return not self._finder.destinations.unrecorded.issuperset(self.services)
 
     async def save_snapshot(self) -> None:
         nodes = [self._bed.node(name) for name in self.programs]

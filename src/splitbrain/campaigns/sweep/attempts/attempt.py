@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any, Final, Literal, NamedTuple
 
+from splitbrain.campaigns.sweep.applications.actions import ActionTraffic
 from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.disk_faults import DiskFaults
@@ -21,6 +22,8 @@ from splitbrain.campaigns.sweep.attempts.race import Race
 from splitbrain.campaigns.sweep.attempts.startup import AttemptStartup
 from splitbrain.campaigns.sweep.calls import (
     CLIENT,
+    FILES,
+    NO_FAULTS,
     STORAGE_FAULTS,
     AttemptSchedule,
     FaultStep,
@@ -67,6 +70,7 @@ class NextAttempt(NamedTuple):
         origin: ``first-start`` forbids the snapshot. ``cheapest`` is for the very first attempt: if
             its start is costly, it saves the snapshot at once, and runs the test from that.
         extended: the services whose startup continues for some seconds after they are ready.
+        is_traced: if false, the tracers are used only until the last fault at a file has struck.
     """
 
     schedule: AttemptSchedule
@@ -74,6 +78,7 @@ class NextAttempt(NamedTuple):
     study: Study | None = None
     origin: Literal["usual", "first-start", "cheapest"] = "usual"
     extended: frozenset[str] = frozenset()
+    is_traced: bool = True
 
     @property
     def allows_snapshot(self) -> bool:
@@ -145,8 +150,11 @@ class SweepAttempt:
         *,
         recorded: Mapping[CallPoint, Observed],
         disks: ProgramDisks | None,
+        action_traffic: ActionTraffic,
     ) -> None:
         self._request = request
+        self.action_traffic = action_traffic
+        action_traffic.is_tracing = request.is_traced
         self._disks = disks
         self._recorded = recorded
         self.application = application
@@ -232,6 +240,20 @@ class SweepAttempt:
         self._first_loss_s = 0.0
         self._is_over = False
         self._was_blocked = False
+
+    @property
+    def has_tracer(self) -> bool:
+        """Whether a tracer may have affected the attempt."""
+        has_tracer = self.application.has_tracer() or self.action_traffic.has_tracer
+        return self._request.is_traced and has_tracer
+
+    def _choose_tracing(self) -> None:
+        """Restarting the servers is worthwhile only for a test that fails without any fault."""
+        needs_files = any(step.point.name.callee == FILES for step in self.faults.waiting)
+        self.application.trace(
+            is_enabled=self._request.is_traced or needs_files,
+            includes_servers=self.schedule == NO_FAULTS,
+        )
 
     def time_ns(self) -> int:
         return self.traffic.time_ns()
@@ -325,6 +347,7 @@ class SweepAttempt:
         application = self.application
         await application.proxies.catch_up()
         self._begin(usual)
+        self._choose_tracing()
         self.is_from_snapshot = from_snapshot
         links = list(application.links)
         has_programs = bool(application.programs)
@@ -405,6 +428,7 @@ class SweepAttempt:
         if step is not None and held.state != "forwarded":
             self.traffic.has_fault = True
             self.faults.strike(step, held, call)
+            self._choose_tracing()
             if not step.point.is_startup:
                 self._update_triggers(may_act=bool(self.traffic.actions))
         else:
@@ -437,6 +461,7 @@ class SweepAttempt:
         if not traffic.is_armed:
             await self.observer.begin()
         await self._collect_bypasses("test" if traffic.is_armed else "startup")
+        self.action_traffic.begin()
         self._update_triggers(may_act=bool(traffic.actions))
         await proxies.catch_up()
         if not traffic.is_armed:
@@ -464,6 +489,8 @@ class SweepAttempt:
         """Wait until no fault is active, so that the test's next statement can reach the services."""
         traffic = self.traffic
         await self._collect_bypasses("test")
+        if traffic.actions == 1:
+            self.bypasses["test"] |= self.action_traffic.end()
         self._update_triggers(may_act=traffic.actions > 1)
         await self.application.proxies.catch_up()
         traffic.end_action()
@@ -599,9 +626,20 @@ class SweepAttempt:
             await end_tasks(self._supervisor)
             await self.faults.close()
 
+    async def _collect_last_writes(self) -> None:
+        """The programs can still send data outside after the test has ended."""
+        self.bypasses["test"] |= self.action_traffic.end()
+        if self.traffic.is_armed:
+            self.bypasses["test"].update(
+                bypass
+                for bypass in await self.application.bypasses()
+                if bypass.callee not in self.application.services
+            )
+
     async def stop(self) -> None:
         """Heal all faults, and kill the programs."""
         try:
             await self._disarm()
+            await self._collect_last_writes()
         finally:
             await self.programs.stop()

@@ -191,7 +191,7 @@ class CopySweeper:
             stored = self._setup.directory / "runs" / str(self._count)
             trace = self._executor.store(stored).trace
             self._executor.stop()
-            remarks = self._application.remarks()
+            remarks = self._executor.remarks()
             self._connection.send(CopyReply(trace, stored, remarks, self._footprint))
         self._assignment = self._assignments.get()
         self._count += 1

@@ -13,11 +13,12 @@ import copy
 import shutil
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from splitbrain.campaigns.sweep.applications.application import Bypass
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt
 from splitbrain.campaigns.sweep.attempts.trace import AttemptTrace
 from splitbrain.campaigns.sweep.calls import NO_FAULTS
@@ -140,7 +141,7 @@ class Jobs:
         """Wait for an attempt for this process. Return None when the batch has ended."""
         with self.lock:
             while (job := self._take()) is None:
-                if not (self._waiting or self.running):
+                if self._trials.has_escape or not (self._waiting or self.running):
                     self._batch = None
                     break
                 self._wait(is_idle=True)
@@ -153,6 +154,13 @@ class Jobs:
             self._records.add(trace.finished, stored, is_parallel=job.is_parallel)
             self._finish(job, trace)
 
+    def add_escapes(self, bypasses: Mapping[str, Collection[Bypass]]) -> None:
+        """Interrupt the copies if an attempt has sent data outside the stack."""
+        with self.lock:
+            self._trials.bypasses.add_escapes(bypasses)
+            if self._trials.has_escape:
+                self.dismiss()
+
     def abandon(self, job: Job, problem: str) -> None:
         """Give the copies up, because an attempt of this process could not run beside them."""
         with self.lock:
@@ -163,6 +171,8 @@ class Jobs:
         """Wait until no copy is starting, and those that have been given up have exited."""
         with self.lock:
             while self._running or (self._is_given_up and self._copies):
+                if self._trials.has_escape:
+                    break
                 self._wait(is_idle=False)
             self._raise_error()
 
@@ -315,6 +325,7 @@ class Jobs:
 
     def _accept(self, job: Job, reply: CopyReply, suspected: frozenset[str]) -> None:
         self.remarks += [remark for remark in reply.remarks if remark not in self.remarks]
+        self.add_escapes(reply.trace.bypasses)
         if job.request is not None:
             self.give(job, reply.trace, reply.stored)
             return
@@ -356,4 +367,5 @@ def assign(trials: SweepTrials, request: NextAttempt) -> Assignment:
     known = trials.plan.ledger.recorded
     points = (step.point for step in request.schedule.steps)
     recorded = {point: known[point] for point in points if point in known}
+    request = request._replace(is_traced=request.is_traced and trials.is_traced)
     return Assignment(request, trials.habits, recorded, trials.may_preload)

@@ -348,12 +348,8 @@ def bypassing(
 ) -> Treatment:
     if is_excluded:
         return Treatment.EXCLUDED
-    if is_protected:
-        return Treatment.PROTECTED
-    if is_to_service:  # only the user can excuse it
-        return Treatment.BYPASS
-    if is_idle:
-        return Treatment.IDLE_BYPASS
-    if not is_in_test:
-        return Treatment.EARLY_BYPASS
-    return Treatment.BYPASS
+    if is_to_service:
+        return Treatment.PROTECTED if is_protected else Treatment.BYPASS
+    if is_in_test:  # a heartbeat cannot be told from a write
+        return Treatment.ESCAPE
+    return Treatment.IDLE_BYPASS if is_idle else Treatment.EARLY_BYPASS

@@ -4,10 +4,14 @@ Such a *gap* makes the verdict unknown, because the bug may be at exactly that w
 that bypassed the proxy, a write that every fault missed or that only the first attempt made, or one
 by the test's process after its action. What the user has excluded, and what appears to be
 independent of the test, is only listed as skipped.
+
+An *escape* is traffic that leaves the stack during the test. It may change data that is not the
+test's own, so it also ends the sweep.
 """
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
@@ -53,6 +57,45 @@ class BypassTally:
     def unexplained(self) -> list[Bypass]:
         return [bypass for bypass in self._all() if self._treatment(bypass).is_gap]
 
+    def add_escapes(self, by_phase: Mapping[str, Collection[Bypass]]) -> None:
+        """Add an attempt's traffic to the outside, which counts even if its result does not."""
+        self.add(
+            {
+                phase: [bypass for bypass in bypasses if bypass.callee not in self._services]
+                for phase, bypasses in by_phase.items()
+            }
+        )
+
+    @property
+    def escapes(self) -> list[Bypass]:
+        return [bypass for bypass in self._all() if self._treatment(bypass) is Treatment.ESCAPE]
+
+    def gaps(self) -> list[Gap]:
+        """Those of the escapes come first."""
+        escapes = self.escapes
+        others = [bypass for bypass in self.unexplained() if bypass not in escapes]
+        return [*map(_escape_gap, escapes), *map(_bypass_gap, others)]
+
+    def advice(self) -> Iterator[tuple[str, str]]:
+        """Yield the label and text of the lines that explain how to continue after an escape."""
+        escapes = self.escapes
+        yield "stopped", "the sweep, because each further attempt could write there again"
+        if any(map(self._is_idle, escapes)):
+            yield (
+                "idle",
+                "the link also has traffic without the test, but that can hide a write",
+            )
+        yield (
+            "remedy",
+            "make that server or a mock of it a service, and use the address that the sweep provides",
+        )
+        links = list(dict.fromkeys(map(_pattern, escapes)))
+        flags = " ".join(f"--exclude '{link}'" for link in links)
+        yield (
+            "",
+            f"or, if every attempt may send there, add {flags} (in pytest, exclude={links})",
+        )
+
     def omissions(self) -> Iterator[str]:
         """Describe those that do not prevent a valid verdict."""
         by_reason: dict[Treatment, list[str]] = {}
@@ -66,18 +109,33 @@ class BypassTally:
     def _all(self) -> list[Bypass]:
         return sorted(set[Bypass]().union(*self._by_phase.values()))
 
-    def _treatment(self, bypass: Bypass) -> Treatment:
+    def _is_idle(self, bypass: Bypass) -> bool:
         idle_links = {(other.caller, other.callee) for other in self._by_phase.get("idle", ())}
+        return (bypass.caller, bypass.callee) in idle_links
+
+    def _treatment(self, bypass: Bypass) -> Treatment:
         return decisions.bypassing(
             is_excluded=self._exclusions.includes_bypass(bypass),
             is_protected=bypass.caller in self._protected,
             is_to_service=bypass.callee in self._services,
-            is_idle=(bypass.caller, bypass.callee) in idle_links,
+            is_idle=self._is_idle(bypass),
             is_in_test=bypass in self._by_phase.get("test", ()),
         )
 
 
-def bypass_gap(bypass: Bypass) -> Gap:
+def _escape_gap(bypass: Bypass) -> Gap:
+    sender = "the test's action" if bypass.caller == CLIENT else bypass.caller
+    return BYPASSED, (
+        f"during the test, {sender} reached {bypass.callee} outside the stack, {bypass.route}"
+    )
+
+
+def _pattern(bypass: Bypass) -> str:
+    """Return the value of ``exclude`` for a link. The path of a socket can have any characters."""
+    return f"{bypass.caller}->" + re.sub(r"[\s>']", "*", bypass.callee)
+
+
+def _bypass_gap(bypass: Bypass) -> Gap:
     link = f"{bypass.caller or '*'}->{bypass.callee}"
     return BYPASSED, (
         f"{_caller(bypass)} reached {bypass.callee} {bypass.route} and so bypassed the proxy; "

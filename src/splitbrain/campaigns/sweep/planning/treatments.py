@@ -89,9 +89,10 @@ class Treatment(Enum):
     )
 
     # Outside the proxy
-    IDLE_BYPASS = Extent.NONE, "that the application also sends when it is idle"
+    IDLE_BYPASS = Extent.NONE, "that the application sent while idle, but not during the test"
     EARLY_BYPASS = Extent.NONE, "that precedes the test"
     BYPASS = Extent.GAP, "that bypassed the proxy"
+    ESCAPE = Extent.GAP, "that left the stack during the test"
 
     def __init__(self, extent: Extent, text: str, advice: str = "") -> None:
         self.extent = extent

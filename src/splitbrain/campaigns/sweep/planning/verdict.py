@@ -68,6 +68,9 @@ class SweepFindings:
         repetitions: how often it was repeated until it recurred.
         passed: the schedules with a fault or an order under which the test has passed.
         doubts: the reasons for an unknown verdict, each with its attempt.
+        escapes: the reason and text of each escape (see ``gaps``). They precede all other reasons.
+        advice: the label and text of the lines on how to continue after them.
+        tracer_lines: the label and text of each line on what a tracer has caused, or may have.
         obstacle: a reason and a text, if the sweep could not begin or continue.
         gaps: the same for each possible write that got no fault, although the sweep was completed.
         complete_depth: for an unfinished sweep, the greatest depth at which it would be valid.
@@ -96,6 +99,9 @@ class SweepFindings:
     repetitions: int = 0
     passed: list[AttemptSchedule] = field(default_factory=list)
     doubts: list[tuple[str, Finished]] = field(default_factory=list)
+    escapes: list[tuple[str, str]] = field(default_factory=list)
+    advice: list[tuple[str, str]] = field(default_factory=list)
+    tracer_lines: list[tuple[str, str]] = field(default_factory=list)
     obstacle: tuple[str, str] | None = None
     gaps: list[tuple[str, str]] = field(default_factory=list)
     remarks: list[tuple[str, str]] = field(default_factory=list)
@@ -142,7 +148,8 @@ def conclude(
         evidence = (*_evidence(findings), *_confirmation(findings))
         roles = [labeled(label, text) for label, text in findings.remarks if label == "roles"]
         encrypted = [labeled(*line) for line in encryption_lines(plan.ledger, settings.faults)]
-        return INVALID, None, failure.sentence, [*evidence, *roles, *encrypted]
+        tracer = [labeled(*line) for line in findings.tracer_lines]
+        return INVALID, None, failure.sentence, [*evidence, *tracer, *roles, *encrypted]
     lines = [
         labeled(*line) for line in (*_notices(findings), *_coverage(findings, plan, settings))
     ]
@@ -154,7 +161,8 @@ def conclude(
             with_verdict(visible(f"{lead.text}, {lead.cause}"), INVALID),
             lines,
         )
-    reasons = [_doubt(reason, attempt) for reason, attempt in findings.doubts]
+    reasons = [*findings.escapes]
+    reasons += [_doubt(reason, attempt) for reason, attempt in findings.doubts]
     if findings.obstacle:
         reasons.append(findings.obstacle)
     reasons += findings.gaps
@@ -162,7 +170,7 @@ def conclude(
         reasons += _doubts_about_pass(findings, plan, settings)
     if not reasons:
         return VALID, None, with_verdict(_achievement(findings, plan), VALID), lines
-    (reason, explanation), *further = reasons
+    (reason, explanation), *further = dict.fromkeys(reasons)
     others = [labeled("also", text) for _, text in further[:_EXAMPLES_MAX]]
     if len(further) > _EXAMPLES_MAX:
         others.append(labeled("", f"and {len(further) - _EXAMPLES_MAX} more"))
@@ -182,6 +190,8 @@ def _notices(findings: SweepFindings) -> Iterator[tuple[str, str]]:
     """Yield the lines that must not be overlooked."""
     if warning := blind_check_warning(findings.controls):
         yield "WARNING", warning
+    yield from findings.advice
+    yield from findings.tracer_lines
     yield from lead_lines(findings.leads)
     for number, text in enumerate(findings.starter):
         yield "" if number else "check", text

@@ -62,6 +62,8 @@ class AttemptBatch:
         """The number of attempts that could begin now."""
         if self._has_failure or self._errors >= _ERRORS_MAX or not self._trials.has_time:
             return 0
+        if self._trials.has_escape:
+            return 0
         return len(self._again) + self._plan.count(self._depth)
 
     def take(self) -> NextAttempt:

@@ -134,11 +134,11 @@ class ControlAttempts:
         return trace
 
     def repeat(self, schedule: AttemptSchedule) -> Attempts[None]:
-        """Make the attempt of a lead again."""
+        """Make the attempt of a lead again. A tracer may have caused it, so none is used."""
         if schedule.control:
             yield from self._make(schedule)
         else:
-            yield from self._trials.decide(NextAttempt(schedule, "retry"))
+            yield from self._trials.decide(NextAttempt(schedule, "retry", is_traced=False))
 
     def _make(self, schedule: AttemptSchedule) -> Attempts[AttemptTrace | None]:
         """Return None if the attempt could not run."""

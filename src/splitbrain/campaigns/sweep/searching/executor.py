@@ -6,12 +6,13 @@ import asyncio
 import secrets
 import shutil
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.applications.application import SweptApplication
+from splitbrain.campaigns.sweep.applications.actions import ActionTraffic
+from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
 from splitbrain.campaigns.sweep.applications.disks import ProgramDisks
 from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, SweepAttempt
 from splitbrain.campaigns.sweep.attempts.deadline import ControlDeadline, ControlOverdue
@@ -63,6 +64,7 @@ class Executor:
     Attributes:
         label: identifies the application's processes to ``splitbrain heal``, after ``open``.
         can_preload: false once a program with preloaded libraries has failed to start.
+        tracer_problem: describes a start that has failed only under the tracers.
     """
 
     def __init__(
@@ -83,7 +85,17 @@ class Executor:
         self._began_s = 0.0
         self._deadline: ControlDeadline | None = None
         self.can_preload = True
+        self.tracer_problem = ""
         self.label = ""
+        self._action_traffic = ActionTraffic(application)
+
+    def remarks(self) -> list[tuple[str, str]]:
+        return [*self._application.remarks(), *self._action_traffic.remarks()]
+
+    @property
+    def bypasses(self) -> Mapping[str, Collection[Bypass]]:
+        """Those of the current attempt. ``stop`` adds the last ones to the same mapping."""
+        return self._current.attempt.bypasses if self._current else {}
 
     @property
     def struck(self) -> list[FaultStep]:
@@ -131,13 +143,20 @@ class Executor:
             request,
             recorded=assignment.recorded,
             disks=self._disks,
+            action_traffic=self._action_traffic,
         )
         sweep = Sweep(attempt, self._loop, self._usual_outcomes)
         self._current = _Current(attempt, request, sweep, log_sizes(self._directory))
         may_preload = self.can_preload and assignment.may_preload and not request.is_repetition
         try:
             self._loop.run(attempt.start(may_preload=may_preload))
-        except NodeFailed:
+        except NodeFailed as error:
+            if request.study and not self._has_started and attempt.has_tracer:
+                self.stop()
+                untraced = request._replace(is_traced=False)
+                sweep = self.begin(assignment._replace(request=untraced))
+                self.tracer_problem = str(error).partition("\n")[0]
+                return sweep
             if not (self._has_started and may_preload):
                 raise
             self.stop()

@@ -7,7 +7,8 @@
 4. If a program has written just after it was ready, one more recording extends its startup.
 
 If the first start is worth saving, steps 2 and 3 begin from a snapshot. They are repeated without it
-if the test does not pass from it, or makes other calls.
+if the test does not pass from it, or makes other calls. All steps are repeated without the tracers if
+the test passes only without them.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from splitbrain.campaigns.sweep.attempts.attempt import NextAttempt, Study, Swee
 from splitbrain.campaigns.sweep.calls import CLIENT, NO_FAULTS, Observed
 from splitbrain.campaigns.sweep.observing import passivity
 from splitbrain.campaigns.sweep.observing.snapshot import FAILED, difference, objection_remark
+from splitbrain.campaigns.sweep.observing.traffic import Habits
 from splitbrain.campaigns.sweep.planning import decisions, gaps, timers
 from splitbrain.campaigns.sweep.planning.leaks import FirstCalls
 from splitbrain.campaigns.sweep.planning.storing import storing_programs
@@ -38,6 +40,10 @@ _STARTUP_RECORDINGS: Final = 2
 
 class _BadSnapshotError(Exception):
     """The recordings must be repeated without the snapshot. The argument is the objection."""
+
+
+class _TracerError(Exception):
+    """The test passes only without the tracers. The argument describes its failure."""
 
 
 class _Checkpoint:
@@ -75,19 +81,21 @@ class HabitRecorder:
         self._habits = trials.habits
         self._findings = trials.findings
         self._checkpoint = _Checkpoint(trials, None)
-        self._may_try_snapshot = trials.settings.snapshot and trials.only is None
+        self._may_try_snapshot = False
         self._has_used_snapshot = False
 
     def record(self) -> Attempts[bool]:
         """Run the test without faults, and return whether the sweep could be planned."""
+        beginning = self._checkpoint
         try:
-            is_planned = yield from self._watch(self._record_all(None))
-        except _BadSnapshotError as error:
-            self._checkpoint.restore()
-            self._habits.snapshot.give_up(str(error))
-            self._may_try_snapshot = False
-            self._has_used_snapshot = False
-            is_planned = yield from self._watch(self._record_all(self._checkpoint.first))
+            is_planned = yield from self._record_from_any_start()
+        except _TracerError as error:
+            beginning.restore()
+            habits = self._habits
+            vars(habits).update(vars(Habits(habits.exclusions, habits.old_signatures)))
+            self._trials.give_up_tracers(str(error))
+            self._checkpoint = _Checkpoint(self._trials, None)
+            is_planned = yield from self._record_from_any_start()
         if objection := self._habits.snapshot.objection:
             self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
@@ -95,6 +103,24 @@ class HabitRecorder:
         if self._habits.views is not None:
             self._findings.remarks += [("assumed", text) for text in self._habits.views.doubts]
         return is_planned
+
+    def _record_from_any_start(self) -> Attempts[bool]:
+        self._may_try_snapshot = self._settings.snapshot and self._trials.only is None
+        self._has_used_snapshot = False
+        try:
+            return (yield from self._watch(self._record_all(None)))
+        except _BadSnapshotError as error:
+            self._checkpoint.restore()
+            self._habits.snapshot.give_up(str(error))
+            self._may_try_snapshot = False
+            self._has_used_snapshot = False
+            return (yield from self._watch(self._record_all(self._checkpoint.first)))
+
+    def _decide(self, request: NextAttempt) -> Attempts[Tried | None]:
+        tried = yield from self._trials.decide(request)
+        if self._trials.is_traced and self._trials.tracer_failures:
+            raise _TracerError(self._trials.tracer_failures.pop().record.text)
+        return tried
 
     def _watch(self, attempts: Attempts[bool]) -> Attempts[bool]:
         """Pass attempts through, and end them if they refute the snapshot or a passive service."""
@@ -193,7 +219,7 @@ class HabitRecorder:
         request = NextAttempt(NO_FAULTS, "recording", Study(_IDLE_S))
         if self._may_try_snapshot and self._settings.depth != "full":
             request = request._replace(origin="cheapest")
-        tried = yield from self._trials.decide(request)
+        tried = yield from self._decide(request)
         if tried is None:
             return None
         if self._has_calls(tried.attempt):
@@ -234,7 +260,7 @@ class HabitRecorder:
                 count = _STARTUP_RECORDINGS
             for _ in range(count):
                 request = NextAttempt(NO_FAULTS, "recording", origin="first-start")
-                tried = yield from self._trials.decide(request)
+                tried = yield from self._decide(request)
                 if tried is None:
                     return None
                 first_starts.append(tried.attempt)
@@ -247,12 +273,14 @@ class HabitRecorder:
 
     def look_for_timers(self) -> Attempts[None]:
         """Make a last control attempt, which shows whether a timer causes a call without the test."""
-        control = yield from self._record(self._control())
-        if control is not None:
-            self._trials.plan.account(NO_FAULTS, _tested_calls(control))
+        tried = yield from self._trials.decide(
+            NextAttempt(NO_FAULTS, "recording", self._control())
+        )
+        if tried is not None:
+            self._trials.plan.account(NO_FAULTS, _tested_calls(tried.attempt))
 
     def _record(self, study: Study | None = None) -> Attempts[SweepAttempt | None]:
-        tried = yield from self._trials.decide(NextAttempt(NO_FAULTS, "recording", study))
+        tried = yield from self._decide(NextAttempt(NO_FAULTS, "recording", study))
         return None if tried is None else tried.attempt
 
     def _has_calls(self, first: SweepAttempt) -> bool:
@@ -269,7 +297,7 @@ class HabitRecorder:
         else:
             return True
         self._findings.obstacle = "vacuous", text
-        self._findings.gaps += map(gaps.bypass_gap, self._trials.bypasses.unexplained())
+        self._findings.gaps += self._trials.bypasses.gaps()
         return False
 
     def _needs_control(self, first: SweepAttempt) -> bool:

@@ -196,11 +196,8 @@ class SweepSearch:
         application = self._trials.application
         calls = [*self._unswept_writes(self._plan.depth), *self._leaked_writes()]
         calls += [call for miss in self._trials.misses for call in self._missed_calls(miss)]
-        callees = {bypass.callee for bypass in self._trials.bypasses.unexplained()}
         has_program_call = any(call.node != CLIENT and not call.is_startup for call in calls)
-        has_outside_callee = bool(callees.difference(application.services))
-        has_candidate = has_program_call or has_outside_callee
-        return has_candidate and bool(application.programs) and not self._findings.doubts
+        return has_program_call and bool(application.programs) and not self._findings.doubts
 
     def _conclude(self, *, is_complete: bool) -> None:
         """Record what has got no fault."""
@@ -216,7 +213,7 @@ class SweepSearch:
                 findings.unrepeated += 1
             else:
                 findings.doubts.append((NO_EFFECT, miss))
-        findings.gaps += map(gaps.bypass_gap, trials.bypasses.unexplained())
+        findings.gaps += trials.bypasses.gaps()
         findings.remarks += [("skipped", text) for text in trials.bypasses.omissions()]
         if endless := sorted(self._habits.late_polls & idle.writing):
             waited_s = ENDLESS * trials.settings.recovery_s

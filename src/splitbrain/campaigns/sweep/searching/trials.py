@@ -4,6 +4,9 @@ A failure counts only if it recurs in a *confirmation*, which runs alone, and wi
 preloaded libraries. Otherwise, the sweep's own shortcuts could cause a false alarm. A failure that
 does not recur makes the verdict unknown, unless parallel attempts or an aged snapshot explain it.
 
+A confirmation also runs without the tracers. If it then passes each time, and fails again with them,
+they have caused the failure, and the attempt counts as passed.
+
 A planned attempt that ends with an error, or whose fault misses its call, has shown nothing about
 that fault. It is retried a limited number of times.
 """
@@ -65,6 +68,8 @@ class SweepTrials:
     Attributes:
         unkillable: the callers that cannot be killed or paused.
         may_preload: whether programs may still start from a process with preloaded libraries.
+        is_traced: false once the sweep has given the tracers up.
+        tracer_failures: the attempts that a tracer has caused to fail.
         first_calls: compares the first attempt with later ones, once it has passed.
         misses: the attempts whose fault should have found its call, but never did.
         undecided: the schedules that have been taken from the plan, and have no result yet.
@@ -97,6 +102,8 @@ class SweepTrials:
         self.bypasses = gaps.BypassTally(
             application.services, application.protected, self.habits.exclusions
         )
+        self.is_traced = True
+        self.tracer_failures: list[Finished] = []
         self.first_calls: FirstCalls | None = None
         self.misses: list[Finished] = []
         self.undecided: set[AttemptSchedule] = set()
@@ -110,6 +117,18 @@ class SweepTrials:
     @property
     def has_time(self) -> bool:
         return self.only is not None or time.monotonic() < self._deadline_s
+
+    @property
+    def has_escape(self) -> bool:
+        """Whether data has left the stack. No further attempt may begin then."""
+        return bool(self.bypasses.escapes)
+
+    def give_up_tracers(self, problem: str) -> None:
+        self.is_traced = False
+        self.findings.tracer_lines += [
+            ("untraced", f"the sweep ran without its tracer (ptrace), under which {problem}"),
+            ("", self.application.untraced_limit),
+        ]
 
     @property
     def has_states(self) -> bool:
@@ -230,11 +249,10 @@ class SweepTrials:
         if not is_expected and (yield from self._has_snapshot_aged(request, tried)):
             return (yield from self.decide(request))
         if tried.result == "failed":
-            yield from self._confirm(request, tried.trace.finished)
-        elif tried.result == "error":
-            findings.doubts.append((TEST_ERROR, tried.trace.finished))
-        else:
-            self.record_miss(tried.trace.finished)
+            return (yield from self._confirm(request, tried))
+        if tried.result == "error":
+            return (yield from self._examine_error(request, tried))
+        self.record_miss(tried.trace.finished)
         return None
 
     def _around_action(self, trace: AttemptTrace) -> tuple[list[Observed], list[Observed]]:
@@ -289,8 +307,7 @@ class SweepTrials:
             if tried.result == "failed":
                 if (yield from self._has_snapshot_aged(request, tried)):
                     return (yield from self.decide(request))
-                yield from self._confirm(request, tried.trace.finished)
-                return None
+                return (yield from self._confirm(request, tried))
             if tried.result == "passed":
                 passed = tried
         if not failure.record.is_parallel:  # load cannot explain it
@@ -349,11 +366,67 @@ class SweepTrials:
         is_among_idle_calls = any(entry.call.is_idle for entry in targets)
         return _TRIES_AMONG_IDLE_CALLS if is_among_idle_calls else _TRIES
 
-    def _confirm(self, request: NextAttempt, failure: Finished) -> Attempts[None]:
-        for repetition in range(1, 1 + self._confirmations(failure.schedule)):
-            tried = yield request._replace(purpose="confirmation")
-            if tried.result == "failed":
-                self.findings.failure = failure
-                self.findings.repetitions = repetition
-                return
-        self.findings.doubts.append(("unconfirmed", failure))
+    def _confirm(self, request: NextAttempt, failed: Tried) -> Attempts[Tried | None]:
+        """Return a repetition that has passed, if the tracers have caused the failure."""
+        findings, failure = self.findings, failed.trace.finished
+        request = request._replace(purpose="confirmation")
+        has_tracer = failed.attempt.has_tracer
+        for is_traced in (False, True) if has_tracer else (True,):
+            passed = None
+            for repetition in range(1, 1 + self._confirmations(failure.schedule)):
+                tried = yield request._replace(is_traced=is_traced)
+                if tried.result == "failed":
+                    findings.failure = failure
+                    findings.repetitions = repetition
+                    if is_traced and has_tracer:
+                        text = (
+                            "may be the cause, because the attempt could not be made without it"
+                        )
+                        findings.tracer_lines.append(("tracer", text))
+                    return None
+                if tried.result == "passed":
+                    passed = tried
+            if passed and not is_traced:
+                if (yield from self._blame_tracer(request, failure, passed)):
+                    return passed
+                break
+        findings.doubts.append(("unconfirmed", failure))
+        return None
+
+    def _examine_error(self, request: NextAttempt, failed: Tried) -> Attempts[Tried | None]:
+        if failed.attempt.has_tracer:
+            request = request._replace(purpose="retry")
+            tried = yield request._replace(is_traced=False)
+            is_passed = tried.result == "passed"
+            if is_passed and (
+                yield from self._blame_tracer(request, failed.trace.finished, tried)
+            ):
+                return tried
+        self.findings.doubts.append((TEST_ERROR, failed.trace.finished))
+        return None
+
+    def _blame_tracer(
+        self, request: NextAttempt, failure: Finished, passed: Tried
+    ) -> Attempts[bool]:
+        """Return whether a failure that has vanished without the tracers returns with them.
+
+        After a fault it must do so every time, or else a rare bug could be blamed on them. Without
+        a fault once is enough, because all later attempts can show such a bug again.
+        """
+        needed = 1 if failure.schedule == NO_FAULTS else _TRIES
+        recurrences = passes = 0
+        while recurrences < needed and passes <= _TRIES - needed:
+            tried = yield request._replace(is_traced=True)
+            if tried.result in ("failed", "error"):
+                recurrences += 1
+            else:
+                passes += 1
+        if recurrences < needed:
+            if recurrences:
+                text = "may be the cause, because the failure recurred only under it"
+                self.findings.tracer_lines.append(("tracer", text))
+            return False
+        self.tracer_failures.append(failure)
+        self.keep_outcome(passed.trace)
+        self.record_pass(passed.trace, had_error=False)
+        return True

@@ -42,6 +42,7 @@ class TracedContainer(Container):
 
     Attributes:
         gap: the first reason for which a change may not have been reported.
+        is_tracing: if false, the next start has no tracer.
     """
 
     _directory: Path
@@ -51,6 +52,7 @@ class TracedContainer(Container):
     ) -> None:
         super().__init__(engine, name, docker_name, config, log)
         self.gap = ""
+        self.is_tracing = True
         self._sidecar: Container | None = None
         self._is_traceable: bool | None = None
         """Whether the first start was traced. If not, later ones do not try again."""
@@ -125,13 +127,21 @@ class TracedContainer(Container):
         containers = filter(None, (self, self._sidecar))
         return [each.pid for each in containers if each.state().status == "running"]
 
+    @property
+    def has_tracer(self) -> bool:
+        """Whether the program can start under a tracer."""
+        return self._sidecar is not None and self._is_traceable is not False
+
     async def restart(self) -> None:
-        tracer = None if self._is_traceable is False else self._sidecar
+        tracer = self._sidecar
         if tracer is None or self.state().status in ("running", "paused"):
             await super().restart()
             return
         marker = self._shared / launcher.MARKER
         marker.unlink(missing_ok=True)
+        if not (self.is_tracing and self.has_tracer):
+            await super().restart()
+            return
         with (self._shared / launcher.EXECUTABLE).open("rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
             try:
