@@ -21,6 +21,7 @@ static void handle(int number) { (void)number; }
 static pid_t start_peer(int is_reading) {
     pid_t peer = fork();
     if (peer) return peer;
+    alarm(30); /* it would block forever after a failure of its parent */
     for (int done = 0; done < SIZE; done += PIECE) {
         kill(getppid(), done / PIECE % 2 ? SIGCHLD : SIGUSR1);
         usleep(2000);

@@ -14,7 +14,6 @@ print(sweeper.record.sentence)
 
 from __future__ import annotations
 
-import shutil
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -45,6 +44,7 @@ from splitbrain.campaigns.sweep.searching.reporting import report_states
 from splitbrain.campaigns.sweep.searching.search import Steps, SweepSearch
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials, Tried
 from splitbrain.campaigns.sweep.settings import SweepSettings
+from splitbrain.env.removal import remove_directory
 from splitbrain.env.signals import Signals
 from splitbrain.results.baselines import missing_writes_text
 from splitbrain.results.provenance import current_build
@@ -197,7 +197,7 @@ class Sweeper:
             if self._tried is not None:
                 self._add_own_attempt(self._tried)
             elif self.directory is not None:
-                shutil.rmtree(self._unnumbered, ignore_errors=True)
+                remove_directory(self._unnumbered, ignore_errors=True)
             if self._trials.has_escape:
                 self._report_escapes()
             if error is not None or findings.escapes:

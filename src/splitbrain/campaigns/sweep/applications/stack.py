@@ -30,7 +30,7 @@ from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.contracts.services import ready_seconds_of
 from splitbrain.contracts.testbed import Journal, Node, RunInfo
 from splitbrain.env.random import Random
-from splitbrain.errors import CannotError, HostError, RequestError
+from splitbrain.errors import CannotError, HostError, NodeFailed, RequestError
 from splitbrain.harness.setup import LoopPacer
 from splitbrain.runner.catalog import Catalog, make_system, with_system_options
 from splitbrain.runner.specify import make_spec
@@ -183,6 +183,8 @@ class StackApplication:
         self._finder: BypassFinder | None = None
         self._is_fresh = True
         self._must_restart_servers = False
+        self._server_problem = ""
+        """Describes a start of the servers that has failed only under their tracers."""
 
     @property
     def _bed(self) -> LocalTestbed:
@@ -216,9 +218,34 @@ class StackApplication:
             random=run.random,
             pacer=LoopPacer(testbed),
         )
-        async with self._time_limit(ready_seconds_of(self._system, spec)):
-            await self._running.bring_up(self._servers)
+        try:
+            await self._start_servers()
+        except NodeFailed as error:
+            if not await self._start_servers_untraced():
+                raise
+            self._server_problem = str(error).partition("\n")[0]
         self._restorers = await self._save_servers()
+
+    async def _start_servers(self) -> None:
+        async with self._time_limit(ready_seconds_of(self._system, self.spec)):
+            await self._running.bring_up(self._servers)
+
+    async def _start_servers_untraced(self) -> bool:
+        """Begin again, and return whether the servers start without their tracers."""
+        assert self._finder is not None
+        with contextlib.suppress(CannotError):
+            await self._running.stop()
+            await gather_all(node.kill() for node in self._server_nodes())
+            self._bed.crashes()
+            for node in self._server_nodes():
+                clear_directory(node.data_dir)
+            self._finder.destinations.untraced.update(self._servers)
+            await self._start_servers()
+            return True
+        return False
+
+    def _server_nodes(self) -> list[Node]:
+        return [self.node(node) for name in self._servers for node in self.services[name]]
 
     async def mount_disks(self) -> Mapping[str, DiskClient]:
         disks = {}
@@ -328,8 +355,7 @@ class StackApplication:
     ) -> None:
         if self._must_restart_servers:  # restoring their data starts them again
             self._must_restart_servers = False
-            servers = (node for name in self._servers for node in self.services[name])
-            await gather_all(self.node(name).stop() for name in servers)
+            await gather_all(node.stop() for node in self._server_nodes())
         if not self._is_fresh:
             for name in self.programs:
                 clear_directory(self._bed.node(name).data_dir)
@@ -347,7 +373,9 @@ class StackApplication:
     def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
         assert self._finder is not None
         untraced = self._finder.destinations.untraced
-        services = {*self._commands, *(self._servers if includes_servers else ())}
+        services = set(self._commands)
+        if includes_servers and not self._server_problem:
+            services.update(self._servers)
         changed = services & untraced if is_enabled else services - untraced
         untraced.symmetric_difference_update(changed)
         self._must_restart_servers |= not changed.isdisjoint(self._servers)
@@ -384,7 +412,8 @@ class StackApplication:
     def has_files(self, node: str) -> bool:
         shared = shared_data_of(self._stack, node.rpartition("-")[0])
         owners = (node, *(self.services[name][0] for name in shared))
-        return any(os.listdir(self._bed.node(owner).data_dir) for owner in owners)
+        directories = (self._bed.node(owner).data_dir for owner in owners)
+        return any(map(os.listdir, filter(os.path.isdir, directories)))
 
     async def read_files(self, node: str) -> ProgramFiles:
         contents = await asyncio.to_thread(read_directory, self.node(node).data_dir)
@@ -445,7 +474,19 @@ class StackApplication:
         ]
 
     def remarks(self) -> Sequence[tuple[str, str]]:
-        return self._finder.remarks() if self._finder is not None else ()
+        remarks = self._finder.remarks() if self._finder is not None else []
+        if problem := self._server_problem:
+            remarks += [
+                (
+                    "untraced",
+                    f"the servers ran without the tracer (ptrace), under which {problem}",
+                ),
+                (
+                    "",
+                    "short connections to or from them that bypass the proxy were not observed",
+                ),
+            ]
+        return remarks
 
     def value(self, placeholder: str) -> str:
         return self._view.value(placeholder)

@@ -10,7 +10,6 @@ start once ``_BROKEN_MAX`` have crashed, or have failed without a fault.
 from __future__ import annotations
 
 import copy
-import shutil
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -37,6 +36,7 @@ from splitbrain.campaigns.sweep.searching.executor import Assignment
 from splitbrain.campaigns.sweep.searching.records import SweepRecords
 from splitbrain.campaigns.sweep.searching.trials import SweepTrials
 from splitbrain.campaigns.sweep.settings import AUTO, PATIENCE
+from splitbrain.env.removal import remove_directory
 from splitbrain.results.text import and_list, plural
 from splitbrain.substrates.heal import heal
 
@@ -333,7 +333,7 @@ class Jobs:
             self._give_up(f"the copies would share {and_list(shared[:_NAMED_MAX])}")
         elif reply.trace.result != "passed":
             raise CopyBroke(f"without any fault, {reply.trace.finished.record.text}")
-        shutil.rmtree(reply.stored)
+        remove_directory(reply.stored)
         self._finish(job, None)
 
     def _await_job(self) -> Job | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import shutil
 import time
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack
@@ -27,6 +26,7 @@ from splitbrain.campaigns.sweep.searching.trials import Tried
 from splitbrain.campaigns.sweep.settings import PATIENCE, SweepSettings
 from splitbrain.checkers.runs.attempts import CHECK, NO_EFFECT
 from splitbrain.checkers.verdict import INVALID, VALID
+from splitbrain.env.removal import remove_directory
 from splitbrain.errors import NodeFailed
 from splitbrain.nemesis.triggers.call_points import CallPoint
 from splitbrain.results.sweeps import AttemptRecord, AttemptResult
@@ -196,7 +196,7 @@ class Executor:
         assert self._current is not None
         attempt, request, _, log_offsets = self._current
         if directory.exists():
-            shutil.rmtree(directory)
+            remove_directory(directory)
         result = store_attempt(attempt, directory, log_offsets)
         outcome: AttemptResult
         if result.verdict == VALID:
