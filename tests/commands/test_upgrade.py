@@ -79,7 +79,7 @@ def files(tmp_path: Path) -> None:
 def run(tool: Any, system: str, *args: object, **environment: str) -> Any:
     return tool.call(
         "run", "register", "--load", "tiny.py", "--system", system, "--nodes", 2, "--seed", 1,
-        "--option", "verify-clients=false",  # they keep the data themselves
+        "--option", "verify-clients=false",  # the clients keep the data themselves
         *args, **environment,
     )  # fmt: skip
 

@@ -211,6 +211,7 @@ def run_faults(directory: Path, way: str, reports_time: bool):
     result = sb.run(
         "register", system="clock-server", load=[str(plugin)], on="local", nodes=1,
         faults=str(faults), time_limit=2, results_dir=str(directory / "results"),
+        options={"verify-clients": False},  # the clients keep the data themselves
     )  # fmt: skip
     starts = (op for op in result.history if op.f.startswith("start-") and "proof" in op.value)
     return result, [proof for op in starts for proof in op.value["proof"]]
