@@ -90,7 +90,7 @@ class Shop:
     def sweep(self, *flags, act=ACT):
         completed = self._tool.call(
             *("sweep", "--load=stack.py", "--faults=lost-reply", "--depth=writes", "--json"),
-            *("--quiet-s=0.3", "--recovery-s=0.2", "--no-controls", f"--act={act}"),
+            *("--quiet-s=1", "--recovery-s=0.2", "--no-controls", f"--act={act}"),
             f"--check={PYTHON} client.py check {{web.port}}",
             *flags,
         )

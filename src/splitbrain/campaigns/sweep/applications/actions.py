@@ -64,7 +64,7 @@ class ActionTraffic:
         if self not in _observers:
             return set()
         _observers.remove(self)
-        records, self._records = self._records, set()
+        records, self._records = self._records.copy(), set()  # a thread may still add one
         before, after = self._connections, self._open_connections()
         for inode, connection in (before | after).items():
             sent_before = before[inode].sent if inode in before else 0

@@ -75,7 +75,10 @@ class ComposeApplication:
 
     proxies: Proxies
     given_data = frozenset[str]()
-    untraced_limit = "changes to files were not observed, and got no faults"
+    untraced_limit = (
+        "changes to files got no faults, and neither they nor the connections of an action's "
+        "command were observed"
+    )
     _replica: ProjectReplica
     _roles: Roles
     _bypasses: ComposeBypasses

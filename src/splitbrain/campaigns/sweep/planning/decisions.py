@@ -350,6 +350,6 @@ def bypassing(
         return Treatment.EXCLUDED
     if is_to_service:
         return Treatment.PROTECTED if is_protected else Treatment.BYPASS
-    if is_in_test:  # a heartbeat cannot be told from a write
+    if is_in_test:  # a heartbeat is indistinguishable from a write
         return Treatment.ESCAPE
     return Treatment.IDLE_BYPASS if is_idle else Treatment.EARLY_BYPASS
