@@ -88,6 +88,7 @@ class FileModel:
             strings, so the heuristics that detect those mistakes are skipped.
         handles_keys: ``_check`` receives the whole history instead of one key at a time.
         has_keys: each key is a separate object, so a missing key changes the verdict.
+        validates_keys: ``_validate`` decides which operations need a key.
         extra_fields: the nonstandard fields that the model reads.
         value_members: for each function whose value is a map, the members that the model reads.
     """
@@ -97,6 +98,7 @@ class FileModel:
     has_structured_values: ClassVar[bool] = False
     handles_keys: ClassVar[bool] = False
     has_keys: ClassVar[bool] = True
+    validates_keys: ClassVar[bool] = False
     extra_fields: ClassVar[tuple[str, ...]] = ()
     value_members: ClassVar[dict[str, tuple[str, ...]]] = {}
 

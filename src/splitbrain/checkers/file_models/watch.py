@@ -29,6 +29,7 @@ class ChangeFeed(FileModel):
     extra_fields = ("revision",)
     has_structured_values = True
     handles_keys = True
+    validates_keys = True
 
     def __init__(self, promise: str | None = None) -> None:
         if promise is not None and promise not in GUARANTEES:

@@ -73,7 +73,7 @@ class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         has_keys: whether each key is a separate object.
-        splits_itself: whether custom code decides which operations belong to one object.
+        validates_keys: whether the model's own code decides which operations need a key.
         conditional: the functions that write only if a condition holds, unless custom code reads
             their failures.
         is_custom: whether the model comes from a plugin.
@@ -83,7 +83,7 @@ class _ModelFields(msgspec.Struct, frozen=True, kw_only=True):
     used: tuple[str | tuple[str, str], ...] = ()
     members: dict[str, tuple[str, ...]] = {}
     has_keys: bool = True
-    splits_itself: bool = False
+    validates_keys: bool = False
     conditional: tuple[str, ...] = ("cas",)
     is_custom: bool = False
     sees_events: bool = False
@@ -96,11 +96,14 @@ def _fields_of(name: str, options: CheckOptions, catalog: Catalog) -> _ModelFiel
         checker = make_checker(catalog, name, given)
     if checker is None or custom_classes(type(checker)):
         return _ModelFields(
-            splits_itself=True, conditional=(), is_custom=True, sees_events=True
+            validates_keys=True, conditional=(), is_custom=True, sees_events=True
         )
     if isinstance(checker, FileModel):
         return _ModelFields(
-            used=checker.extra_fields, members=checker.value_members, has_keys=checker.has_keys
+            used=checker.extra_fields,
+            members=checker.value_members,
+            has_keys=checker.has_keys,
+            validates_keys=checker.validates_keys,
         )
     model = getattr(checker, "model", None)
     if not hasattr(model, "step"):  # transactions name their keys in their values
@@ -124,7 +127,7 @@ def _fields_of(name: str, options: CheckOptions, catalog: Catalog) -> _ModelFiel
     return _ModelFields(
         used=tuple(used),
         members={} if custom else members,
-        splits_itself="split" in overridden,
+        validates_keys="split" in overridden,
         conditional=() if "action" in overridden else conditional,
         is_custom=bool(custom),
         sees_events=not overridden.isdisjoint(("action", "split")),
@@ -177,7 +180,7 @@ class FieldAudit:
         """
         invocations = [op for op in ops if op.type == "invoke"]
         functions = {op.f for op in invocations}
-        if self._model.has_keys and not self._model.splits_itself:
+        if self._model.has_keys and not self._model.validates_keys:
             self._missing_keys.add(invocations, functions)
         self._sample.add(ops, always=bool(self._remarks.wrapper))
         self._invoked |= functions
