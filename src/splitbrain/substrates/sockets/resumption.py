@@ -14,6 +14,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import functools
 import math
 import os
 import signal
@@ -38,7 +39,7 @@ _MILLISECONDS = ("epoll_wait", "epoll_pwait")
 _TIMESPECS = {"sigtimedwait": 2, "semtimedop": 3, "epoll_pwait2": 3, "io_getevents": 4}
 """The position of the argument that points to a timeout."""
 _RETURNING_EVENTS = (*_MILLISECONDS, "epoll_pwait2", "io_getevents")
-_IGNORED_BY_DEFAULT = (signal.SIGCHLD, signal.SIGURG, signal.SIGWINCH)
+_IGNORED_BY_DEFAULT = ("SIGCHLD", "SIGURG", "SIGWINCH")
 
 _GET_REGISTERS, _SET_REGISTERS = 12, 13
 _Registers = ctypes.c_long * 27
@@ -53,8 +54,13 @@ _PAIR = struct.Struct("qq")
 _VECTORS_OFFSET = 16
 """Where ``struct msghdr`` has the address and the number of its vectors."""
 
-_libc = ctypes.CDLL(None, use_errno=True)
-_libc.ptrace.argtypes = (ctypes.c_long,) * 4
+
+@functools.cache
+def _libc() -> ctypes.CDLL:
+    """This module is also imported on systems without ptrace."""
+    libc = ctypes.CDLL(None, use_errno=True)
+    libc.ptrace.argtypes = (ctypes.c_long,) * 4
+    return libc
 
 
 class _Step(NamedTuple):
@@ -100,7 +106,7 @@ class Resumptions:
         if not self._is_supported:
             return
         registers = _Registers()
-        _libc.ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+        _libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
         if registers[_CODE_SEGMENT] == _LONG_MODE and registers[_NUMBER] in _NAMES:
             with contextlib.suppress(
                 OSError, struct.error
@@ -171,7 +177,7 @@ def _begin_step(thread: int, call: _Call) -> None:
 def _end_step(thread: int, call: _Call) -> None:
     """As in the kernel, an error is returned only if no byte has been transferred."""
     registers = _Registers()
-    _libc.ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
+    _libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
     result = registers[_RESULT]
     if call.registers[_RESULT] > 0:
         call.registers[_RESULT] += max(result, 0)
@@ -187,7 +193,7 @@ def _end_step(thread: int, call: _Call) -> None:
 
 def _set_registers(thread: int, values: Sequence[int]) -> None:
     registers = _Registers(*values)
-    _libc.ptrace(_SET_REGISTERS, thread, 0, ctypes.addressof(registers))
+    _libc().ptrace(_SET_REGISTERS, thread, 0, ctypes.addressof(registers))
 
 
 def _remainder(thread: int, name: str, arguments: Sequence[int], done: int) -> list[_Step]:
@@ -251,7 +257,7 @@ def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
     value = ctypes.create_string_buffer(_PAIR.size)
     size = ctypes.c_int(_PAIR.size)
     with contextlib.suppress(OSError), borrowed(thread, arguments[0] & 0xFFFFFFFF) as fd:
-        _libc.getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
+        _libc().getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
     seconds, microseconds = _PAIR.unpack(value.raw)
     return float(seconds + microseconds / 1e6) or math.inf
 
@@ -267,7 +273,8 @@ def _is_ignored(thread: int, signum: int) -> bool:
     bit = 1 << (signum - 1)
     if int(status["SigCgt"], 16) & bit:
         return False
-    return signum in _IGNORED_BY_DEFAULT or bool(int(status["SigIgn"], 16) & bit)
+    is_harmless = any(signum == signal.Signals[name] for name in _IGNORED_BY_DEFAULT)
+    return is_harmless or bool(int(status["SigIgn"], 16) & bit)
 
 
 def status_of(thread: int) -> dict[str, str]:
@@ -286,7 +293,7 @@ def borrowed(thread: int, fd: int) -> Iterator[int]:
     with contextlib.ExitStack() as descriptors:
 
         def obtain(*call: int) -> int:
-            new: int = _libc.syscall(*map(ctypes.c_long, call))
+            new: int = _libc().syscall(*map(ctypes.c_long, call))
             if new < 0:
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
             descriptors.callback(os.close, new)
