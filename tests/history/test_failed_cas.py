@@ -137,3 +137,27 @@ def test_an_unknown_verdict_also_counts_the_failures(tmp_path: Path) -> None:
     assert "UNKNOWN" in output
     assert '1 failed cas operation was not checked: "Stale"' in output
     assert "--field error:mismatch=Stale" in output
+
+
+@pytest.mark.parametrize(
+    ("failure", "options", "verdict", "count"),
+    [
+        ({"observed": None}, [], "invalid", 0),
+        ({"observed": None, "error": "cas-mismatch"}, [], "invalid", 0),
+        ({"observed": None, "error": "Stale"}, ["error:mismatch=Stale"], "invalid", 0),
+        ({"observed": None, "error": "out of memory"}, [], "valid", 1),
+        ({"err": "not leader"}, ["error:mismatch=none"], "valid", 1),
+        ({"trace": "a1"}, ["error:mismatch=none", "ignore=trace"], "invalid", 0),
+        ({"mismatch": False}, ["error:mismatch=none"], "valid", 0),
+        ({"error": "none of the nodes has space"}, ["error:mismatch=none"], "valid", 1),
+    ],
+)
+def test_a_failure_with_another_reason_is_no_evidence(
+    tmp_path, failure, options, verdict, count
+):
+    path = save(tmp_path, failing(1, None), "jsonl")
+    events = [json.loads(line) for line in path.read_text().splitlines()]
+    events[3] |= failure
+    path.write_text("".join(f"{json.dumps(event)}\n" for event in events))
+    result = splitbrain.check(path, model="cas-register", fields=options)
+    assert (result.verdict, unchecked(result)) == (verdict, count)

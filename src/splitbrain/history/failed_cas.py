@@ -24,6 +24,9 @@ _NO_ERROR: Final = "none"
 """In the option, this text stands for the failures that have no error."""
 _CONDITIONAL: Final = ("cas", "put", "write")
 """A put or a write is conditional in the model ``versioned-kv``."""
+_OWN_MISMATCH: Final = "cas-mismatch"
+"""The error code of a mismatch in the history of a run."""
+_KNOWN_FIELDS: Final = ("process", "independent", "edn", "observed")
 _TEXTS_MAX: Final = 3
 
 
@@ -33,10 +36,37 @@ def is_mismatch(completion: Op) -> bool:
 
 
 def with_mismatches(source: FileEvents, fields: FieldMap) -> FileEvents:
-    """Mark the completions whose errors the user has declared to be mismatches."""
-    if not fields.mismatches:
+    """Mark the failures that are mismatches, and drop the null ``observed`` of other errors."""
+    if fields.mismatches:
+        source = _with_declared_mismatches(source, fields)
+    unfilled = [
+        position
+        for position, op in enumerate(source.ops)
+        if op.ext and op.error and _has_unfilled_observation(op, fields)
+    ]
+    if not unfilled:
         return source
+    ops = [*source.ops]
+    for position in unfilled:
+        ext = dict(ops[position].ext or {})
+        del ext["observed"]
+        ops[position] = replace(ops[position], ext=ext or None)
+    return replace(source, ops=ops)
+
+
+def _has_unfilled_observation(op: Op, fields: FieldMap) -> bool:
+    """Many programs write ``observed`` in every failure, so null need not mean an absent key."""
+    if op.type != "fail" or op.f == "delete" or (op.ext or {}).get("observed", 0) is not None:
+        return False
+    error = op.error or ""
+    if is_mismatch(op) or error.partition(":")[0] == _OWN_MISMATCH:
+        return False
+    return meaning_of(error, fields.error_meanings) not in ("absent", "ok")
+
+
+def _with_declared_mismatches(source: FileEvents, fields: FieldMap) -> FileEvents:
     stated = fields.error_meanings
+    stated.pop(_NO_ERROR, None)
 
     @cache
     def is_declared(error: str) -> bool:
@@ -50,13 +80,25 @@ def with_mismatches(source: FileEvents, fields: FieldMap) -> FileEvents:
     for position, op in enumerate(ops):
         if op.type == "invoke" or op.f not in _CONDITIONAL or op.process == NEMESIS:
             continue
+        if (op.ext or {}).get(MISMATCH) is False:
+            continue
         if op.error:
-            is_marked = op.error != _NO_ERROR and is_declared(op.error)
+            is_marked = is_declared(op.error)
         else:
-            is_marked = op.type == "fail" and _NO_ERROR in fields.mismatches
+            is_covered = op.type == "fail" and _NO_ERROR in fields.mismatches
+            is_marked = is_covered and not _possible_reason(op, fields)
         if is_marked:
             ops[position] = replace(op, type="fail", ext={**(op.ext or {}), MISMATCH: True})
     return replace(source, ops=ops)
+
+
+def _possible_reason(op: Op, fields: FieldMap) -> str:
+    """Return the name of an unknown field that may hold the error of a failure, or ""."""
+    for name, value in (op.ext or {}).items():
+        is_known = name in _KNOWN_FIELDS or fields.ignores(name)
+        if value and isinstance(value, str | list | dict) and not is_known:
+            return name
+    return ""
 
 
 class UncheckedFailures:
@@ -80,6 +122,8 @@ class UncheckedFailures:
         self._functions = functions
         self._evidence = evidence
         self._stated = fields.words.get("error", {})
+        self._fields = fields
+        self._reason_field = ""
         self._has_types = has_types
         self._arguments: dict[int, Any] = {}
         self._errors = Counter[str]()
@@ -99,6 +143,8 @@ class UncheckedFailures:
                 and not (op.ext and self._is_checked(op))
             ):
                 self._errors[op.error or ""] += 1
+                if not op.error and not self._reason_field:
+                    self._reason_field = _possible_reason(op, self._fields)
 
     def _is_failure(self, op: Op) -> bool:
         if op.type == "fail":
@@ -108,7 +154,7 @@ class UncheckedFailures:
         return meaning_of(op.error, self._stated) is None
 
     def _is_checked(self, op: Op) -> bool:
-        if MISMATCH in self._evidence and is_mismatch(op):
+        if MISMATCH in self._evidence and isinstance((op.ext or {}).get(MISMATCH), bool):
             return True
         ext, argument = op.ext or {}, self._arguments.get(op.process)
         if op.type != "fail" or "observed" not in self._evidence or "observed" not in ext:
@@ -129,7 +175,12 @@ class UncheckedFailures:
             listed += f" and {len(errors) - _TEXTS_MAX:,} more"
         sentences = [f"{self.count:,} failed {subject} not checked: {listed}"]
         candidates = [text for text, _ in errors if meaning_of(text, self._stated) != "info"]
-        if candidates and MISMATCH in self._evidence:
+        if name := self._reason_field:
+            sentences.append(
+                f"if the field {name} holds the reason for a failure, add {flags(f'error={name}')}"
+                f", and otherwise {flags(f'ignore={name}')}"
+            )
+        elif candidates and MISMATCH in self._evidence:
             text = candidates[0]
             failure = "this error" if len(errors) == 1 else f'"{text:.60}"'
             option = flags(f"error:{MISMATCH}={typed_part(text) or _NO_ERROR}")
