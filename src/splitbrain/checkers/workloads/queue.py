@@ -38,6 +38,7 @@ from splitbrain.checkers.verdict import (
     FAILED,
     INDETERMINATE,
     Anomaly,
+    Observation,
     Result,
     WriteOutcome,
 )
@@ -71,6 +72,8 @@ class QueueChecker:
         ordered: whether the order of the elements is checked at all.
         atomic_drains: whether a drain takes all elements at once.  Otherwise, other takes may come
             between its steps.
+        counts_empty: whether to report the dequeues that found no element as unchecked, because
+            the verdict would otherwise claim that they are linearizable.
     """
 
     def __init__(
@@ -80,7 +83,9 @@ class QueueChecker:
         in_time: bool = False,
         ordered: bool = True,
         atomic_drains: bool = True,
+        counts_empty: bool = False,
     ) -> None:
+        self._counts_empty = counts_empty
         self._ordered = ordered
         self._atomic_drains = atomic_drains
         self._once = once
@@ -120,7 +125,17 @@ class QueueChecker:
         observed = all_of(
             "acknowledged elements", totals["enqueued"], totals["missing"], problem
         )
-        return result("queue", anomalies, totals, summary, observations=[observed])
+        observations = [observed]
+        if self._counts_empty:
+            observations.append(_empty_dequeues(history))
+        return result("queue", anomalies, totals, summary, observations=observations)
+
+
+def _empty_dequeues(history: History) -> Observation:
+    dequeues = [op for op in history if op.f == "dequeue" and op.type in ("ok", "fail")]
+    empty = sum(op.error == "empty" for op in dequeues)
+    problem = "found the queue empty and were rolled back, so their results were not checked"
+    return all_of("dequeues", len(dequeues), empty, problem)
 
 
 def checker_of_promise(promise: str) -> QueueChecker:
