@@ -204,7 +204,7 @@ class Idle(EtcdDeployment):
 
 @with_etcd
 def test_operations_that_do_nothing_have_no_effect_and_erase_nothing(tmp_path, monkeypatch):
-    monkeypatch.setattr(members, "_ERASE", f"touch {tmp_path}/erased")
+    monkeypatch.setattr(members, "erase_command", lambda *_: ("touch", f"{tmp_path}/erased"))
     starts = [("transfer",), ("defragment", "n1"), ("compact", "n3"), ("change-members", "n2")]
     monkeypatch.setattr(members.ChangeMembers, "harm", sb.Harm.NONE)  # it would mask the others
     result, proofs = run(etcd_with(Idle, Hasty), tmp_path, *starts)
