@@ -218,7 +218,7 @@ def queue(spec: TestSpec) -> Workload:
         return await _Queue(txn, op.key, locking=locking).drain()
 
     in_time = guarantee.reads_are_current
-    checkers = {"queue": QueueChecker(in_time=in_time, counts_empty=in_time)}
+    checkers = {"queue": QueueChecker(in_time=in_time, trusts_empty=in_time)}
     if in_time:
         checkers["model"] = LinearizableChecker(TransactionalQueue())
     workload = transactional(

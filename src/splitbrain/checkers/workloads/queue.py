@@ -22,6 +22,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import groupby, pairwise
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.observations import all_of
 from splitbrain.checkers.result_text import (
@@ -38,7 +40,6 @@ from splitbrain.checkers.verdict import (
     FAILED,
     INDETERMINATE,
     Anomaly,
-    Observation,
     Result,
     WriteOutcome,
 )
@@ -48,6 +49,10 @@ from splitbrain.history.op import Op
 
 TAKEN: Final = "taken"
 """The ``ext`` field of an indeterminate take that lists the elements that its client received."""
+
+_EMPTY_IS_TRUSTED: Final = (
+    "a dequeue that found no element was right; it was rolled back, so it cannot be checked"
+)
 
 PROMISES: Final[Mapping[str, Mapping[str, bool]]] = {
     "linearizable": {"once": True, "in_time": True},
@@ -72,8 +77,8 @@ class QueueChecker:
         ordered: whether the order of the elements is checked at all.
         atomic_drains: whether a drain takes all elements at once.  Otherwise, other takes may come
             between its steps.
-        counts_empty: whether to report the dequeues that found no element as unchecked, because
-            the verdict would otherwise claim that they are linearizable.
+        trusts_empty: whether the verdict must state that no checker examines the dequeues that
+            found no element.
     """
 
     def __init__(
@@ -83,9 +88,9 @@ class QueueChecker:
         in_time: bool = False,
         ordered: bool = True,
         atomic_drains: bool = True,
-        counts_empty: bool = False,
+        trusts_empty: bool = False,
     ) -> None:
-        self._counts_empty = counts_empty
+        self._trusts_empty = trusts_empty
         self._ordered = ordered
         self._atomic_drains = atomic_drains
         self._once = once
@@ -125,17 +130,10 @@ class QueueChecker:
         observed = all_of(
             "acknowledged elements", totals["enqueued"], totals["missing"], problem
         )
-        observations = [observed]
-        if self._counts_empty:
-            observations.append(_empty_dequeues(history))
-        return result("queue", anomalies, totals, summary, observations=observations)
-
-
-def _empty_dequeues(history: History) -> Observation:
-    dequeues = [op for op in history if op.f == "dequeue" and op.type in ("ok", "fail")]
-    empty = sum(op.error == "empty" for op in dequeues)
-    problem = "found the queue empty and were rolled back, so their results were not checked"
-    return all_of("dequeues", len(dequeues), empty, problem)
+        checked = result("queue", anomalies, totals, summary, observations=[observed])
+        if self._trusts_empty and any(op.error == "empty" for op in history):
+            return replace(checked, assumed=(_EMPTY_IS_TRUSTED,))
+        return checked
 
 
 def checker_of_promise(promise: str) -> QueueChecker:
