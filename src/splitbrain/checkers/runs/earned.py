@@ -275,6 +275,7 @@ class Earned:
             history, [band for band in bands if band.fault == "power"], unserved.nodes
         )
         stuck = [
+            *(_heal_problems(history) if unserved.stuck else ()),
             *(() if power_problems else _progress_problems(unserved, bool(stats["faults"]))),
             *_restart_problems(history, bands),
             *_write_problems(history),
@@ -657,6 +658,13 @@ def _always_rejected(attempts: Sequence[Band]) -> dict[str, str]:
         for band in attempts
         if band.is_rejected and band.fault not in permitted
     }
+
+
+def _heal_problems(history: History) -> Problems:
+    """A fault that could not be healed explains why clients are stuck."""
+    for op in history:
+        if op.f == "heal-all" and op.error:
+            yield Problem("no-progress", in_detail(f"a fault could not be healed: {op.error}"))
 
 
 def _progress_problems(unserved: Unserved, has_faults: bool) -> Problems:
