@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -125,3 +126,27 @@ def test_unreadable_input_and_unwritable_output_are_reported(
     ):
         result = invoke("export", *args)
         assert (result.exit_code, message in result.stderr) == (code, True), result.output
+
+
+def test_no_output_replaces_its_input(invoke, valid_run, tmp_path):
+    run = shutil.copytree(valid_run, tmp_path / "run")
+    history = run / "history.jsonl"
+    original = history.read_bytes()
+    (tmp_path / "link").symlink_to(history)
+    for command in (
+        ("export", run, "--format", "edn", "-o", history),
+        ("export", tmp_path / "link", "--format", "edn", "-o", history),
+        ("check", history, "--model", "register", "--report", tmp_path / "link"),
+        ("report", run, "-o", history),
+    ):
+        result = invoke(*command)
+        assert result.exit_code == 2
+        assert "would overwrite the input" in result.output
+    assert history.read_bytes() == original
+
+
+def test_a_file_named_latest_is_not_replaced(invoke, tmp_path):
+    (tmp_path / "latest").write_text("mine")
+    result = invoke("run", "register", "--on", "sim", "--results-dir", tmp_path)
+    assert result.exit_code == 4
+    assert (tmp_path / "latest").read_text() == "mine"

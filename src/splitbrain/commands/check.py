@@ -26,6 +26,7 @@ from splitbrain.commands.flags import (
     SECONDS,
     Duration,
     RenamedOption,
+    reject_overwrite,
 )
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.output import (
@@ -249,6 +250,7 @@ def command(
         raise RequestError(
             "--report cannot be used with more than one path; check the paths separately"
         )
+    reject_overwrite("--report", arguments["report"], paths[0])
     options = parse_arguments(arguments, own_process=True)
     if initial is not None:
         value = _json_value(initial)

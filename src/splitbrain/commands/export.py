@@ -9,7 +9,7 @@ import click
 
 from splitbrain.commands import completers
 from splitbrain.commands.field_flag import FIELD
-from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT
+from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT, reject_overwrite
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.history.field_map import parse_fields
@@ -75,6 +75,7 @@ def command(
     """Convert the history in a run directory or a file to EDN or JSON Lines."""
     from splitbrain.results.export import export
 
+    reject_overwrite("--output", output, path)
     summary = export(
         path,
         output or sys.stdout,

@@ -18,6 +18,18 @@ if TYPE_CHECKING:
     from splitbrain.results.prune import Retention
 
 
+def reject_overwrite(flag: str, output: Path | None, source: Path) -> None:
+    """Raise a usage error if the output file is the history that is read, or a part of its run."""
+    if output is None or not output.is_file():
+        return
+    names = ("history.jsonl", "spec.json", "result.json", "faults.jsonl", "sweep.json")
+    for file in (source, *(source / name for name in names)):
+        if file.is_file() and file.samefile(output):
+            raise click.UsageError(
+                f"{flag} would overwrite the input {file}. Choose another file."
+            )
+
+
 class NumberRange(click.FloatRange):
     """A ``click.FloatRange`` that also rejects ``nan``, a limit that would never be reached."""
 

@@ -30,8 +30,9 @@ from splitbrain.errors import RequestError
 def command(store: Path, dry_run: bool, **arguments: Any) -> None:
     """Remove old runs and drills from the results directory.
 
-    At least one limit is required. The latest failure, unfinished runs, and files that splitbrain
-    did not create are never removed.
+    At least one limit is required. A run is removed as a whole, with any files that you added to
+    its directory. The latest failure, unfinished runs, directories that splitbrain did not create,
+    and anything behind a link or a mount point are never removed.
     """
     from splitbrain.results.prune import prune
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import click
 
-from splitbrain.commands.flags import LOAD
+from splitbrain.commands.flags import LOAD, reject_overwrite
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import ALL_PLATFORMS
 
@@ -35,4 +35,5 @@ def command(run_directory: Path, output: Path | None, load: tuple[str, ...]) -> 
     from splitbrain.runner import catalog as catalogs
     from splitbrain.runner.report import rewrite_report
 
+    reject_overwrite("--output", output, run_directory)
     click.echo(rewrite_report(run_directory, catalogs.load(load, catalogs.builtin()), output))

@@ -160,7 +160,7 @@ def detect_format(path: str | os.PathLike[str]) -> str:
         path,
         None,
         "cannot detect the format of this history. Specify it with --format "
-        f"{'|'.join(FORMATS)}",
+        f"{'|'.join(FORMATS)} (in export, with --from)",
     )
 
 

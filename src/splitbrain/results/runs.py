@@ -17,6 +17,7 @@ store/latest -> the newest run
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import re
 import time
@@ -260,7 +261,13 @@ def _make_unique(parent: Path, stamp: str) -> Path:
 
 
 def point_latest(store: Path, directory: Path) -> None:
-    """Replace the ``latest`` link atomically, so that concurrent runs cannot break it."""
+    """Replace the ``latest`` link atomically, so that concurrent runs cannot break it.
+
+    Raises:
+        FileExistsError: ``latest`` is a file or a directory, which may be the user's.
+    """
+    if (store / "latest").exists() and not (store / "latest").is_symlink():
+        raise FileExistsError(errno.EEXIST, "it contains 'latest', which is not a link")
     new_link = store / f".latest-{os.getpid()}-{directory.name}"
     with contextlib.suppress(FileNotFoundError):
         new_link.unlink()

@@ -80,7 +80,7 @@ def write_system_file(name: str, directory: Path) -> Path:
     path = directory / "splitbrain.toml"
     if not NAME.fullmatch(name):
         raise RequestError(f"invalid name {name!r}: expected a word such as my-store")
-    if path.exists():
+    if path.exists() or path.is_symlink():
         raise RequestError(f"{path} already exists. Edit or remove it.")
     _write(path, "system.toml.j2", {"system": name})
     return path
@@ -131,7 +131,7 @@ def _validate_name(name: str, written: Written, catalog: Catalog) -> None:
             f"splitbrain run register --system {written.system}"
         )
     for path in (written.plugin, written.test):
-        if path.exists():
+        if path.exists() or path.is_symlink():
             raise RequestError(f"{path} already exists. Remove it, or choose another name.")
     if importlib.util.find_spec(name) is not None:
         raise RequestError(
