@@ -46,6 +46,7 @@ from splitbrain.contracts.testbed import Inhabited, Program, RunInfo
 from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.errors import HostError, RequestError, UnknownName, Unsupported
 from splitbrain.substrates.clocks.client import PATCH
+from splitbrain.substrates.docker import pausing
 from splitbrain.substrates.docker.compose.container import health_command
 from splitbrain.substrates.docker.engine import Engine, LogCopy, returncode
 from splitbrain.substrates.docker.image.engine import engine_errors
@@ -364,7 +365,7 @@ def restore_container(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
     if borrowed.former_state == STOPPED:
         if state["Running"] and state["StartedAt"] in borrowed.start_times:
             if state["Paused"]:
-                api.unpause(borrowed.container)
+                pausing.unpause(api, borrowed.container)
             api.stop(borrowed.container, timeout=_STOP_S)
             actions.append("stopped")
         return tuple(actions)
@@ -382,10 +383,10 @@ def restore_container(api: Any, borrowed: Borrowed) -> tuple[str, ...]:
         and borrowed.was_paused
         and borrowed.former_state == RUNNING
     ):
-        api.unpause(borrowed.container)
+        pausing.unpause(api, borrowed.container)
         actions.append("resumed")
     if state["Running"] and not state["Paused"] and borrowed.former_state == PAUSED:
-        api.pause(borrowed.container)
+        pausing.pause(api, borrowed.container)
         actions.append("paused")
     return tuple(actions)
 
@@ -476,7 +477,7 @@ class BorrowedContainer(ContainerHost):
         if before == STOPPED:
             await self._start()
         elif before == PAUSED:
-            await self._engine.call("unpause", self.container)
+            await self._engine.run(pausing.unpause, self.container)
 
     async def _launch(
         self, program: Program, environment: Mapping[str, str]
@@ -637,6 +638,9 @@ class BorrowedTestbed(DockerTestbed[BorrowedContainer], Inhabited, ChecksHealth)
         return directory
 
     async def _end_assertions(self) -> None:
+        for file in self._assertion_files.values():  # the project may have failed to start
+            for violation in file.take().violations:
+                self.run.visits.violate(violation)
         await super()._end_assertions()
         await gather_all(file.close() for file in self._assertion_files.values())
 

@@ -17,6 +17,7 @@ import requests.exceptions
 
 import docker
 from splitbrain.substrates.clocks.client import RELEASE_S
+from splitbrain.substrates.docker import pausing
 from splitbrain.substrates.docker.borrowed import (
     Borrowed,
     borrowed_by_engine,
@@ -159,14 +160,14 @@ def _restore_clocks(client: Any, borrowed: Borrowed, label: str) -> tuple[tuple[
     if problem := pid_mismatch(borrowed.container, int(state["Pid"])):
         return (), problem
     if state["Paused"]:  # frozen processes cannot be traced
-        client.unpause(borrowed.container)
+        pausing.unpause(client, borrowed.container)
     try:
         argv = clock_agent_argv(image=borrowed.image, container_labels=labels(label))
         request = {"verb": "restore", "container": borrowed.container}
         problem = _run_agent(argv, request, RELEASE_S)
     finally:
         if state["Paused"]:
-            client.pause(borrowed.container)
+            pausing.pause(client, borrowed.container)
     return (
         ((), f"cannot restore its clocks: {problem}")
         if problem

@@ -25,7 +25,7 @@ import posixpath
 import shutil
 import signal
 import tarfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any, Protocol
@@ -36,6 +36,7 @@ from splitbrain.contracts.testbed import OOM_KILLED, ExecResult, Program, RunInf
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.clocks.client import CLOCK_AGENT_ARGV, MODULE, ProgramClocks
+from splitbrain.substrates.docker import pausing
 from splitbrain.substrates.docker.engine import Engine, labels, object_name, returncode
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
 from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
@@ -66,8 +67,6 @@ _ALLOCATE_MEMORY = ("sh", "-c", "head -c 4096m /dev/zero | tail >/dev/null")
 """Exhausts memory, because ``tail`` buffers a whole line and the input has no newline."""
 _END_S = 10.0
 _POLL_S = 0.05
-_FREEZE_RETRY_S = (0.05, 0.2, 0.5, 1.0)
-"""The delays between attempts to freeze a container, which can fail on a busy machine."""
 
 
 class ContainerInstance(Instance):
@@ -129,20 +128,14 @@ class ContainerInstance(Instance):
         self.set_ended(returncode(int(state["ExitCode"])))
 
     async def freeze(self) -> None:
-        """Freeze the container's cgroup, with retries because Docker gives up after a few ms."""
-        for wait_s in _FREEZE_RETRY_S:
-            try:
-                return await self._call_unless_gone("pause")
-            except HostError:
-                await asyncio.sleep(wait_s)
-        return await self._call_unless_gone("pause")
+        await self._run_unless_gone(pausing.pause)
 
     async def thaw(self) -> None:
-        await self._call_unless_gone("unpause")
+        await self._run_unless_gone(pausing.unpause)
 
-    async def _call_unless_gone(self, method: str) -> None:
+    async def _run_unless_gone(self, request: Callable[[Any, str], None]) -> None:
         try:
-            await self._engine.call(method, self._container)
+            await self._engine.run(request, self._container)
         except (HostError, FileNotFoundError):
             if self.process_state() is not None:
                 raise

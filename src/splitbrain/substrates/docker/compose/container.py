@@ -11,6 +11,7 @@ from typing import Any, Final
 
 from splitbrain.contracts.testbed import NodeState, Observation
 from splitbrain.errors import HostError, NodeFailed
+from splitbrain.substrates.docker import pausing
 from splitbrain.substrates.docker.compose.contents import read_contents
 from splitbrain.substrates.docker.engine import Engine
 from splitbrain.substrates.docker.node import pid_mismatch
@@ -120,12 +121,12 @@ class Container:
     async def pause(self) -> None:
         if self.state().status == "running":
             self._status = "paused"
-            await self._call("pause")
+            await self._engine.run(pausing.pause, self._docker_name)
 
     async def resume(self) -> None:
         if self._status == "paused":
             self._status = "running"
-            await self._call("unpause")
+            await self._engine.run(pausing.unpause, self._docker_name)
 
     async def observe(self) -> Observation:
         state = (await self._call("inspect_container"))["State"]
