@@ -12,9 +12,10 @@ import pytest
 
 from splitbrain.errors import NotInstalled
 from splitbrain.substrates.docker.compose.cluster_file import cluster_file
-from splitbrain.substrates.docker.compose.config import _find_compose
+from splitbrain.substrates.docker.compose.config import _find_compose, unused_files
 from splitbrain.substrates.docker.image import image_tag
 from splitbrain.substrates.docker.options import DockerOptions
+from tests.commands.conftest import wait_for
 
 from .test_compose_copies import serving, started
 
@@ -177,6 +178,104 @@ def test_clients_that_are_not_confined_do_not_start_beside_the_original(run, fla
         result = run({"db": node(ports=[f"127.0.0.1:{port}:7000"])}, *flags)
     assert result.returncode == 4, result
     assert f"its published port {port} is in use" in result.stderr
+
+
+@pytest.fixture
+def original_socket(tool, monkeypatch):
+    """A server at run/db, which must get no connection."""
+    (tool.directory / "run").mkdir()
+    with monkeypatch.context() as patch:
+        patch.chdir(tool.directory)
+        server = socket.create_server("run/db", family=socket.AF_UNIX)
+    with server:
+        server.setblocking(False)
+        yield
+        with pytest.raises(BlockingIOError):
+            server.accept()[0].close()
+
+
+def eager_client(tool, *addresses):
+    """Write a client that connects to these addresses before it declares its operations."""
+    start = f"""
+import socket
+socket.socket(socket.AF_UNIX).connect_ex("run/db")
+for address in {addresses!r}:
+    socket.socket().connect_ex(address)
+"""
+    (tool.directory / "client.py").write_text(start + CLIENT)
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("original_socket")
+def test_no_start_of_a_client_reaches_the_original(tool, run):
+    server = (
+        "import socket; server = socket.create_server(('', 7000)); print('up', flush=True);"
+        "server.accept(); print('reached')"
+    )
+    labels = {"com.docker.compose.project": tool.directory.name.lower()}
+    container = tool.client.containers.run(
+        image_tag(), ["python3", "-uc", server], labels=labels, detach=True
+    )
+    try:
+        wait_for(lambda: b"up" in container.logs(), "the original", 60)
+        container.reload()
+        ip = container.attrs["NetworkSettings"]["Networks"]["bridge"]["IPAddress"]
+        eager_client(tool, (ip, 7000))
+        services = {"db": node(expose=[7000], volumes=["./run:/run/db"])}
+        result = run(services)
+        unconfined = run(services, "-o", "confine-clients=false")
+        assert b"reached" not in container.logs()
+    finally:
+        container.remove(force=True)
+    assert result.returncode == 0, result
+    assert f"{ip}:7000 (its container {container.name})" in result.stderr
+    assert "run/db (a socket in one of its mounts)" in result.stderr
+    assert unconfined.returncode == 4, unconfined
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("original_socket")
+def test_a_served_socket_in_a_mount_stops_clients_that_are_not_confined(tool, run):
+    eager_client(tool)
+    services = {"db": node(expose=[7000], volumes=["./run:/run/db"])}
+    result = run(services, "-o", "confine-clients=false")
+    assert result.returncode == 4, result
+    assert "run/db in one of its mounts is in use" in result.stderr
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("original_socket")
+def test_a_client_in_a_service_reaches_no_socket_of_the_original(tool, run):
+    eager_client(tool)
+    app = {
+        "image": image_tag(),
+        "command": "sleep infinity",
+        "working_dir": "/app",
+        "volumes": ["./client.py:/app/client.py", "./run:/app/run"],
+    }
+    system = ("--client-program", "python3 client.py", "-o", "client-service=app")
+    result = run({"db": node(expose=[7000]), "app": app}, system=system)
+    assert result.returncode == 0, result
+
+
+@pytest.mark.parametrize(
+    ("given", "variables", "unused"),
+    [
+        ("compose.yaml", "", "docker-compose.override.yml"),
+        ("compose.yaml docker-compose.override.yml", "", ""),
+        ("other.yaml", "", ""),
+        ("compose.yaml", "COMPOSE_FILE='compose.yaml:other.yaml'", "other.yaml"),
+        ("compose.yaml", "COMPOSE_FILE=other.yaml", ""),
+    ],
+)
+def test_files_that_compose_would_add_are_found(
+    tmp_path, monkeypatch, given, variables, unused
+):
+    monkeypatch.delenv("COMPOSE_FILE", raising=False)
+    (tmp_path / "docker-compose.override.yml").touch()
+    (tmp_path / ".env").write_text(variables)
+    found = unused_files([tmp_path / name for name in given.split()])
+    assert [file.name for file in found] == unused.split()
 
 
 @pytest.mark.deep

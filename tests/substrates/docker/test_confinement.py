@@ -1,6 +1,7 @@
 """Where a confined program can connect. Sockets on 127.0.0.2 take the place of a copy."""
 
 import errno
+import os
 import select
 import signal
 import socket
@@ -10,6 +11,7 @@ import sys
 import pytest
 
 from splitbrain.substrates.docker.compose import client_access
+from splitbrain.substrates.docker.compose.confinement import Policy
 
 pytestmark = pytest.mark.processes
 CLIENT = """
@@ -88,6 +90,43 @@ def test_a_published_port_leads_to_the_copy_and_others_are_refused(confined, tmp
                 assert connection.recv(100) == expected
         assert select.select([original, other], [], [], 0)[0] == []
     assert (tmp_path / "refused").read_text() == f"127.0.0.1:{ports[1]}\n"
+
+
+SOCKET_CLIENT = """
+import os, socket, sys
+def outcome(path):
+    return socket.socket(socket.AF_UNIX).connect_ex(path.replace("@", "\\0"))
+os.chdir(sys.argv[1])
+own = socket.create_server("own", family=socket.AF_UNIX)
+directory = os.open("run", os.O_PATH)
+print(outcome(os.path.abspath("own")), outcome("missing"))
+print(*map(outcome, [f"/proc/self/fd/{directory}/db", *sys.argv[2:]]))
+"""
+
+
+def test_only_the_programs_own_unix_sockets_are_allowed(confined, tmp_path, monkeypatch):
+    (tmp_path / "run").mkdir()
+    monkeypatch.chdir(tmp_path / "run")
+    name = f"original-{os.getpid()}"
+    with (
+        socket.create_server("db", family=socket.AF_UNIX) as original,
+        socket.create_server(f"\0{name}", family=socket.AF_UNIX) as abstract,
+    ):
+        (tmp_path / "link").symlink_to("run")
+        (tmp_path / "hard").hardlink_to("db")
+        paths = ("run/db", "link/../run/db", "link/db", "hard", f"@{name}")
+        result = confined(sys.executable, "-ISc", SOCKET_CLIENT, str(tmp_path), *paths)
+        expected = [0, errno.ENOENT] + [errno.ECONNREFUSED] * 6
+        assert result.stdout.split() == list(map(str, expected)), result.stderr
+        assert select.select([original, abstract], [], [], 0)[0] == []
+    refused = (tmp_path / "refused").read_text().splitlines()
+    assert refused == [f"{tmp_path}/run/db", f"{tmp_path}/hard", f"@{name}"]
+
+
+def test_the_dns_port_of_another_server_is_refused():
+    policy = Policy([], [], [], os.devnull, resolvers=["192.0.2.1"])
+    assert policy.destination(("192.0.2.1", 53)) == ("192.0.2.1", 53)
+    assert policy.destination(("192.0.2.2", 53)) is None
 
 
 def test_the_exit_of_the_program_is_passed_on(confined):

@@ -84,9 +84,9 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         return self._access.command(argv, proxies)
 
     async def reject_original(self, *, has_clients_in_process: bool) -> None:
-        reason = "the system's own clients follow any address that a node advertises"
-        if has_clients_in_process or (reason := await self._access.why_unconfined()):
-            await self._access.reject_original(await self.engine.call("containers"), reason)
+        await asyncio.to_thread(
+            self._access.reject_original, has_clients_in_process=has_clients_in_process
+        )
 
     async def _targets(self) -> Mapping[str, Target]:
         targets = await super()._targets()
@@ -159,13 +159,13 @@ class CopiedTestbed(BorrowedTestbed, ConfinesClients):
         return str(state["StartedAt"])
 
     async def _clean_hosts(self) -> None:
-        if hasattr(self, "_access"):
-            self._access.report_refusals()
         try:
             await super()._clean_hosts()
             await self._save_other_logs()
         finally:
             _, left = await asyncio.to_thread(remove_labelled, self.run.label, self.engine.url)
+            if hasattr(self, "_access"):
+                await asyncio.to_thread(self._access.report_refusals)
         if left:
             raise HostError(left[0])
         if self._act is not None:

@@ -15,6 +15,8 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.substrates.docker import client_service
 from splitbrain.substrates.docker.compose.client_access import before_copy
+from splitbrain.substrates.docker.compose.cluster_file import cluster_file
+from splitbrain.substrates.docker.compose.config import Project
 from splitbrain.substrates.docker.options import DockerOptions
 from splitbrain.systems.client_program.operations import declared_in, first_line_of
 
@@ -66,10 +68,13 @@ def with_declared_operations(spec: TestSpec) -> TestSpec:
         return spec
     argv = tuple(argv_of(spec))
     docker = DockerOptions.of(spec)
-    if not docker.client_service:
-        is_confined = docker.is_copy and docker.confine_clients
-        command = tuple(before_copy(argv)) if is_confined else argv
-        line = _first_line(command, _file_versions(argv))
+    if docker.is_copy and not docker.client_service:
+        project = cluster_file(docker).project
+        line = _first_line_before_copy(
+            project, argv, _file_versions(argv), is_confined=docker.confine_clients
+        )
+    elif not docker.client_service:
+        line = _first_line(argv, _file_versions(argv))
     elif docker.is_copy:
         line = client_service.first_line_in_image(docker, argv)
     else:
@@ -84,6 +89,14 @@ def with_declared_operations(spec: TestSpec) -> TestSpec:
 def _first_line(argv: tuple[str, ...], _versions: tuple[int, ...]) -> bytes:
     """A hunt creates hundreds of specs, so a program is started again only if it has changed."""
     return first_line_of(argv)
+
+
+@functools.cache
+def _first_line_before_copy(
+    project: Project, argv: tuple[str, ...], _versions: tuple[int, ...], *, is_confined: bool
+) -> bytes:
+    with before_copy(project, argv, is_enabled=is_confined) as command:
+        return first_line_of(command)
 
 
 def _file_versions(argv: tuple[str, ...]) -> tuple[int, ...]:

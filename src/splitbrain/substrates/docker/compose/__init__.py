@@ -10,7 +10,8 @@ other traffic. The router and the firewalls are containers of the same kind (``n
 through a ``launcher``.
 
 A run or a hunt needs no proxy, so Compose itself starts its copy, from a ``cluster_file``.
-``client_access`` keeps its clients away from the original, and runs programs through ``confinement``.
+``client_access`` keeps its clients away from the ``original``, and runs programs through
+``confinement``.
 
 ``container``, ``replica``, ``tracing`` and ``volumes`` require the Python package ``docker``.
 """

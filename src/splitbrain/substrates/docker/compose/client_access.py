@@ -6,30 +6,32 @@ run by ``confinement``. Where that is impossible, a test does not start while th
 
 from __future__ import annotations
 
-import asyncio
+import contextlib
 import functools
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
-from collections.abc import Mapping, Sequence
+import tempfile
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
-from splitbrain.contracts.deployment import accepts_connections
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import address_of, split_address
 from splitbrain.substrates.docker.compose.cluster_file import ClusterFile
-from splitbrain.substrates.docker.compose.config import note_once
+from splitbrain.substrates.docker.compose.config import Project, note_once
+from splitbrain.substrates.docker.compose.original import Original
+from splitbrain.substrates.docker.image import connect
 
 _PYTHON: Final = (sys.executable, "-IS")
 _CONFINEMENT: Final = str(Path(__file__).with_name("confinement.py"))
 _PROBE: Final = "import socket; socket.socket().connect(('127.0.0.1', 0))"
 _PROBE_S: Final = 60.0
-_PROJECT, _FILES = "com.docker.compose.project", "com.docker.compose.project.config_files"
-_DIRECTORY: Final = "com.docker.compose.project.working_dir"
 _LISTED_MAX: Final = 3
+_DNS_PORT: Final = 53
 
 
 class ClientAccess:
@@ -65,65 +67,114 @@ class ClientAccess:
                 for host, number, address in self._published
             ],
             log=str(self._log.absolute()),
+            resolvers=_resolvers(),
         )
 
-    async def why_unconfined(self) -> str:
-        """Return why programs are not confined, or "" if they are."""
-        if not self._is_enabled:
-            return "the option confine-clients is false"
-        if not await asyncio.to_thread(_can_confine):
-            return "this machine cannot confine programs, which requires Linux 5.6 and ptrace"
-        return ""
-
-    async def reject_original(self, running: Sequence[Mapping[str, Any]], reason: str) -> None:
-        """Raise HostError if the original is among these containers, or may have a published port.
-
-        Args:
-            reason: why the clients are not confined.
-        """
-        found = [
-            f"its container {entry['Names'][0].lstrip('/')} is running"
-            for entry in running
-            if self._is_original(entry.get("Labels") or {})
-        ]
-        used = {port.get("PublicPort") for entry in running for port in entry["Ports"] or ()}
-        for host, number, _ in self._published:
-            local = host if host not in ("", "0.0.0.0", "::") else "127.0.0.1"  # noqa: S104
-            if number in used or await accepts_connections(f"{local}:{number}"):
-                found.append(f"its published port {number} is in use")
-        if found:
-            raise HostError(
-                f"the clients could write to the original of the Compose project, because "
-                f"{found[0]} and {reason}. Stop the original during the test. To test the "
-                "original itself, pass its project name to --compose"
-            )
-
-    def _is_original(self, labels: Mapping[str, str]) -> bool:
-        project = self._file.project
-        files = {
-            os.path.realpath(os.path.join(labels.get(_DIRECTORY, ""), file))
-            for file in labels.get(_FILES, "").split(",")
-        }
-        return labels.get(_PROJECT) == project.name or os.path.realpath(project.file) in files
+    def reject_original(self, *, has_clients_in_process: bool) -> None:
+        """Raise HostError if a client that is not confined could reach the original."""
+        reason = "the system's own clients follow any address that a node advertises"
+        if has_clients_in_process or (reason := _why_unconfined(is_enabled=self._is_enabled)):
+            _original(self._file.project).reject(reason)
 
     def report_refusals(self) -> None:
-        if self._log.exists():
-            addresses = sorted(set(self._log.read_text(encoding="ascii").split()))
-            note_once(
-                f"clients were not allowed to connect to {', '.join(addresses[:_LISTED_MAX])}, "
-                "which is outside the copy of the Compose project. If a node advertises that "
-                "address, make it advertise a published port. Otherwise, see the option "
-                "confine-clients"
-            )
+        _report(self._file.project, _refusals(self._log))
 
 
-def before_copy(argv: Sequence[str]) -> Sequence[str]:
-    """Confine a program while there is no copy. It may still download its dependencies."""
+@contextlib.contextmanager
+def before_copy(
+    project: Project, argv: Sequence[str], *, is_enabled: bool
+) -> Iterator[Sequence[str]]:
+    """Yield a command that runs a program while there is no copy, and so no server that it may reach.
+
+    The original's addresses cannot be listed, because any proxy or tunnel may lead to it.
+
+    Raises:
+        HostError: the program cannot be confined, and the original is running.
+    """
+    if reason := _why_unconfined(is_enabled=is_enabled):
+        _original(project).reject(reason)
+        yield argv
+        return
+    ports = {port.number for service in project.services.values() for port in service.published}
+    resolvers = [] if _DNS_PORT in ports else _resolvers()
+    with tempfile.NamedTemporaryFile() as log:
+        yield _confined(
+            argv, hosts=[], proxies=[], published=[], log=log.name, resolvers=resolvers
+        )
+        published = tuple(f":{port}" for port in ports)  # these will lead to the copy
+        refused = _refusals(Path(log.name))
+        _report(project, [address for address in refused if not address.endswith(published)])
+
+
+def confined_to(
+    argv: Sequence[str], hosts: Sequence[str], addresses: Sequence[str], log: str
+) -> Sequence[str] | None:
+    """Return a command whose only IP destinations are these, or None if it cannot be confined."""
     if not _can_confine():
-        return argv
+        return None
     return _confined(
-        argv, hosts=[], proxies=[], published=[], log=os.devnull, allows_remote=True
+        argv,
+        hosts=hosts,
+        proxies=addresses,
+        published=[],
+        log=log,
+        resolvers=_resolvers(),
+        allows_all_sockets=True,
     )
+
+
+def _why_unconfined(*, is_enabled: bool) -> str:
+    """Return why programs are not confined, or "" if they are."""
+    if not is_enabled:
+        return "the option confine-clients is false"
+    if not _can_confine():
+        return "this machine cannot confine programs, which requires Linux 5.6 and ptrace"
+    return ""
+
+
+def _original(project: Project) -> Original:
+    with contextlib.closing(connect()) as client:
+        # This module imports the docker package. ``connect`` has checked that it is installed.
+        from splitbrain.substrates.docker.engine import Engine
+
+        return Original(project, Engine(client).call_now("containers"))
+
+
+def _resolvers() -> list[str]:
+    with contextlib.suppress(OSError):
+        settings = Path("/etc/resolv.conf").read_text("utf-8", "replace")
+        if servers := re.findall(r"^nameserver\s+([^\s%]+)", settings, re.MULTILINE):
+            return servers
+    return ["127.0.0.1"]
+
+
+def _refusals(log: Path) -> list[str]:
+    return sorted(set(log.read_text("utf-8", "replace").splitlines())) if log.exists() else []
+
+
+def _report(project: Project, addresses: Collection[str]) -> None:
+    if not addresses:
+        return
+    try:
+        original = _original(project)
+    except HostError:  # the run reports that Docker is unavailable
+        original = Original(project, ())
+    parts = {address: original.part_at(address) for address in addresses}
+    if inside := [f"{address} ({part})" for address, part in parts.items() if part]:
+        note_once(
+            "a client tried to connect to the ORIGINAL of the Compose project, at "
+            f"{', '.join(inside[:_LISTED_MAX])}. The connection was refused, so the original is "
+            "unchanged and the copy did not get these requests. Use only the addresses in the "
+            "init request, or a port in the project's ports"
+        )
+    if others := [address for address, part in parts.items() if not part]:
+        note_once(
+            f"clients were not allowed to connect to {', '.join(others[:_LISTED_MAX])}, "
+            "which is outside the copy of the Compose project. If a node advertises that "
+            "address, make it advertise a published port. If the client downloads its "
+            "dependencies, build it or run it once before the test. Otherwise, see the options "
+            "client-service and confine-clients"
+        )
 
 
 def _confined(argv: Sequence[str], **policy: object) -> Sequence[str]:

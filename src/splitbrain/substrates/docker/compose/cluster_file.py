@@ -20,6 +20,7 @@ from typing import Any, Final
 from splitbrain.errors import CannotError, RequestError, UnknownName
 from splitbrain.substrates.addresses import address_of
 from splitbrain.substrates.docker.compose.config import Project, ServiceMount, tcp_port
+from splitbrain.substrates.docker.compose.original import endpoints_in
 from splitbrain.substrates.docker.image import connect
 from splitbrain.substrates.docker.options import DockerOptions
 
@@ -158,15 +159,26 @@ class ClusterFile:
             )
 
     def one_off(self, service: str, argv: Sequence[str]) -> dict[str, Any]:
-        """Return a file that runs one command in a service, without a network or writable mounts."""
+        """Return a file that runs one command in a service, without a network or writable mounts.
+
+        A socket or a FIFO works even in a read-only mount, so each one is hidden.
+        """
         content = self._templates()
         entry = content["services"][service]
         entry |= {"entrypoint": [_escaped(word) for word in argv], "command": []}
-        entry["volumes"] += [
-            {**_volume_entry(mount, mount.source), "read_only": True}
-            for mount in self.project.services[service].mounts
-            if mount.kind == "bind"
-        ]
+        volumes = {}
+        mounts = [each for each in self.project.services[service].mounts if each.kind == "bind"]
+        for mount in sorted(mounts, key=lambda each: each.target):
+            volumes[mount.target] = {**_volume_entry(mount, mount.source), "read_only": True}
+            for path in endpoints_in(mount.source):
+                inside = os.path.join(mount.target, os.path.relpath(path, mount.source))
+                target = os.path.normpath(inside)
+                if os.path.isdir(path):
+                    volumes[target] = {"type": "tmpfs", "target": _escaped(target)}
+                else:
+                    null = ServiceMount("bind", os.devnull, target, is_read_only=True)
+                    volumes[target] = _volume_entry(null, os.devnull)
+        entry["volumes"] += volumes.values()
         return {**content, "services": {service: entry}}
 
     def mounts(self) -> dict[str, Sequence[ServiceMount]]:

@@ -24,6 +24,12 @@ _RESTARTS: Final = {"any": "always", "none": "no"}
 _DEFINED: Final = ("networks", "volumes", "secrets", "configs")
 """The keys with which a service refers to definitions at the top level."""
 _LISTED_MAX: Final = 3
+_DEFAULT_FILES: Final = (
+    "compose.yaml",
+    "compose.yml",
+    "docker-compose.yml",
+    "docker-compose.yaml",
+)
 
 
 @dataclass(frozen=True)
@@ -88,7 +94,8 @@ class Project:
         self.command, is_v1 = _find_compose()
         config = _resolve(self.command, files, is_v1=is_v1)
         self._config = config
-        self.file = Path(files[0]).absolute()
+        self._files = [Path(file).absolute() for file in files]
+        self.file = self._files[0]
         self._directory = self.file.parent
         self.name: str = config.get("name") or _default_name(self._directory)
         everything = self._entries = config.get("services") or {}
@@ -147,6 +154,14 @@ class Project:
 
     def report_changes(self, *, is_sweep: bool) -> None:
         """Print how a copy differs from the result of ``compose up``, if the file is affected."""
+        if unused := unused_files(self._files):
+            paths = [os.path.relpath(file) for file in (*self._files, *unused)]
+            names = " and ".join(paths[len(self._files) :])
+            value = " --compose ".join(paths) if is_sweep else ",".join(paths)
+            note_once(
+                f"the test does not use {names}, which 'docker compose up' would apply. "
+                f"To include it, pass --compose {value}"
+            )
         users: dict[str, dict[str, list[str]]] = {}
         for name in self.services:
             for key, rule, _ in self._findings(self._entries[name]):
@@ -388,14 +403,37 @@ def _is_active(entry: Mapping[str, Any]) -> bool:
     return "profiles" not in entry or not active.isdisjoint(entry["profiles"])
 
 
-def _default_name(directory: Path) -> str:
-    """Compose 1 does not print the project's name."""
-    name = os.environ.get("COMPOSE_PROJECT_NAME")
+def unused_files(files: Sequence[Path]) -> list[Path]:
+    """Return the files that Compose would add to the first one, if no file were named."""
+    first, directory = files[0], files[0].parent
+    if listed := _variable("COMPOSE_FILE", directory):
+        separator = _variable("COMPOSE_PATH_SEPARATOR", directory) or os.pathsep
+        defaults = [directory / name for name in listed.split(separator)]
+    elif first.name in _DEFAULT_FILES:
+        overrides = [directory / name.replace(".", ".override.") for name in _DEFAULT_FILES]
+        defaults = [first, *filter(Path.is_file, overrides)]
+    else:
+        return []
+    if first.resolve() not in map(Path.resolve, defaults):
+        return []
+    used = {file.resolve() for file in files}
+    return [file for file in defaults if file.resolve() not in used]
+
+
+def _variable(name: str, directory: Path) -> str:
+    """Return a setting of Compose, from the environment or else from the project's ``.env``."""
+    value = os.environ.get(name, "")
     with contextlib.suppress(OSError):
         variables = (directory / ".env").read_text("utf-8", "replace")
-        if assignment := re.search(r"^COMPOSE_PROJECT_NAME=(\S+)", variables, re.MULTILINE):
-            name = name or assignment[1]
-    return re.sub(r"[^-_a-z0-9]", "", (name or directory.name).lower())
+        if assignment := re.search(rf"^(?:export )?{name}=(\S+)", variables, re.MULTILINE):
+            value = value or assignment[1].strip("'\"")
+    return value
+
+
+def _default_name(directory: Path) -> str:
+    """Compose 1 does not print the project's name."""
+    name = _variable("COMPOSE_PROJECT_NAME", directory) or directory.name
+    return re.sub(r"[^-_a-z0-9]", "", name.lower())
 
 
 def _run(argv: Sequence[str]) -> subprocess.CompletedProcess[str]:

@@ -27,7 +27,7 @@ import socket
 import struct
 import sys
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 _ARCHITECTURES = {
     "x86_64": (0xC000003E, (317, 42, 44, 46, 307, 50)),
@@ -48,10 +48,22 @@ _MESSAGE_NAME = struct.Struct("QI")
 _MESSAGE_BYTES, _MESSAGES_MAX, _ADDRESS_BYTES_MAX = 64, 1024, 128
 _MAPPED = "::ffff:"
 _DNS_PORT = 53
+_SYSTEM_SOCKETS = (
+    "/dev/log",
+    "/run/avahi-daemon/",
+    "/run/nscd/",
+    "/run/systemd/journal/",
+    "/run/systemd/resolve/",
+    "/run/systemd/userdb/",
+    "/var/lib/sss/pipes/",
+)
+"""The services with which the C library looks up names and writes to the system log."""
 _NOT_STARTED = 127
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
 Address = tuple[str, int]
+SocketPath = str
+"""The absolute path of a Unix socket, or an abstract name that starts with a NUL."""
 
 
 class Policy:
@@ -62,7 +74,8 @@ class Policy:
         proxies: further addresses that lead to the copy, as ``host:port``.
         published: for each published port, its host (or ""), its number, and the address behind it.
         log: the file to which each refused address is appended.
-        allows_remote: whether only the addresses of this machine are refused.
+        resolvers: the IP addresses of this machine's DNS servers.
+        allows_all_sockets: whether no Unix socket is refused.
     """
 
     def __init__(
@@ -71,36 +84,65 @@ class Policy:
         proxies: list[str],
         published: list[tuple[str, int, str, int]],
         log: str,
-        allows_remote: bool = False,
+        resolvers: Sequence[str] = (),
+        allows_all_sockets: bool = False,
     ) -> None:
-        self._allows_remote = allows_remote
+        self._resolvers = resolvers
+        self._allows_all_sockets = allows_all_sockets
         self._hosts = hosts
         self._proxies = proxies
         self._published = published
         self._log = log
-        self._refused: set[Address] = set()
+        self._refused: set[str] = set()
         self.own_ports: set[int] = set()
         """The ports at which the program itself listens."""
+        self.own_sockets: set[object] = set()
+        """The ``_identity`` of each Unix socket at which the program itself listens."""
 
     def destination(self, address: Address) -> Address | None:
         """Return where a connection to an address leads, or None if it must be refused."""
         host, port = address
-        if host in self._hosts or f"{host}:{port}" in self._proxies or port == _DNS_PORT:
+        if host in self._hosts or f"{host}:{port}" in self._proxies:
             return address
-        if not _is_local(host):
-            return address if self._allows_remote else None
+        is_local = _is_local(host)
         matches = [entry for entry in self._published if entry[1] == port]
-        if matches:
+        if is_local and matches:
             _, _, container, target = max(matches, key=lambda entry: entry[0] == host)
             return container, target
-        return address if port in self.own_ports else None
+        is_resolver = port == _DNS_PORT and host in self._resolvers
+        return address if is_resolver or (is_local and port in self.own_ports) else None
 
-    def record_refusal(self, address: Address) -> None:
-        if address not in self._refused:
-            self._refused.add(address)
+    def allows_socket(self, path: SocketPath) -> bool:
+        """Any other socket may be the original's, or lead to it as Docker's socket does.
+
+        Raises:
+            OSError: the file does not exist.
+        """
+        if self._allows_all_sockets or _identity(path) in self.own_sockets:
+            return True
+        return _displayed(path).startswith(_SYSTEM_SOCKETS)
+
+    def record_refusal(self, address: Address | SocketPath) -> None:
+        if isinstance(address, str):
+            text = _displayed(address)
+        else:
             host, port = address
-            with open(self._log, "a", encoding="ascii") as log:
-                log.write(f"[{host}]:{port}\n" if ":" in host else f"{host}:{port}\n")
+            text = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        if text not in self._refused:
+            self._refused.add(text)
+            with open(self._log, "ab") as log:
+                log.write(os.fsencode(f"{text}\n"))
+
+
+def _identity(path: SocketPath) -> object:
+    if path.startswith("\0"):
+        return path
+    status = os.stat(path)
+    return status.st_dev, status.st_ino
+
+
+def _displayed(path: SocketPath) -> str:
+    return path.replace("\0", "@") if path.startswith("\0") else os.path.realpath(path)
 
 
 def _is_local(host: str) -> bool:
@@ -142,8 +184,18 @@ class _HeldCall:
         finally:
             os.close(process)
 
-    def addresses(self) -> Iterator[Address]:
-        """Yield the IP destinations of the call."""
+    def socket_path(self, name: bytes) -> SocketPath:
+        """Return the socket that a name denotes in the calling thread."""
+        if name.startswith(b"\0"):
+            return os.fsdecode(name)
+        process = f"/proc/{self._thread}/"
+        path = os.fsdecode(name.partition(b"\0")[0])
+        if path.startswith("/proc/self/"):
+            return process + path.removeprefix("/proc/self/")
+        return process + ("root" if path.startswith("/") else "cwd/") + path
+
+    def addresses(self) -> Iterator[Address | SocketPath]:
+        """Yield the destinations of the call."""
         for pointer, size in self._names():
             name = self._read(pointer, min(size, _ADDRESS_BYTES_MAX)) if pointer else b""
             family = int.from_bytes(name[:2], sys.byteorder)
@@ -152,6 +204,8 @@ class _HeldCall:
                 yield socket.inet_ntop(family, name[4:8]), port
             elif family == socket.AF_INET6:
                 yield socket.inet_ntop(family, name[8:24]).removeprefix(_MAPPED), port
+            elif family == socket.AF_UNIX:
+                yield self.socket_path(name[2:])
 
     def _names(self) -> list[tuple[int, int]]:
         _, pointer, size, _, name, name_size = self._arguments
@@ -173,8 +227,17 @@ def _decide(call: _HeldCall, policy: Policy) -> None:
         with call.open_socket() as server:
             if server.family in (socket.AF_INET, socket.AF_INET6):
                 policy.own_ports.add(server.getsockname()[1])
+            elif server.family == socket.AF_UNIX:
+                path = call.socket_path(os.fsencode(server.getsockname()))
+                with contextlib.suppress(OSError):  # the file has been renamed
+                    policy.own_sockets.add(_identity(path))
         return call.respond(None)
     for address in call.addresses():
+        if isinstance(address, str):
+            if policy.allows_socket(address):
+                continue
+            policy.record_refusal(address)
+            return call.respond(errno.ECONNREFUSED)
         destination = policy.destination(address)
         if destination == address:
             continue
