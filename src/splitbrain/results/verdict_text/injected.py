@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from splitbrain.checkers.bands import IDLENESS, NO_TRIGGER, REJECTED
 from splitbrain.checkers.first_write import POD_CRASHES
 from splitbrain.checkers.result_text import name_list
 from splitbrain.contracts.spec import TestSpec
@@ -37,17 +38,34 @@ def skipped_lines(spec: TestSpec | None, history: Sequence[Op]) -> list[Line]:
 
 
 def injected_lines(bands: Sequence[Application]) -> list[Line]:
-    bands = [band for band in bands if band.effect != "no-effect" and not band.missed]
-    # Omit a fault that was probed but never confirmed, or that other faults always masked.
+    """Count the faults that had an effect, and separately those that other faults masked."""
+    masked = [band for band in bands if _is_masked_by_fault(band)]
+    bands = [band for band in bands if band.effect not in ("no-effect", "masked")]
+    bands = [band for band in bands if not band.missed]
+    # Omit a kind of fault that was probed but never confirmed.
     effective = {band.fault for band in bands if band.effect == "effective" or not band.proof}
-    pod_nouns = {band.fault: POD_CRASHES[band.fault] for band in bands if band.removes_pod}
-    counts = Counter(
-        pod_nouns.get(band.fault, band.fault) for band in bands if band.fault in effective
-    )
-    text = and_list([_fault_count_text(*item) for item in sorted(counts.items())])
+    text = _counts_text([band for band in bands if band.fault in effective])
     if event_count := sum(bool(band.event) for band in bands if band.fault in effective):
         text += f", {event_count} of them triggered by an event"
+    if masked:
+        pronoun = "it" if len(masked) == 1 else "them"
+        text = (
+            f"{text or 'none'}; not counting {_counts_text(masked)}, because another fault "
+            f"masked {pronoun}"
+        )
     return [("faults", text), *event_lines(bands)]
+
+
+def _is_masked_by_fault(band: Application) -> bool:
+    """A fault is also masked if it had nothing to act on."""
+    causes = {proof.get("masked") for proof in band.proof}
+    return band.effect == "masked" and bool(causes - {IDLENESS, NO_TRIGGER, REJECTED})
+
+
+def _counts_text(bands: Sequence[Application]) -> str:
+    pod_nouns = {band.fault: POD_CRASHES[band.fault] for band in bands if band.removes_pod}
+    counts = Counter(pod_nouns.get(band.fault, band.fault) for band in bands)
+    return and_list([_fault_count_text(*item) for item in sorted(counts.items())])
 
 
 def leader_lines(events: Sequence[Mapping[str, Any]]) -> list[Line]:
