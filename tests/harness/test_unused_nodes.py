@@ -7,16 +7,26 @@ import sys
 import pytest
 
 import splitbrain as sb
+from splitbrain.substrates.docker.compose.client_access import _can_confine
 
 pytestmark = pytest.mark.processes
 
 SERVER = """
-import os, socketserver, sys
+import socket, socketserver, sys, threading
 
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
         for line in self.rfile:
             verb, *words = line.decode().split()
+            if verb == "VIA":
+                host, port = words[0].split(":")
+                with socket.create_connection((host, int(port))) as node:
+                    node.sendall(" ".join(words[1:]).encode() + b"\\n")
+                    self.wfile.write(node.recv(100))
+                continue
+            if verb == "ALIAS":
+                self.wfile.write(b"127.0.0.1:%d\\n" % alias.server_address[1])
+                continue
             if verb == "SET":
                 data[words[0]] = words[1]
             reply = sys.argv[2] if verb == "WHERE" else data.get(words[0], "-")
@@ -25,6 +35,8 @@ class Handler(socketserver.StreamRequestHandler):
 data = {}
 socketserver.ThreadingTCPServer.allow_reuse_address = True
 server = socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler)
+alias = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
+threading.Thread(target=alias.serve_forever, daemon=True).start()
 print("listening", flush=True)
 server.serve_forever()
 """
@@ -46,6 +58,21 @@ def perform(line):
         return ask(ask(own, "WHERE"), line)
     if habit == "numbered-lookup":
         return ask(ask(own, f"WHERE {time.time_ns()}"), line)
+    if habit == "ping":
+        ask(own, "WHERE")
+        return ask(other, line)
+    if habit == "undeclared-port":
+        return ask(ask(own, "ALIAS"), line)
+    if habit == "proxied":
+        return ask(other, f"VIA {own} {line}")
+    if habit == "slow":
+        time.sleep(0.8)
+        return ask(other, line)
+    if habit == "telemetry":
+        try:
+            ask(other, "WHERE")
+        except OSError:
+            pass
     if habit == "fallback":  # writes go to both servers, so the history has no anomaly
         reply = ask(other, line)
         try:
@@ -65,14 +92,51 @@ for line in sys.stdin:
         if body["type"] == "init":
             own = body["address"]
         elif body["type"] == "write":
-            perform(f"SET {body['key']} {body['value']}")
+            perform(f"SET {body['key']} {json.dumps(body['value']).encode().hex()}")
         elif (value := perform(f"GET {body['key']}")) == "-":
             reply |= {"type": "error", "code": 20}
         else:
-            reply["value"] = int(value)
+            reply["value"] = json.loads(bytes.fromhex(value))
     except OSError:
         reply |= {"type": "error", "code": 13}
     print(json.dumps({"src": request["dest"], "dest": request["src"], "body": reply}), flush=True)
+"""
+PLUGIN = """
+import socket, sys
+import splitbrain as sb
+
+def ask(port, line):
+    with socket.create_connection(("localhost", port), 1) as connection:
+        connection.sendall(line.encode() + b"\\n")
+        return connection.recv(100).decode().strip()
+
+class Client:
+    def __init__(self, address, timeout_s):
+        self.port = int(address.split(":")[1])
+
+    def request(self, line):
+        try:
+            ask(self.port, "WHERE")
+            return ask({other}, line)
+        except OSError as error:
+            raise sb.Undetermined("no-answer", str(error)) from error
+
+    def get(self, key):
+        value = self.request(f"GET {{key}}")
+        return None if value == "-" else int(value)
+
+    def put(self, key, value):
+        self.request(f"SET {{key}} {{value}}")
+
+class Store(sb.SystemUnderTest):
+    name = "misdirected"
+    client = Client
+
+    def program(self, spec, node, links):
+        port = node.address.split(":")[1]
+        return sb.Program(name="store", argv=(sys.executable, "-S", {server!r}, port, "-"))
+
+SYSTEMS = {{"misdirected": Store}}
 """
 LOST_REPLIES = ("lost-reply", {"share": 0.5, "after_ms": 50, "ending": "close"})
 
@@ -87,6 +151,10 @@ def run(tmp_path):
     python = f"{sys.executable} -S"
 
     def run(habit, fault, **options):
+        load = tmp_path / "system.toml"
+        if habit == "plugin":
+            load = tmp_path / "plugin.py"
+            load.write_text(PLUGIN.format(server=str(tmp_path / "server.py"), other=port))
         (tmp_path / "system.toml").write_text(
             f'command = "{python} {tmp_path}/server.py {{port}} {{address}}"\n'
             f'client = "{python} {tmp_path}/client.py {habit} 127.0.0.1:{port}"\n'
@@ -94,8 +162,10 @@ def run(tmp_path):
         )
         return sb.run(
             "register",
-            load=str(tmp_path / "system.toml"),
+            load=str(load),
+            **({"system": "misdirected"} if habit == "plugin" else {}),
             on="local",
+            nodes=1,
             concurrency=2,
             rate=200,
             time_limit=2,
@@ -105,8 +175,9 @@ def run(tmp_path):
         )
 
     command = [sys.executable, "-S", tmp_path / "server.py", str(port), "-"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE) as other:
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as other:
         other.stdout.readline()
+        run.other = f"127.0.0.1:{port}"
         yield run
         other.kill()
 
@@ -120,6 +191,39 @@ def test_operations_that_succeed_without_the_nodes_make_a_run_unknown(run, habit
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
     assert "the clients did not use the nodes" in str(result)
     assert f"while every node was {state}" in str(result)
+
+
+@pytest.fixture
+def confinable():
+    if not _can_confine():
+        pytest.skip("this machine cannot confine programs")
+
+
+@pytest.mark.usefixtures("confinable")
+@pytest.mark.deep_except("ping")
+@pytest.mark.parametrize("habit", ["ping", "plugin", "slow"])
+def test_client_that_needs_another_server_makes_a_run_unknown(run, habit):
+    result = run(habit, ("pause", "n1"), **{"op-timeout": 3})
+    assert (result.verdict, result.reason) == ("unknown", "no-effect")
+    assert f"only if they can connect to {run.other}" in str(result)
+    assert "did not stop" not in str(result)
+
+
+@pytest.mark.usefixtures("confinable")
+@pytest.mark.deep_except("undeclared-port")
+@pytest.mark.parametrize("habit", ["undeclared-port", "proxied", "telemetry"])
+def test_other_addresses_of_a_correct_client_keep_a_run_valid(run, habit):
+    result = run(habit, ("pause", "n1"))
+    assert result.valid
+    assert "not verified" not in str(result)
+    assert (f"sent no operation to {run.other}" in str(result)) == (habit == "telemetry")
+
+
+@pytest.mark.deep
+@pytest.mark.usefixtures("confinable")
+def test_check_of_a_program_warns_about_another_server(run, caplog):
+    run("ping", ("pause", "n1"), **{"check-client-replies": True})
+    assert f"works only if it can connect to {run.other}" in caplog.text
 
 
 @pytest.mark.deep

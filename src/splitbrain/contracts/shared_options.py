@@ -114,6 +114,7 @@ class RunOptions(Options, owner="run"):
         None,
         "After a test with faults on real nodes, pause all nodes for a fraction of a second. If an "
         "operation still succeeds, the clients did not use the nodes, and the verdict is unknown. "
+        "It is also unknown if a new client works only with a server outside the test. "
         "The default is true, except on Kubernetes.",
     )
     expected_log: str | None = option(

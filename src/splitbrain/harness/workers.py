@@ -13,8 +13,8 @@ completion type:
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Any
 
@@ -288,6 +288,17 @@ class ClientWorker(Worker):
 
     def _start(self, op: Op) -> Op:
         return op if self._on_start is None else self._on_start(self.thread)
+
+    @asynccontextmanager
+    async def twin(self) -> AsyncIterator[ClientWorker]:
+        """Provide a worker for ``execute_unrecorded``, with a new client of the same node."""
+        twin = ClientWorker(
+            self.thread, self._on_finished, self._on_failure, self._factory, self.node
+        )
+        try:
+            yield twin
+        finally:
+            await twin.close()
 
     async def execute_unrecorded(self, op: Op, limit_s: float) -> Op:
         """Execute an operation in the caller's task, outside the history. The worker must be idle."""

@@ -12,8 +12,10 @@ import contextlib
 import functools
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Mapping
+from functools import partial
 from typing import Any, Final, TypeVar
 
+from splitbrain.contracts.fence import FENCE, Fence
 from splitbrain.contracts.revisions import reporting
 from splitbrain.contracts.workload import METHODS, Body
 from splitbrain.env.threads import CallThread
@@ -71,6 +73,7 @@ def outcome(
 async def session_of(make: Callable[[], Any]) -> Any:
     """Create a session, and give it its own thread unless its methods are coroutines."""
     thread = CallThread()
+    thread.submit(partial(_adopt_fence, FENCE.get()))
     try:
         session = await thread.call(make)
     except BaseException:
@@ -80,6 +83,10 @@ async def session_of(make: Callable[[], Any]) -> Any:
         thread.end()
         return session
     return _InThread(session, thread)
+
+
+def _adopt_fence(fence: Fence | None) -> None:
+    FENCE.set(fence)
 
 
 def unwrapped(wrapper: Any) -> Any:

@@ -72,7 +72,11 @@ from splitbrain.checkers.runs.outside_files import (
     recovered_statement,
 )
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP, incomplete_sequences, plays
-from splitbrain.checkers.runs.served_elsewhere import ClientRecord, served_statement
+from splitbrain.checkers.runs.served_elsewhere import (
+    ClientRecord,
+    needed_statement,
+    served_statement,
+)
 from splitbrain.checkers.runs.struck_writes import (
     BYPASS_ADVICE,
     PROXY_BYPASSED,
@@ -291,7 +295,7 @@ class Earned:
                 if recovered
                 else ()
             ),
-            *_pause_problems(pauses),
+            *(() if elsewhere else _pause_problems(pauses)),
             *_bypass_problems(history),
             # A stuck cluster can keep faults and functions from working, so it is reported first.
             *stuck,
@@ -778,6 +782,8 @@ def _served_elsewhere(
 ) -> Statement | None:
     if record.served:
         return served_statement(record.served, "paused")
+    if record.needed:
+        return needed_statement(record.needed)
     if not record.nodes_stay_dead:
         return None
     outages = disproved_pauses(history, nodes, bound=False, faults=CRASHES)

@@ -3,6 +3,9 @@
 After the final reads, each client repeats one of its reads, and then again while all nodes are
 briefly paused. The same follows for a write that is safe to repeat. None of this is in the history.
 The experiment needs no knowledge of addresses, protocols, or the proxies in between.
+
+A client that needs its node, but sends its operations elsewhere, passes that experiment. A new
+client of each node therefore repeats the same operations behind a fence (``contracts.fence``).
 """
 
 from __future__ import annotations
@@ -10,16 +13,20 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Awaitable, Mapping, Sequence
+from collections.abc import Awaitable, Collection, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 import msgspec
 
 from splitbrain.checkers.first_write import is_write
 from splitbrain.checkers.runs.served_elsewhere import CLIENT_CHECK, ClientRecord
+from splitbrain.contracts.fence import OwnsAddresses, fenced, outside_dependence
 from splitbrain.contracts.services import services_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.contracts.substrate_capabilities import provides
 from splitbrain.contracts.testbed import Node
 from splitbrain.contracts.witness_keys import KEYS_END
 from splitbrain.env.tasks import end_tasks
@@ -66,6 +73,8 @@ class ClientCheck(RunObserver):
         self._spared = {node for each in services if each.is_spared for node in each.nodes}
         self._unused_keys = itertools.count(KEYS_END - 1, -1)
         self._record: ClientRecord | None = None
+        self._needed: set[str] = set()
+        self._unneeded: set[str] = set()
 
     async def after_final(self) -> None:
         if self._run.is_stopped or self._run.skips_recovery:
@@ -80,8 +89,19 @@ class ClientCheck(RunObserver):
         if served and self._spared:
             served, why_not = {}, "the services with faults=False may have served them"
         is_wanted = RunOptions.of(self._spec).verify_clients is not False
+        if is_wanted and not served:
+            try:
+                await self._find_outside_servers()
+            except (SplitbrainError, OSError) as error:
+                why_not = why_not or str(error)
         stay_dead = is_wanted and not self._spec.traits.restarts_nodes
-        self._record = ClientRecord(served=served, why_not=why_not, nodes_stay_dead=stay_dead)
+        self._record = ClientRecord(
+            served=served,
+            why_not=why_not,
+            nodes_stay_dead=stay_dead,
+            needed=sorted(self._needed),
+            unneeded=sorted(self._unneeded),
+        )
 
     def end_marker(self) -> Mapping[str, Any]:
         return {CLIENT_CHECK: msgspec.to_builtins(self._record)} if self._record else {}
@@ -96,12 +116,66 @@ class ClientCheck(RunObserver):
                 continue
             has_tried = True
             requests = {worker: requests[worker] for worker in durations}
-            pause_s = min(max(_PAUSE_S[0], _PATIENCE * max(durations.values())), _PAUSE_S[1])
+            pause_s = _pause_for(max(durations.values()))
             if served := await self._successes(requests, pause_s, self._running_nodes()):
                 return Counter(requests[worker].f for worker in served)
         if not has_tried:
             raise HarnessError("no operation could be repeated quickly at the end of the run")
         return {}
+
+    async def _find_outside_servers(self) -> None:
+        """Try a new client of each node. Raise HarnessError if that shows nothing."""
+        testbed = self._setup.testbed
+        workers = {each.node: each for each in self._setup.clients if self._operations_of(each)}
+        if not workers or not provides(testbed, OwnsAddresses):
+            return
+        own = await testbed.own_addresses()
+        results = await asyncio.gather(
+            *(outside_dependence(own, partial(self._works, each)) for each in workers.values())
+        )
+        if not any(results):
+            raise HarnessError("the connections of a new client could not be observed")
+        for worker, result in zip(workers.values(), results, strict=True):
+            if result is None:
+                continue
+            self._unneeded |= result.unneeded
+            is_new = not result.needed <= self._needed
+            if is_new and not await self._lead_to_nodes(result.needed, worker):
+                self._needed |= result.needed
+
+    async def _works(self, worker: ClientWorker) -> bool:
+        """Whether a new client can repeat a worker's operations."""
+        limit_s = self._setup.op_limit_ns / 1e9
+        async with worker.twin() as twin:
+            with suppress(HarnessError):  # a program may exit if it cannot connect
+                for op in self._operations_of(worker):
+                    if not await self._succeeds(twin, op, limit_s):
+                        return False
+                return True
+        return False
+
+    async def _lead_to_nodes(self, addresses: Collection[str], worker: ClientWorker) -> bool:
+        """Whether a client works through these proxies alone, but only while the nodes run."""
+        with fenced((), addresses), suppress(HarnessError):
+            async with worker.twin() as twin:
+                await self._succeeds(twin, self._operations_of(worker)[0], _OPERATION_S)
+                for op in self._operations_of(worker):
+                    durations = await self._successes({twin: op}, _PAUSE_S[1] / _PATIENCE)
+                    if not durations:
+                        return False
+                    pause_s = _pause_for(durations[twin])
+                    if await self._successes({twin: op}, pause_s, self._running_nodes()):
+                        return False
+                return True
+        return False
+
+    def _operations_of(self, worker: ClientWorker) -> list[Op]:
+        return [op for op in (self._read_of(worker), self._overwrite_of(worker)) if op]
+
+    async def _succeeds(self, worker: ClientWorker, op: Op, limit_s: float) -> bool:
+        if op.f == "acquire" and isinstance(op.key, int):  # its own lock may still be held
+            op = msgspec.structs.replace(op, key=next(self._unused_keys))
+        return (await worker.execute_unrecorded(op, limit_s)).type == "ok"
 
     def _read_of(self, worker: ClientWorker) -> Op | None:
         """Return a read, or else the workload's first kind of operation if it must reach a server."""
@@ -129,10 +203,8 @@ class ClientCheck(RunObserver):
         clock = asyncio.get_running_loop().time
 
         async def execute(worker: ClientWorker) -> None:
-            op, began_s = requests[worker], clock()
-            if op.f == "acquire" and isinstance(op.key, int):  # its own lock may still be held
-                op = msgspec.structs.replace(op, key=next(self._unused_keys))
-            if (await worker.execute_unrecorded(op, _OPERATION_S)).type == "ok":
+            began_s = clock()
+            if await self._succeeds(worker, requests[worker], _OPERATION_S):
                 durations[worker] = clock() - began_s
 
         tasks: list[asyncio.Task[None]] = []
@@ -149,6 +221,10 @@ class ClientCheck(RunObserver):
         finally:
             await end_tasks(tasks)
         return in_time
+
+
+def _pause_for(duration_s: float) -> float:
+    return min(max(_PAUSE_S[0], _PATIENCE * duration_s), _PAUSE_S[1])
 
 
 async def _pause(node: Node) -> None:

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from docker import DockerClient
+from splitbrain.contracts.fence import OwnAddresses
 from splitbrain.contracts.testbed import RunInfo
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import (
@@ -111,6 +112,19 @@ class DockerTestbed(PacketTestbed[C]):
         container_labels = labels(self.run.label, node)
         argv = clock_agent_argv(image=self._agent_image, container_labels=container_labels)
         return await Agent.start(argv, run=self.run, target=f"clock agent of {node}", log=log)
+
+    async def own_addresses(self) -> OwnAddresses:
+        """Add the other networks of the containers, and their published ports."""
+        own = await super().own_addresses()
+        hosts, ports = set(own.hosts), set(own.ports)
+        for node in self.nodes.values():
+            details = await self.engine.call("inspect_container", node.host.container)
+            settings = details["NetworkSettings"]
+            for network in (settings.get("Networks") or {}).values():
+                hosts.update(filter(None, map(network.get, ("IPAddress", "GlobalIPv6Address"))))
+            for bindings in (settings.get("Ports") or {}).values():
+                ports.update(int(binding["HostPort"]) for binding in bindings or ())
+        return OwnAddresses(frozenset(hosts), frozenset(ports))
 
     @property
     def _agent_image(self) -> str:

@@ -25,6 +25,7 @@ from typing import Any, Generic, Self, TypeVar, cast
 import msgspec
 
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
+from splitbrain.contracts.fence import OwnAddresses, OwnsAddresses
 from splitbrain.contracts.option import Options, option
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
@@ -46,6 +47,7 @@ from splitbrain.substrates.clocks.client import impossible_faults, problems_here
 from splitbrain.substrates.real.clock_faults import RealClocks
 from splitbrain.substrates.real.links import RealNet
 from splitbrain.substrates.real.node import Host, Paths, RealNode
+from splitbrain.substrates.real.own_addresses import find_own_addresses
 from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
@@ -264,7 +266,9 @@ class _EventReader:
         self._fds.clear()
 
 
-class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Generic[H]):
+class RealTestbed(
+    HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, OwnsAddresses, abc.ABC, Generic[H]
+):
     """The part of ``contracts.testbed.Testbed`` that is common to all substrates with real nodes.
 
     Args:
@@ -347,6 +351,14 @@ class RealTestbed(HasRunInfo, HasRunFiles, Settles, FindsUnixLinks, abc.ABC, Gen
 
     def client_address(self, node: str, *, near: str = "", port: str = "") -> str:
         return self.node(node).ports[port] if port else self.node(node).address
+
+    async def own_addresses(self) -> OwnAddresses:
+        declared = [
+            address
+            for node in self.nodes.values()
+            for address in (node.address, *node.ports.values())
+        ]
+        return await asyncio.to_thread(find_own_addresses, self.run.label, declared)
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
         """Return None, because clients use the network."""

@@ -223,7 +223,13 @@ class NodeClients:
         if not docker.client_service and provides(testbed, ConfinesClients):
             confining = testbed
         timeout_s = op_timeout_of(system, spec)
-        self._clients = Clients(argv, timeout_s, system.driver.login, confining)
+        self._clients = Clients(
+            argv,
+            timeout_s,
+            system.driver.login,
+            confining,
+            is_in_container=bool(docker.client_service),
+        )
         self._testbed = testbed
         self.prefix = testbed.key_prefix if provides(testbed, Inhabited) else ""
         self.openers: Mapping[str, Opener] = {

@@ -11,10 +11,12 @@ import contextlib
 import json
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from functools import partial
 from typing import Any, Final
 
 from splitbrain.contracts.clients import ROUTE, OperationOptions, Route
 from splitbrain.contracts.deployment import Deployment
+from splitbrain.contracts.fence import OwnsAddresses, outside_dependence
 from splitbrain.contracts.substrate_capabilities import HasRunInfo, provides
 from splitbrain.errors import Definite, HarnessError, Undetermined
 from splitbrain.substrates.proxy import TrapSpec
@@ -63,6 +65,7 @@ class ClientCheck:
                 prefix = f"{self._prefix}{node}-"
                 _report(node, await wrong_replies(ask, self._operations, prefix, self._keys))
         if {"read", "write"} <= set(self._operations):
+            await self._check_destinations()
             await self._check_replication()
             await self._check_lost_responses()
 
@@ -82,6 +85,33 @@ class ClientCheck:
         key = f"{self._prefix}{len(self._keys)}"
         self._keys.add(key)
         return key
+
+    async def _check_destinations(self) -> None:
+        testbed = self._deployment.testbed
+        if self._deployment.spec.has_endpoints or not provides(testbed, OwnsAddresses):
+            return
+        own = await testbed.own_addresses()
+        needed: set[str] = set()
+        for node in self._nodes:
+            if dependence := await outside_dependence(own, partial(self._works, node)):
+                needed |= dependence.needed
+        if needed:
+            logging.getLogger(__name__).warning(
+                "warning: the program works only if it can connect to %s, which is not part of "
+                "the test. Unless that is a proxy for the nodes, a run with faults will be "
+                "unknown. Send the requests to the addresses from init",
+                " and ".join(sorted(needed)),
+            )
+
+    async def _works(self, node: str) -> bool:
+        key = self._new_key()
+        try:
+            async with self._client(node) as ask:
+                await KvByMessages(ask).put(key, _OLD)
+                await KvByMessages(ask).get(key)
+        except (Definite, Undetermined, HarnessError):
+            return False
+        return True
 
     async def _check_replication(self) -> None:
         first, *others = self._nodes

@@ -22,7 +22,9 @@ from typing import Any, Final
 
 from splitbrain.contracts.clients import proxied
 from splitbrain.contracts.confinement import ConfinesClients
+from splitbrain.contracts.fence import FENCE
 from splitbrain.errors import HarnessError, HostError, Undetermined
+from splitbrain.substrates.docker.compose.client_access import confined_to
 from splitbrain.systems.client_program.operations import declared_in
 from splitbrain.systems.jsonlines import (
     Ask,
@@ -198,6 +200,7 @@ class Clients:
         timeout_s: the timeout for each reply.
         login: environment variables that contain the login credentials.
         copy: the testbed to which the processes are confined.
+        is_in_container: whether ``argv`` only starts the program elsewhere, beyond any fence.
     """
 
     def __init__(
@@ -206,8 +209,11 @@ class Clients:
         timeout_s: float,
         login: Mapping[str, str] = {},
         copy: ConfinesClients | None = None,
+        *,
+        is_in_container: bool = False,
     ) -> None:
         self._copy = copy
+        self._is_in_container = is_in_container
         self._argv = argv
         self._login = login
         self._timeout_s = timeout_s
@@ -226,6 +232,12 @@ class Clients:
         addresses = {each: proxies[address] for each, address in addresses.items()}
         name = f"c{next(self._client_numbers)}"
         argv = self._copy.confined(self._argv, proxies) if self._copy else self._argv
+        if (fence := FENCE.get()) and argv == self._argv:  # a copy's confinement is stricter
+            fenced = None
+            if not self._is_in_container:
+                fenced = confined_to(argv, fence.hosts, fence.addresses, fence.log)
+            fence.is_enforced = fenced is not None
+            argv = fenced or argv
         process = await ClientProcess.start(argv, name, self._login)
 
         async def ask(body: Mapping[str, Any]) -> Mapping[str, Any]:
