@@ -102,7 +102,7 @@ for line in sys.stdin:
     print(json.dumps({"src": request["dest"], "dest": request["src"], "body": reply}), flush=True)
 """
 PLUGIN = """
-import socket, sys
+import ctypes, socket, struct, sys
 import splitbrain as sb
 
 def ask(port, line):
@@ -113,10 +113,20 @@ def ask(port, line):
 class Client:
     def __init__(self, address, timeout_s):
         self.port = int(address.split(":")[1])
+        self.native = socket.socket()
+        if {is_native}:  # as libpq does, it connects without Python's socket module
+            name = struct.pack("H", socket.AF_INET) + struct.pack(">H4B8x", {other}, 127, 0, 0, 1)
+            ctypes.CDLL(None).connect(self.native.fileno(), name, len(name))
+
+    def close(self):
+        self.native.close()
 
     def request(self, line):
         try:
             ask(self.port, "WHERE")
+            if {is_native}:
+                self.native.sendall(line.encode() + b"\\n")
+                return self.native.recv(100).decode().strip()
             return ask({other}, line)
         except OSError as error:
             raise sb.Undetermined("no-answer", str(error)) from error
@@ -152,9 +162,15 @@ def run(tmp_path):
 
     def run(habit, fault, **options):
         load = tmp_path / "system.toml"
-        if habit == "plugin":
+        if is_plugin := habit.endswith("plugin"):
             load = tmp_path / "plugin.py"
-            load.write_text(PLUGIN.format(server=str(tmp_path / "server.py"), other=port))
+            load.write_text(
+                PLUGIN.format(
+                    server=str(tmp_path / "server.py"),
+                    other=port,
+                    is_native=habit == "native-plugin",
+                )
+            )
         (tmp_path / "system.toml").write_text(
             f'command = "{python} {tmp_path}/server.py {{port}} {{address}}"\n'
             f'client = "{python} {tmp_path}/client.py {habit} 127.0.0.1:{port}"\n'
@@ -163,7 +179,7 @@ def run(tmp_path):
         return sb.run(
             "register",
             load=str(load),
-            **({"system": "misdirected"} if habit == "plugin" else {}),
+            **({"system": "misdirected"} if is_plugin else {}),
             on="local",
             nodes=1,
             concurrency=2,
@@ -217,6 +233,12 @@ def test_other_addresses_of_a_correct_client_keep_a_run_valid(run, habit):
     assert result.valid
     assert "not verified" not in str(result)
     assert (f"sent no operation to {run.other}" in str(result)) == (habit == "telemetry")
+
+
+@pytest.mark.deep
+def test_verdict_names_a_server_that_a_c_library_uses(run):
+    result = run("native-plugin", ("pause", "n1"))
+    assert f"they also send data to {run.other}" in str(result)
 
 
 @pytest.mark.deep

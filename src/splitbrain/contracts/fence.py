@@ -17,7 +17,7 @@ import socket
 import sys
 import tempfile
 from abc import abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -48,6 +48,10 @@ class OwnsAddresses(Protocol):
     @abstractmethod
     async def own_addresses(self) -> OwnAddresses:
         """Return the addresses that currently belong to the test."""
+
+    @abstractmethod
+    def process_connections(self) -> Mapping[int, str]:
+        """Return the destination of each TCP socket on which this process has sent data, by inode."""
 
 
 class Fence:

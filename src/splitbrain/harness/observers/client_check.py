@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 from collections import Counter
-from collections.abc import Awaitable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Any, Final
@@ -21,6 +21,7 @@ from typing import Any, Final
 import msgspec
 
 from splitbrain.checkers.first_write import is_write
+from splitbrain.checkers.result_text import name_list
 from splitbrain.checkers.runs.served_elsewhere import CLIENT_CHECK, ClientRecord
 from splitbrain.contracts.fence import OwnsAddresses, fenced, outside_dependence
 from splitbrain.contracts.services import services_of
@@ -116,7 +117,7 @@ class ClientCheck(RunObserver):
                 continue
             has_tried = True
             requests = {worker: requests[worker] for worker in durations}
-            pause_s = _pause_for(max(durations.values()))
+            pause_s = min(max(_PAUSE_S[0], _PATIENCE * max(durations.values())), _PAUSE_S[1])
             if served := await self._successes(requests, pause_s, self._running_nodes()):
                 return Counter(requests[worker].f for worker in served)
         if not has_tried:
@@ -124,33 +125,49 @@ class ClientCheck(RunObserver):
         return {}
 
     async def _find_outside_servers(self) -> None:
-        """Try a new client of each node. Raise HarnessError if that shows nothing."""
+        """Try a new client of each node. Raise HarnessError if that is inconclusive."""
         testbed = self._setup.testbed
         workers = {each.node: each for each in self._setup.clients if self._operations_of(each)}
         if not workers or not provides(testbed, OwnsAddresses):
             return
         own = await testbed.own_addresses()
+        earlier = testbed.process_connections()
+        opened: set[str] = set()
+
+        def observe() -> None:
+            current = testbed.process_connections()
+            opened.update(current[inode] for inode in current.keys() - earlier.keys())
+
         results = await asyncio.gather(
-            *(outside_dependence(own, partial(self._works, each)) for each in workers.values())
+            *(
+                outside_dependence(own, partial(self._works, each, observe))
+                for each in workers.values()
+            )
         )
         if not any(results):
             raise HarnessError("the connections of a new client could not be observed")
         for worker, result in zip(workers.values(), results, strict=True):
             if result is None:
                 continue
+            opened -= result.needed | result.unneeded
             self._unneeded |= result.unneeded
             is_new = not result.needed <= self._needed
             if is_new and not await self._lead_to_nodes(result.needed, worker):
                 self._needed |= result.needed
+        if escaped := sorted(
+            itertools.filterfalse(own.includes, opened)
+        ):  # as from a C library
+            raise HarnessError(f"they also send data to {name_list(escaped)}, outside the test")
 
-    async def _works(self, worker: ClientWorker) -> bool:
-        """Whether a new client can repeat a worker's operations."""
+    async def _works(self, worker: ClientWorker, observe: Callable[[], None]) -> bool:
+        """Whether a new client can repeat a worker's operations. If so, observe it while open."""
         limit_s = self._setup.op_limit_ns / 1e9
         async with worker.twin() as twin:
             with suppress(HarnessError):  # a program may exit if it cannot connect
                 for op in self._operations_of(worker):
                     if not await self._succeeds(twin, op, limit_s):
                         return False
+                observe()
                 return True
         return False
 
@@ -160,10 +177,10 @@ class ClientCheck(RunObserver):
             async with worker.twin() as twin:
                 await self._succeeds(twin, self._operations_of(worker)[0], _OPERATION_S)
                 for op in self._operations_of(worker):
-                    durations = await self._successes({twin: op}, _PAUSE_S[1] / _PATIENCE)
+                    durations = await self._successes({twin: op}, _OPERATION_S / _PATIENCE)
                     if not durations:
                         return False
-                    pause_s = _pause_for(durations[twin])
+                    pause_s = max(_PAUSE_S[0], _PATIENCE * durations[twin])
                     if await self._successes({twin: op}, pause_s, self._running_nodes()):
                         return False
                 return True
@@ -221,10 +238,6 @@ class ClientCheck(RunObserver):
         finally:
             await end_tasks(tasks)
         return in_time
-
-
-def _pause_for(duration_s: float) -> float:
-    return min(max(_PAUSE_S[0], _PATIENCE * duration_s), _PAUSE_S[1])
 
 
 async def _pause(node: Node) -> None:

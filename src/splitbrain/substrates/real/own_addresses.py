@@ -8,6 +8,7 @@ from collections.abc import Iterable
 
 from splitbrain.contracts.fence import OwnAddresses, ips_of, is_local
 from splitbrain.substrates.addresses import split_address
+from splitbrain.substrates.sockets.diagnostics import open_connections
 from splitbrain.substrates.sockets.listeners import listeners
 from splitbrain.substrates.tools import procfs
 
@@ -30,6 +31,20 @@ def find_own_addresses(label: str, declared: Iterable[str]) -> OwnAddresses:
             else:
                 hosts.add(host)
     return OwnAddresses(frozenset(hosts), frozenset(ports))
+
+
+def find_process_connections() -> dict[int, str]:
+    """Return the connections that this process has opened and used, if the kernel reports them."""
+    try:
+        connections = open_connections(procfs.socket_inodes(os.getpid()))
+    except OSError:
+        return {}
+    listening = {port for _, port, _ in listeners("tcp")}
+    return {
+        each.inode: f"{each.host}:{each.port}"
+        for each in connections
+        if each.sent and each.caller_port not in listening
+    }
 
 
 def _pids(label: str) -> set[int]:

@@ -47,7 +47,10 @@ from splitbrain.substrates.clocks.client import impossible_faults, problems_here
 from splitbrain.substrates.real.clock_faults import RealClocks
 from splitbrain.substrates.real.links import RealNet
 from splitbrain.substrates.real.node import Host, Paths, RealNode
-from splitbrain.substrates.real.own_addresses import find_own_addresses
+from splitbrain.substrates.real.own_addresses import (
+    find_own_addresses,
+    find_process_connections,
+)
 from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
@@ -359,6 +362,9 @@ class RealTestbed(
             for address in (node.address, *node.ports.values())
         ]
         return await asyncio.to_thread(find_own_addresses, self.run.label, declared)
+
+    def process_connections(self) -> Mapping[int, str]:
+        return find_process_connections()
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
         """Return None, because clients use the network."""
