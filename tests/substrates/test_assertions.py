@@ -6,6 +6,8 @@ import json
 import math
 import os
 import re
+import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -16,6 +18,7 @@ from msgspec.structs import replace
 from splitbrain.contracts.node_assertions import NodeAssertions
 from splitbrain.contracts.testbed import Program
 from splitbrain.env.assertions import OUTPUT_VARIABLE
+from splitbrain.substrates.real.assertion_files import AssertionFile
 from splitbrain.substrates.real.assertion_format import AssertionReader
 from splitbrain.substrates.tools.pieces import Piece
 from splitbrain.substrates.tools.spool import Spool, _waiting_pids
@@ -140,6 +143,110 @@ def test_the_final_stop_of_a_server_below_a_wrapper(case, first, on_term, failur
     assert [skipped in text for text in found.skipped] == [True] * bool(skipped)
 
 
+STDIO_WRITER = r"""
+#include <stdio.h>
+#include <stdlib.h>
+#include <sys/stat.h>
+#include <unistd.h>
+
+/* Uses the file like the SDK for C++. A second argument makes it fork after the first. */
+int main(int count, char **texts) {
+    const char *path = getenv("ANTITHESIS_SDK_LOCAL_OUTPUT");
+    if (path) {
+        FILE *file = fopen(path, "w");
+        fchmod(fileno(file), 0644);
+        fputs(texts[1], file);
+        if (count > 2) {
+            if (fork()) pause();
+            fputs(texts[2], file);
+        }
+    }
+    write(1, "written\n", 8);
+    pause();
+}
+"""
+
+
+@pytest.fixture(scope="module")
+def stdio_writer(tmp_path_factory):
+    """A static and stripped program that never flushes, and dies of SIGTERM."""
+    if not shutil.which("cc"):
+        pytest.skip("needs a C compiler; install gcc")
+    program = tmp_path_factory.mktemp("stdio") / "writer"
+    command = ["cc", "-static", "-s", "-xc", "-", "-o", program]
+    subprocess.run(command, input=STDIO_WRITER, text=True, check=True)
+    return program
+
+
+async def install(node, program):
+    path = f"{node.data_dir}/writer"
+    await node.start(Program(name="sleep", argv=("sleep", "600")))
+    await node.put(path, program.read_bytes())
+    await node.exec(["chmod", "755", path])
+    await node.kill()
+    return path
+
+
+@on_each_substrate
+def test_a_failure_is_read_from_the_buffer_of_a_process_that_never_flushes(case, stdio_writer):
+    # The first 4 KiB reach the file, and end inside the failure.
+    text = line("held", condition=True, details="x" * 3900) + line("split") + line("whole")
+
+    async def steps(node):
+        await start(node, (await install(node, stdio_writer), text), "written")
+
+    found = with_node(case, steps)
+    assert set(names(found)) == {"split", "whole"}
+    assert (found.damage, found.skipped) == ("", [])
+
+
+@pytest.mark.parametrize("case", ["local"], indirect=True)
+@pytest.mark.parametrize(
+    ("texts", "skipped"),
+    [
+        (["first"], "just before it was killed"),
+        (["first", "forked"], "buffered but not flushed"),
+    ],
+)
+def test_buffers_are_read_before_a_kill(case, stdio_writer, texts, skipped):
+    async def steps(node):
+        await start(node, (str(stdio_writer), *map(line, texts)), "written")
+        await node.kill()
+
+    found = with_node(case, steps)
+    assert set(names(found)) == set(texts)
+    assert [skipped in text for text in found.skipped] == [True]
+
+
+@pytest.mark.parametrize("case", ["local"], indirect=True)
+def test_only_a_program_with_an_sdk_is_reported_for_a_missing_variable(case, stdio_writer):
+    script = f"env -i sleep 600 & env -i {stdio_writer}; :"
+    found = with_node(case, lambda node: start(node, ("sh", "-c", script), "written"))
+    assert [text.partition(",")[0] for text in found.skipped] == [
+        f"any assertions of writer on {case.nodes[0]}"
+    ]
+
+
+@pytest.mark.parametrize("is_buffered", [False, True])
+def test_failures_count_again_in_the_next_run_on_a_shared_cluster(is_buffered):
+    def piece(data, buffer):
+        if is_buffered:
+            return Piece(1, data.encode(), is_open=True, has_new_mode=True, buffers=[buffer])
+        return Piece(1, buffer.encode(), is_open=True)
+
+    held, file = line("held", condition=True), AssertionFile("n1")
+    file.add([Piece(1, b"" if is_buffered else f"{GO_HEADER}\n".encode(), is_open=True)])
+    file.add([piece(held[:50], held[50:] if is_buffered else held)])
+    file.begin_shutdown()
+    file.add([piece(held[50:], line("between"))])
+    file.finish()
+    assert (file.needs_stop, file.take().violations) == (False, [])
+    file.begin_run()
+    file.add([piece(line("between"), line("next"))])
+    found = file.take()
+    assert (set(names(found)), found.damage) == ({"between", "next"}, "")
+
+
 def test_a_spool_reports_what_it_cannot_keep_apart(tmp_path):
     path = tmp_path / "file"
     with contextlib.closing(Spool(str(path))) as spool:
@@ -262,6 +369,40 @@ def test_each_kind_of_assertion_is_read_from_a_file_that_grows_by_single_bytes()
     assert found.met == {"held", "once", "reached"}
     assert found.declared.keys() - found.met == {"declared", "never"}
     assert (found.damage, found.skipped) == ("", [])
+
+
+@pytest.mark.parametrize("value", [None, 0, 0.0, "", [], {}, 1, math.nan, "x", [0], {"a": 0}])
+def test_a_condition_counts_by_its_truth_value(value):
+    header = GO_HEADER.replace("Go", "Python") + "\n"
+    found = read(
+        (header + line("a", condition=value) + line("s", "sometimes", condition=value)).encode()
+    )
+    assert (names(found), "s" in found.met) == (([], True) if value else (["a"], False))
+    assert not found.damage
+
+
+def test_a_quoted_boolean_is_rejected():
+    assert "a string as its condition" in read(line("a", condition="false").encode()).damage
+
+
+def test_every_message_gives_a_short_and_printable_name_of_its_own():
+    messages = [
+        "",
+        " ",
+        None,
+        7,
+        ["a"],
+        "a\nb\0\x1b[2J",
+        "\ud800",
+        "x" * 9999,
+        "x" * 9999 + "y",
+    ]
+    found = read("".join(map(line, messages)).encode())
+    assert len(set(names(found))) == len(messages)
+    for name, text, _ in found.violations:
+        assert name.strip()
+        assert (name + text).isprintable()
+        assert len(name + text) < 1500
 
 
 KEY_ORDERS = {
@@ -394,3 +535,32 @@ def test_a_hunt_lists_the_assertions_that_were_never_met(tool):  # noqa: F811
     assert (list(output["places"]), output["never_reached"]) == (["started"], ["split vote"])
     assert "never met  sometimes('split vote') at" in done.stderr
     assert "split vote" in (tool.directory / "store/hunt/index.html").read_text()
+
+
+FAILING_START = "import splitbrain, time; splitbrain.always(False, 'recovers')\n"
+
+
+def test_an_error_quotes_the_failed_assertions_and_its_history_is_invalid(tool):  # noqa: F811
+    done = tool.call("run", *service_with(tool.directory, f"{FAILING_START}raise SystemExit(1)"))
+    assert done.returncode == 4, done.stdout + done.stderr
+    assert "failed assertion: always('recovers') was false" in done.stderr
+    assert tool.call("check", "store/latest", "--load=plugin.py").returncode == 1
+
+
+@pytest.mark.deep
+def test_a_hunt_finds_an_assertion_that_fails_during_startup(tool):  # noqa: F811
+    service = service_with(tool.directory, f"{FAILING_START}raise SystemExit(1)")
+    done = tool.call("hunt", *service, "--minutes=0.1", "--jobs=1", "--nemesis=none")
+    assert done.returncode == 1, done.stdout + done.stderr
+    assert "always('recovers') was false" in done.stdout
+
+
+def test_a_failed_assertion_survives_an_interrupt_during_startup(tool):  # noqa: F811
+    marker = tool.directory / "failed"
+    code = f"{FAILING_START}open({str(marker)!r}, 'w'); time.sleep(600)"
+    process = tool.start("run", *service_with(tool.directory, code))
+    wait_for(marker.exists, "the failure")
+    process.send_signal(signal.SIGINT)
+    output = "".join(process.communicate())
+    assert process.returncode == 1, output
+    assert "always('recovers') was false" in output

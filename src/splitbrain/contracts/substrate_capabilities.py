@@ -370,6 +370,10 @@ class ReportsAssertions(Protocol):
     """A node whose program may write the outcomes of its assertions to a file."""
 
     @abstractmethod
+    def begin_run(self) -> None:
+        """Undo the ``begin_shutdown`` of an earlier run on the same cluster."""
+
+    @abstractmethod
     async def collect_assertions(self) -> None:
         """Read that file to its end, even if it must be downloaded."""
 

@@ -29,6 +29,7 @@ import msgspec
 
 from splitbrain.checkers.first_write import CRASHES, may_write
 from splitbrain.checkers.runs.earned import AWAITED_WRITES, FAILING_WRITES, OVERDUE
+from splitbrain.checkers.runs.invariants import BROKEN
 from splitbrain.checkers.runs.node_crash import has_decisive_crash
 from splitbrain.checkers.runs.plays import SEQUENCE_STEP
 from splitbrain.checkers.runs.saturation import SATURATION
@@ -53,6 +54,7 @@ from splitbrain.harness.generator.threads import clients, each_thread, nemesis, 
 from splitbrain.harness.heal import OpenFaults, heal_and_restart
 from splitbrain.harness.interpreter import Done, Interpreter, Invoke, Pseudo, WaitUntil
 from splitbrain.harness.load_gate import Gated, LoadGate
+from splitbrain.harness.observers.assertions import collect_remaining_failures
 from splitbrain.harness.observers.crashes import Crashes
 from splitbrain.harness.observers.marks import Marks
 from splitbrain.harness.observers.selection import observers_of
@@ -166,7 +168,14 @@ async def drive(
     except BaseException as exc:  # noqa: BLE001  # the testbed must still be closed
         failure = failure or exc
     try:
+        if setup.has_testbed and not test.spec.is_simulated and (failure or driver is None):
+            await collect_remaining_failures(setup, failed=failure is not None)
+    except BaseException as exc:  # noqa: BLE001  # the testbed must still be closed
+        failure = failure or exc
+    try:
         await setup.close(failed=failure is not None)
+        if driver is None and not test.spec.is_simulated:
+            _record_early_violations(setup, recorder)
         recorder.flush()
     except BaseException as exc:  # noqa: BLE001  # only the first failure is raised
         failure = failure or exc
@@ -185,6 +194,23 @@ async def drive(
             interrupted=True,
         )
     return driver.progress()
+
+
+def _record_early_violations(setup: Setup, recorder: Recorder) -> None:
+    """Record the failed assertions of a system that never became ready, as the whole history."""
+    time_ns = round(setup.seconds() * 1e9)
+    for index, violation in enumerate(setup.run.visits.violations.values()):
+        value = violation._asdict()
+        recorder.op(
+            Op(
+                index=index,
+                time_ns=time_ns,
+                process=NEMESIS,
+                type="info",
+                f=BROKEN,
+                value=value,
+            )
+        )
 
 
 def _error_to_raise(failure: BaseException) -> BaseException:

@@ -181,6 +181,10 @@ class Setup:
         self.leader_changes: list[LeaderChange] = []
         self._known_leaders = KnownLeaders()
 
+    @property
+    def has_testbed(self) -> bool:
+        return self._testbed_open
+
     def seconds(self) -> float:
         """Return the time since the test began."""
         return self.testbed.time_ns() / 1e9 if self._testbed_open else 0.0

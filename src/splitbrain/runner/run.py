@@ -202,11 +202,12 @@ def run(
             )
             return execution.check(recording, find_causes=find_triggers, report=report)
     except KeyboardInterrupt as error:
-        raise Abandoned(
-            "interrupted; to check the partial history, run "
-            + shlex.join(("splitbrain", "check", str(directory)))
-        ) from error
+        command = shlex.join(("splitbrain", "check", str(directory)))
+        abandoned = Abandoned(f"interrupted; to check the partial history, run {command}")
+        execution.quote_failed_assertions(abandoned)
+        raise abandoned from error
     except (BadOperation, CannotError, HarnessError) as error:
+        execution.quote_failed_assertions(error)
         error.add_note(f"the partial history was saved in {directory}")
         raise
 
@@ -267,6 +268,15 @@ class _Execution:
         self._follower: Follower | None = None
         self._stops_on_anomaly = self._keeps_final_reads = False
         self._decided: Mapping[str, Result] = {}
+
+    def quote_failed_assertions(self, error: SplitbrainError) -> None:
+        """Extend the message of an error that prevents a verdict. Hunts do not show its notes."""
+        if self._visits.violations and not self._test.spec.is_simulated:
+            lines = (
+                f"    failed assertion: {violation.text} ({' and '.join(violation.nodes)})"
+                for violation in self._visits.violations.values()
+            )
+            error.args = ("\n".join((str(error), *lines)),)
 
     def run_in_memory(
         self, *, find_causes: bool, check_after: tuple[type[BaseException], ...]
@@ -354,6 +364,7 @@ class _Execution:
                 journal=journal,
                 events=recorder.event,
             )
+            self._visits = info.visits
 
             async def main(stop: asyncio.Event) -> Progress:
                 progress, cut_short = self._progress, asyncio.Event()
@@ -377,7 +388,7 @@ class _Execution:
                     "the run was aborted by a second interrupt signal, without a verdict; "
                     "all faults were healed"
                 ) from error
-        self._seconds, self._visits = end.time_s, info.visits
+        self._seconds = end.time_s
         self._interrupted = end.interrupted and not self._stop_reason
 
     def _watch(

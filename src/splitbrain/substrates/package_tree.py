@@ -38,6 +38,7 @@ SUPERVISOR = (
             "process_tree",
             "procfs",
             "spool",
+            "stdio_buffers",
             "syscalls",
         )
     ),

@@ -5,20 +5,24 @@ stays the same, because a container would have to be recreated to change its env
 
 The SDK for C++ buffers its lines until the buffer is full or the process exits. A process therefore
 counts as *buffering* while it has its file open, unless its output shows that it flushes. Killing it
-is reported in the verdict, and the lines that it writes during the final shutdown count.
+is reported in the verdict, and the lines that it writes during the final shutdown count. Where the
+spool can read the buffer itself, its lines count at once, and the final shutdown is irrelevant.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Awaitable, Callable, Iterable
+import copy
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
 from splitbrain.contracts.node_assertions import NodeAssertions
+from splitbrain.env.assertions import OUTPUT_VARIABLE
 from splitbrain.env.tasks import end_tasks
 from splitbrain.errors import HostError
 from splitbrain.substrates.real.assertion_format import AssertionReader, note_damage
+from splitbrain.substrates.real.assertion_variable import programs_without_variable
 from splitbrain.substrates.tools.pieces import Piece, Tail
 
 if TYPE_CHECKING:
@@ -33,14 +37,19 @@ _TIME_ERROR_S: Final = 0.05
 
 
 class _Writer:
-    """What is known about the process that writes one file."""
+    """What is known about the process that writes one file.
+
+    Attributes:
+        is_complete: whether all that it wrote before the final shutdown has been read.
+    """
 
     def __init__(self, node: str) -> None:
         self.reader = AssertionReader(node)
         self.state = Piece(0)
         self.size = 0
-        self.has_whole_lines = False
+        self.has_whole_lines = self.is_complete = False
         self._has_flushed = False
+        self._node = node
 
     def record(self, piece: Piece) -> None:
         self.state = piece._replace(data=b"", was_overwritten=False)
@@ -49,6 +58,27 @@ class _Writer:
             self.has_whole_lines = piece.data.endswith(b"\n")
             self._has_flushed |= piece.is_open and self.size < _BUFFER_BYTES_MIN
 
+    def read_buffers(self, found: NodeAssertions) -> None:
+        """Add the whole lines in the buffers. They are read again if they reach the file."""
+        lines = NodeAssertions(found.violations, found.declared, found.met)  # without damage
+        for buffer in self.state.buffers:
+            reader = (
+                copy.deepcopy(self.reader) if self.is_visible else AssertionReader(self._node)
+            )
+            reader.read(buffer.encode("latin-1"), lines)
+
+    def complete(self, found: NodeAssertions) -> None:
+        """Read the file as if it ended with the content of its only buffer."""
+        reader = copy.deepcopy(self.reader)
+        reader.read(self.state.buffers[0].encode("latin-1"), found)
+        reader.finish(found)
+        self.is_complete = True
+
+    @property
+    def is_visible(self) -> bool:
+        """Whether the rest of the file is known. After a fork, several buffers may continue it."""
+        return len(self.state.buffers) == 1
+
     @property
     def is_cpp(self) -> bool:
         """Its first line may still be buffered, but only this SDK changes the file's mode."""
@@ -56,8 +86,12 @@ class _Writer:
         return language == "C++" if language else self.state.has_new_mode
 
     @property
+    def is_pending(self) -> bool:
+        return self.state.is_open and not self.is_complete
+
+    @property
     def may_buffer(self) -> bool:
-        return self.state.is_open and self.reader.language not in _FLUSHING_SDKS
+        return self.is_pending and self.reader.language not in _FLUSHING_SDKS
 
     @property
     def is_buffering(self) -> bool:
@@ -77,6 +111,8 @@ class AssertionFile:
         self.needs_stop = False
         self._node = node
         self._found = NodeAssertions()
+        self._late = NodeAssertions()
+        """What has arrived during the final shutdown, and counts only if another run follows."""
         self._writers: dict[int, _Writer] = {}
         self._has_output = self._has_foreign_writer = self._has_skipped_buffers = False
         self._buffering_at_shutdown: set[int] | None = None
@@ -110,8 +146,23 @@ class AssertionFile:
         }
 
     def before_kill(self) -> None:
-        if self.buffering():
+        writers = [self._writers[number] for number in self.buffering()]
+        if not all(writer.is_visible for writer in writers):
             self._skip_buffers("when it was killed")
+        elif writers:
+            self._has_skipped_buffers = True
+            self.skip(f"any assertions that {self._node} evaluated just before it was killed")
+
+    async def check_variable(self, pids: Collection[int]) -> None:
+        """Report an SDK in these processes that cannot write its assertions anywhere."""
+        self._poll()
+        if not pids or any(writer.state.is_open for writer in self._writers.values()):
+            return  # a program that changes its title may have erased the variable from /proc
+        for name in await asyncio.to_thread(programs_without_variable, pids):
+            self.skip(
+                f"any assertions of {name} on {self._node}, because its environment does not "
+                f"have {OUTPUT_VARIABLE}"
+            )
 
     async def after_stop(self, buffering: dict[int, int], *, has_exited: bool) -> None:
         """Report the buffers that a stop may have discarded.
@@ -129,15 +180,28 @@ class AssertionFile:
 
     def begin_shutdown(self) -> None:
         """From now on, count only the failures that may have been buffered before."""
-        self._buffering_at_shutdown = set(self.buffering())
+        for number in self.buffering():
+            if self._writers[number].is_visible:
+                self._writers[number].complete(self._found)
+        self._buffering_at_shutdown = {
+            number for number, writer in self._writers.items() if writer.is_buffering
+        }
         self.needs_stop = any(writer.may_buffer for writer in self._writers.values())
+
+    def begin_run(self) -> None:
+        """Count all failures again, if an earlier run has left the node running."""
+        self._found.violations += self._late.violations
+        self._late = NodeAssertions()
+        self._buffering_at_shutdown, self.needs_stop = None, False
+        for writer in self._writers.values():
+            writer.is_complete = False
 
     def finish(self) -> None:
         """Account for all that is incomplete at the end of the run."""
         if self.buffering():
             self._skip_buffers("at the end of the run")
-        states = [writer.state for writer in self._writers.values()]
-        self.add(state._replace(is_open=False) for state in states if state.is_open)
+        states = [writer.state for writer in self._writers.values() if writer.is_pending]
+        self.add(state._replace(is_open=False) for state in states)
         if self._has_foreign_writer and not self._has_output:
             self.skip(
                 f"any assertions of {self._node} from the SDK for C++, which must own its file. "
@@ -154,15 +218,19 @@ class AssertionFile:
     def _add(self, piece: Piece) -> None:
         if piece.file not in self._writers:
             self._writers[piece.file] = _Writer(self._node)
-        writer, found = self._writers[piece.file], self._found
+        writer = self._writers[piece.file]
+        found = self._late if writer.is_complete else self._found
         failure_count = len(found.violations)
         if piece.was_overwritten:
             note_damage(found, self._node, "was emptied or overwritten while the node ran")
             writer.reader.finish(found)
         writer.record(piece)
         writer.reader.read(piece.data, found)
-        self._has_output |= bool(piece.data)
+        writer.read_buffers(found)
+        self._has_output |= bool(piece.data or piece.buffers)
         self._has_foreign_writer |= piece.is_foreign
+        if writer.is_complete:
+            return
         if not piece.is_open:
             self._end_writer(writer)
         if self._buffering_at_shutdown is not None:
@@ -187,6 +255,7 @@ class AssertionFile:
                 text = f"{violation.text}, in a line that was flushed when the node stopped"
                 violations.append(violation._replace(text=text))
             else:
+                self._late.violations.append(violation)
                 self.skip(
                     f"a failure on {self._node} during the final shutdown: {violation.text}"
                 )

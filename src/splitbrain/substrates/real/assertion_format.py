@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import zlib
 from typing import Any, Final, Literal
 
 import msgspec
@@ -18,20 +19,32 @@ from splitbrain.substrates.real.assertion_recovery import (
 )
 
 _DETAILS_MAX: Final = 1000
+_MESSAGE_MAX: Final = 200
 _EXCERPT_MAX: Final = 60
 _EVENT: Final = re.compile(r'\{\s*"[^"]+"\s*:')
 
 
 class _Assertion(msgspec.Struct):
-    """One evaluation of an assertion or, without ``hit``, only its declaration."""
+    """One evaluation of an assertion or, without ``hit``, only its declaration.
 
-    message: str
+    The SDK for Python writes any value as the message or the condition, and tests the latter's truth.
+    """
+
+    message: object
     assert_type: Literal["always", "sometimes", "reachability"]
     hit: bool
     must_hit: bool
-    condition: bool
+    condition: object
     location: object = None
     details: object = None
+
+    @property
+    def name(self) -> str:
+        """The message as a short line that is never blank."""
+        name = _printable(str(self.message))
+        if len(name) > _MESSAGE_MAX:  # the checksum keeps similar messages apart
+            return f"{name[:_MESSAGE_MAX]}... {zlib.crc32(name.encode()):08x}"
+        return name if name.strip() else f"unnamed assertion {name!r}"
 
     @property
     def has_failed(self) -> bool:
@@ -41,16 +54,17 @@ class _Assertion(msgspec.Struct):
 
     @property
     def is_met(self) -> bool:
-        return self.hit and (self.condition or self.assert_type != "sometimes")
+        return self.hit and (bool(self.condition) or self.assert_type != "sometimes")
 
     def describe(self, outcome: str = "") -> str:
         function: str = self.assert_type
         if function == "reachability":
             function = "reachable" if self.must_hit else "unreachable"
-        text = f"{function}({self.message!r}) {outcome}".rstrip()
+        message = _shortened(repr(self.message), _DETAILS_MAX)
+        text = f"{function}({message}) {outcome}".rstrip()
         if isinstance(self.location, dict) and self.location.get("file"):
             text += f" at {self.location['file']}:{self.location.get('begin_line')}"
-        return _encodable(text)
+        return _printable(text)
 
     def describe_failure(self) -> str:
         text = self.describe("was false" if self.assert_type == "always" else "was reached")
@@ -62,9 +76,7 @@ class _Assertion(msgspec.Struct):
             return text
         if isinstance(self.details, RawDetails):
             details = details[1:-1].replace('\\"', '"')  # control characters stay escaped
-        if len(details) > _DETAILS_MAX:
-            details = f"{details[:_DETAILS_MAX]}..."
-        return f"{text}, with {details}"
+        return f"{text}, with {_shortened(details, _DETAILS_MAX)}"
 
 
 class AssertionReader:
@@ -151,7 +163,10 @@ class AssertionReader:
         except msgspec.ValidationError as error:
             note_damage(found, self._node, f"has the malformed line {_excerpt(text)}: {error}")
             return
-        name = _encodable(assertion.message)
+        if isinstance(assertion.condition, str) and self.language != "Python":  # even "false"
+            note_damage(found, self._node, f"has a string as its condition: {_excerpt(text)}")
+            return
+        name = assertion.name
         if assertion.must_hit and not only_failure:
             found.declared.setdefault(name, assertion.describe())
             if assertion.is_met:
@@ -179,9 +194,15 @@ def _excerpt(text: str) -> str:
     return repr(text[:_EXCERPT_MAX].strip())
 
 
-def _encodable(text: str) -> str:
-    """Escape lone surrogates, which JSON allows but a history cannot store."""
-    return text.encode(errors="backslashreplace").decode()
+def _shortened(text: str, length_max: int) -> str:
+    return text if len(text) <= length_max else f"{text[:length_max]}..."
+
+
+def _printable(text: str) -> str:
+    """Escape control characters, and lone surrogates, which a history cannot store."""
+    if text.isprintable():
+        return text
+    return "".join(each if each.isprintable() else repr(each)[1:-1] for each in text)
 
 
 def _decode(text: str) -> dict[str, Any] | None:

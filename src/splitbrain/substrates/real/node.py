@@ -605,8 +605,12 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         panics, self._panics = self._panics, []
         return panics
 
+    def begin_run(self) -> None:
+        self.host.assertion_file.begin_run()
+
     async def collect_assertions(self) -> None:
         await self.host.assertion_file.collect()
+        await self.host.assertion_file.check_variable(self.host.pids())
 
     def begin_shutdown(self) -> bool:
         self.host.assertion_file.begin_shutdown()

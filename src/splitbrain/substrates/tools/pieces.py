@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 _COMPARED_BYTES = 1 << 16
@@ -18,6 +19,7 @@ class Piece(NamedTuple):
         is_foreign: whether its writer is a user who is not permitted to change its mode.
         has_new_mode: whether its writer has changed its mode.
         error: why the spool has failed, or "".
+        buffers: what each of its writers has not flushed yet, in Latin-1. It is empty if unknown.
     """
 
     file: int
@@ -28,6 +30,7 @@ class Piece(NamedTuple):
     is_foreign: bool = False
     has_new_mode: bool = False
     error: str = ""
+    buffers: Sequence[str] = ()
 
 
 class Tail:

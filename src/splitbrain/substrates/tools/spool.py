@@ -20,6 +20,7 @@ import struct
 import threading
 
 from splitbrain.substrates.tools.pieces import Piece, Tail
+from splitbrain.substrates.tools.stdio_buffers import StdioBuffers
 
 _SIGNAL = signal.SIGURG
 """Unlike SIGIO, which leases send by default, this signal is ignored unless it is awaited."""
@@ -34,17 +35,20 @@ class _File:
         self.fd = fd
         self.state = Piece(number)
         self.first_status = os.fstat(fd)
+        self.opener: int | None = None
+        self._stdio: StdioBuffers | None = None
         self._version: tuple[object, ...] = ()
         self._tail = Tail()
 
     def read(self, *, is_open: bool) -> Piece | None:
         """Return what has changed. ``is_open`` must have been determined before this call."""
         status = os.fstat(self.fd)
-        version = is_open, status.st_size, status.st_mtime_ns, status.st_mode
+        has_new_mode = status.st_mode != self.first_status.st_mode
+        buffers = self._buffers(status) if is_open and has_new_mode else ()
+        version = is_open, status.st_size, status.st_mtime_ns, status.st_mode, buffers
         if version == self._version:
             return None
         self._version = version
-        has_new_mode = status.st_mode != self.first_status.st_mode
         self.state = self.state._replace(is_open=is_open, has_new_mode=has_new_mode)
         data = self._tail.advance(self._content(status.st_size))
         was_overwritten = data is None
@@ -53,7 +57,16 @@ class _File:
             data = self._tail.advance(self._content(status.st_size)) or b""
         # A process that writes at its old offset after a truncation leaves a hole.
         was_overwritten |= len(data) == status.st_size and data.startswith(b"\0")
-        return self.state._replace(data=data, was_overwritten=was_overwritten)
+        return self.state._replace(data=data, was_overwritten=was_overwritten, buffers=buffers)
+
+    def _buffers(self, status: os.stat_result) -> tuple[str, ...]:
+        """Return what the SDK for C++ will write after the content that has this status."""
+        if self.opener is not None:
+            self._stdio, self.opener = StdioBuffers.find(self.opener, status), None
+        buffers = self._stdio.read() if self._stdio else []
+        if os.fstat(self.fd).st_size != status.st_size:
+            return ()
+        return tuple(buffer.decode("latin-1") for buffer in buffers)
 
     def _content(self, size: int) -> bytes:
         start = self._tail.start
@@ -140,10 +153,11 @@ class Spool:
             self._current = self._install()
             self._files.append(file)
             pids = _waiting_pids(file.first_status.st_ino)
+            file.opener = min(pids) if len(pids) == 1 else None
             file.state = file.state._replace(
                 is_open=True,
                 is_shared=len(pids) > 1 or not self._has_leases,
-                is_foreign=len(pids) == 1 and not _give_to(pids.pop(), file.fd),
+                is_foreign=file.opener is not None and not _give_to(file.opener, file.fd),
             )
             self._pieces.append(file.state)
         finally:

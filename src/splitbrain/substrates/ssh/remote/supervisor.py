@@ -88,6 +88,7 @@ def send_assertions(piece: Piece) -> None:
         fields = piece._replace(
             was_overwritten=piece.was_overwritten and start == 0,
             is_open=piece.is_open or end < len(piece.data),
+            buffers=() if end < len(piece.data) else piece.buffers,
         )._asdict()
         data = base64.b64encode(fields.pop("data")[start:end]).decode()
         send({"push": "assertions", "piece": fields, "data": data})
