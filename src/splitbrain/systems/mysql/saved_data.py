@@ -56,6 +56,8 @@ _OBJECTS: Final = (
     WHERE trigger_schema = %s ORDER BY action_order, 2""",
     """SELECT 'EVENT', event_name, '' FROM information_schema.events WHERE event_schema = %s""",
 )
+_SYSTEM_ENGINES: Final = """SELECT table_name, engine FROM information_schema.tables
+    WHERE table_schema = 'mysql' AND table_type = 'BASE TABLE'"""
 _STORED_COLUMNS: Final = """SELECT column_name FROM information_schema.columns
     WHERE table_schema = %s AND table_name = %s AND IFNULL(generation_expression, '') = ''
     ORDER BY ordinal_position"""
@@ -228,6 +230,9 @@ class SavedDatabases:
                 for kind, name, detail, *_ in schema.definitions:
                     if kind not in _KINDS or (kind == "TABLE" and detail not in _ENGINES):
                         raise Unsupported(f"{name} ({kind} {detail}) cannot be copied")
+            for name, engine in session.ask(_SYSTEM_ENGINES):  # it could be on another server
+                if engine not in _ENGINES and not _SERVER_TABLES.fullmatch(name):
+                    raise Unsupported(f"mysql.{name} (TABLE {engine}) cannot be copied")
             self._system_objects = session.system_objects()
             if self._previous and self._previous._system_objects != self._system_objects:
                 raise Unsupported("objects in the databases mysql and sys cannot be recreated")

@@ -34,13 +34,20 @@ _POSTGRES_TABLES: Final = """SELECT nspname, relname, ARRAY(
     FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
     WHERE relkind = 'r' AND relpersistence <> 't'
     AND nspname NOT IN ('pg_catalog', 'information_schema')"""
+_POSTGRES_FOREIGN: Final = """SELECT nspname, relname
+    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace WHERE relkind = 'f'"""
 _POSTGRES_SEQUENCES: Final = "SELECT schemaname, sequencename, last_value FROM pg_sequences"
 _MYSQL_OWN: Final = """table_schema NOT LIKE 'splitbrain_saved%'
     AND table_schema NOT IN ('information_schema', 'performance_schema', 'mysql', 'sys')"""
-_MYSQL_TABLES: Final = f"""SELECT table_schema, table_name FROM information_schema.tables
+_MYSQL_TABLES: Final = f"""SELECT table_schema, table_name, engine FROM information_schema.tables
     WHERE table_type IN ('BASE TABLE', 'SYSTEM VERSIONED') AND {_MYSQL_OWN}"""  # noqa: S608
-_MYSQL_GENERATED: Final = f"""SELECT table_schema, table_name, column_name
-    FROM information_schema.columns WHERE extra LIKE '%auto_increment%' AND {_MYSQL_OWN}"""  # noqa: S608
+_MYSQL_GENERATED: Final = """SELECT column_name FROM information_schema.columns
+    WHERE table_schema = %s AND table_name = %s AND extra LIKE '%%auto_increment%%'"""
+_MYSQL_LOCAL_ENGINES: Final = (
+    "ARCHIVE", "ARIA", "BLACKHOLE", "CSV", "INNODB", "MEMORY", "MROONGA", "MRG_MYISAM", "MYISAM",
+    "ROCKSDB", "TOKUDB",
+)  # fmt: skip
+"""Any other engine, such as FEDERATED, CONNECT or SPIDER, may contact another server."""
 _REDIS_COMMANDS: Final[Mapping[bytes, tuple[tuple[Any, ...], str]]] = {
     b"string": (("GET",), ""),
     b"list": (("LRANGE", 0, -1), "LLEN"),
@@ -103,7 +110,8 @@ def _postgres_tables(server: ServerAccess, connection: Any, prefix: str) -> Tabl
     tables = {}
     for schema, name, generated in connection.execute(_POSTGRES_TABLES).fetchall():
         source = f"{quoted(schema)}.{quoted(name)}"
-        counting = f"SELECT count(*) FROM {source}"  # noqa: S608 - the names are quoted
+        # Without ONLY, it would also read a foreign table that inherits from this one.
+        counting = f"SELECT count(*) FROM ONLY {source}"  # noqa: S608 - the names are quoted
         table = TableRows(generated=frozenset(generated), count_command=(*psql, counting))
         query = f"SELECT to_json(t.*)::text FROM ONLY {source} t LIMIT {ROWS_MAX + 1}"  # noqa: S608
         texts = connection.execute(query).fetchall()
@@ -113,6 +121,8 @@ def _postgres_tables(server: ServerAccess, connection: Any, prefix: str) -> Tabl
             table.rows.update(_row(json.loads(text)) for (text,) in texts)
         label = name if schema == "public" else f"{schema}.{name}"
         tables[TableName(server.service, prefix + label, "row")] = table
+    for schema, name in connection.execute(_POSTGRES_FOREIGN):
+        server.limits.add(f"the foreign table {prefix}{schema}.{name} in {server.service}")
     for schema, name, last in connection.execute(_POSTGRES_SEQUENCES):  # only to find gaps
         sequence = TableRows(Counter({(("id", last),): 1}), generated=frozenset({"id"}))
         tables[TableName(server.service, f"{prefix}{schema}.{name}", "row")] = sequence
@@ -154,14 +164,15 @@ def _read_mysql(server: ServerAccess) -> Tables:
     )
     tables = {}
     with connection, connection.cursor() as cursor:
-        cursor.execute(_MYSQL_GENERATED)
-        generated = {(schema, name): column for schema, name, column in cursor.fetchall()}
         cursor.execute(_MYSQL_TABLES)
-        for schema, name in cursor.fetchall():
+        for schema, name, engine in cursor.fetchall():
+            if engine and engine.upper() not in _MYSQL_LOCAL_ENGINES:
+                server.limits.add(f"the {engine} table {schema}.{name} in {server.service}")
+                continue
             source = f"{quoted(schema, '`')}.{quoted(name, '`')}"
             table = TableRows(count_command=(*client, f"SELECT count(*) FROM {source}"))  # noqa: S608
-            if (schema, name) in generated:
-                table.generated = frozenset([generated[schema, name]])
+            cursor.execute(_MYSQL_GENERATED, (schema, name))
+            table.generated = frozenset(column for (column,) in cursor.fetchall())
             read_sql_table(cursor, source, table)
             tables[TableName(server.service, f"{schema}.{name}", "row")] = table
     return tables
