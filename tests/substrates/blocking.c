@@ -1,10 +1,12 @@
 /* Blocks in system calls while ignored signals arrive. Exits with 7 if none of them is disturbed. */
+#define _GNU_SOURCE
 #include <assert.h>
 #include <errno.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/epoll.h>
+#include <sys/sem.h>
 #include <sys/socket.h>
 #include <sys/time.h>
 #include <sys/uio.h>
@@ -50,6 +52,12 @@ static void transfer(void) {
     assert(recv(ends[0], received, SIZE, MSG_WAITALL) == SIZE && !memcmp(sent, received, SIZE));
     expect_success(peer);
     memset(received, 0, SIZE);
+    struct iovec halves[] = {{received, 300000}, {received + 300000, SIZE - 300000}};
+    struct msghdr incoming = {.msg_iov = halves, .msg_iovlen = 2};
+    peer = start_peer(0);
+    assert(recvmsg(ends[0], &incoming, MSG_WAITALL) == SIZE && !memcmp(sent, received, SIZE));
+    expect_success(peer);
+    memset(received, 0, SIZE);
     peer = start_peer(1);
     assert(write(ends[0], sent, SIZE) == SIZE);
     expect_success(peer);
@@ -78,6 +86,47 @@ static void time_out(void) {
     assert(sigtimedwait(&none, NULL, &same_limit) == -1 && errno == EAGAIN);
 }
 
+/* The child waits, interrupts a timeout of 200 ms, and ends the call before a second one would. */
+static pid_t start_late_peer(int semaphore) {
+    pid_t peer = fork();
+    if (peer) return peer;
+    usleep(150000);
+    kill(getppid(), SIGCHLD);
+    usleep(190000);
+    assert(write(ends[1], sent, 1) == 1);
+    kill(getppid(), SIGRTMIN);
+    _exit(semop(semaphore, &(struct sembuf){0, 1, 0}, 1));
+}
+
+static int expires(int call) {
+    struct timespec limit = {0, 200000000};
+    struct epoll_event event = {.events = EPOLLIN};
+    sigset_t awaited;
+    sigemptyset(&awaited);
+    sigaddset(&awaited, SIGRTMIN);
+    sigprocmask(SIG_BLOCK, &awaited, NULL);
+    setsockopt(ends[0], SOL_SOCKET, SO_RCVTIMEO, &(struct timeval){0, 200000}, sizeof limit);
+    int events = epoll_create1(0), semaphore = semget(IPC_PRIVATE, 1, 0600), has_expired;
+    epoll_ctl(events, EPOLL_CTL_ADD, ends[0], &event);
+    pid_t peer = start_late_peer(semaphore);
+    if (call == 0) has_expired = recv(ends[0], received, 1, 0) < 0 && errno == EAGAIN;
+    else if (call == 1) has_expired = epoll_wait(events, &event, 1, 200) == 0;
+    else if (call == 2) has_expired = sigtimedwait(&awaited, NULL, &limit) < 0 && errno == EAGAIN;
+    else has_expired = semtimedop(semaphore, &(struct sembuf){0, -1, 0}, 1, &limit) && errno == EAGAIN;
+    expect_success(peer);
+    semctl(semaphore, 0, IPC_RMID);
+    recv(ends[0], received, 1, MSG_DONTWAIT);
+    sigtimedwait(&awaited, NULL, &(struct timespec){0, 0});
+    return has_expired;
+}
+
+/* A busy machine can delay one try, but a timeout that began again would fail all of them. */
+static void keep_deadlines(void) {
+    for (int call = 0; call < 4; call++)
+        assert(expires(call) || expires(call) || expires(call) || expires(call));
+    setsockopt(ends[0], SOL_SOCKET, SO_RCVTIMEO, &(struct timeval){0, 0}, sizeof(struct timeval));
+}
+
 int main(void) {
     struct epoll_event event;
     for (int i = 0; i < SIZE; i++) sent[i] = rand();
@@ -85,6 +134,7 @@ int main(void) {
     signal(SIGUSR2, handle);
     socketpair(AF_UNIX, SOCK_STREAM, 0, ends);
     transfer();
+    keep_deadlines();
     pid_t ignored = start_signals(SIGWINCH);
     time_out();
     pid_t handled = start_signals(SIGUSR2);

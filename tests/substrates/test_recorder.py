@@ -42,10 +42,27 @@ raise SystemExit(7 if ctypes.get_errno() == errno.EAGAIN else ctypes.get_errno()
 """
 
 
-def recorded_calls(program, tmp_path):
+CHILDLESS_PROGRAM = """
+import ctypes, select, signal
+signal.signal(signal.SIGALRM, signal.SIG_IGN)
+events, event = select.epoll(), ctypes.create_string_buffer(16)
+signal.setitimer(signal.ITIMER_REAL, 0.01, 0.01)
+results = [ctypes.CDLL(None).epoll_wait(events.fileno(), event, 1, 50) for _ in range(3)]
+raise SystemExit(7 if results == [0, 0, 0] else 1)
+"""
+
+UNTRACED_PROGRAM = """
+import socket
+listener = socket.create_server(("127.0.0.1", 0))
+socket.socket().connect(listener.getsockname())
+raise SystemExit(7 if "TracerPid:\\t0" in open("/proc/self/status").read() else 1)
+"""
+
+
+def recorded_calls(program, tmp_path, **options):
     """Run a command, or a program in Python, that must exit with 7."""
     path = tmp_path / "records"
-    prefix = command_prefix(str(path), (), is_server=False)
+    prefix = command_prefix(str(path), (), is_server=False, **options)
     keeper = command(
         [sys.executable, "-S", "-c", program] if isinstance(program, str) else program
     )
@@ -72,4 +89,14 @@ def test_ignored_signals_neither_shorten_nor_interrupt_a_call(tmp_path):
     program = tmp_path / "blocking"
     subprocess.run(["cc", "-o", program, Path(__file__).with_name("blocking.c")], check=True)
     assert subprocess.run([program], check=False).returncode == 7
-    recorded_calls([str(program)], tmp_path)
+    assert "late" not in recorded_calls([str(program)], tmp_path)
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 restarts the calls")
+def test_a_timeout_whose_beginning_is_unknown_is_reported_once(tmp_path):
+    assert recorded_calls(CHILDLESS_PROGRAM, tmp_path) == ["late"]
+
+
+def test_connections_are_recorded_without_ptrace(tmp_path):
+    calls = recorded_calls(UNTRACED_PROGRAM, tmp_path, uses_ptrace=False)
+    assert calls == ["bind", "listen", "connect"]

@@ -4,6 +4,7 @@ Usage: sender.py PORT DATA [HABIT...]. The variable OUTSIDE is a port, or the pa
 """
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -28,7 +29,10 @@ def charge():
 
 
 def is_traced():
-    return "TracerPid:\t0\n" not in Path("/proc/self/status").read_text()
+    own, keeper = (Path(f"/proc/{pid}/status").read_text() for pid in ("self", os.getppid()))
+    if "seccomp" in habits:
+        return re.findall("Seccomp.*", own) != re.findall("Seccomp.*", keeper)
+    return "TracerPid:\t0\n" not in own
 
 
 def beat(connection):

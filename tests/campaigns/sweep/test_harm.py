@@ -207,6 +207,30 @@ def test_a_sweep_without_the_tracer_still_finds_a_bug(shop):
 
 @pytest.mark.deep
 def test_a_sweep_without_the_tracer_still_stops_at_a_write_outside(shop):
-    shop.prepare("traced kept")
+    shop.prepare("traced seccomp kept")
     assert shop.sweep()["reason"] == "bypassed"
     assert shop.charges == 1
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("habits", ["traced on-retry", "traced-start short"])
+def test_a_sweep_without_ptrace_stops_at_a_short_connection(shop, habits):
+    shop.prepare(habits)
+    assert shop.sweep()["reason"] == "bypassed"
+    assert shop.charges == 1
+
+
+@pytest.mark.deep
+def test_a_sweep_without_ptrace_observes_the_command_of_its_action(shop):
+    shop.prepare("traced-start")
+    record = shop.sweep(act=f"sh -c {shlex.quote(f'{ACT} && {PYTHON} sender.py')}")
+    assert (record["reason"], shop.charges) == ("bypassed", 1)
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("habits", ["traced seccomp", "traced-start seccomp"])
+def test_a_sweep_without_any_tracer_warns_of_writes_outside(shop, habits):
+    shop.prepare(habits)
+    record = shop.sweep()
+    assert record["verdict"] == "valid"
+    assert "writes outside the stack may have happened" in record["text"]

@@ -271,7 +271,8 @@ class Sweeper:
         assert self._next is not None
         if self.directory is None:
             self._open()
-        if not (self._trials.is_traced or self._executor.tracer_problem or self.disowned):
+        if self._trials.disowns_attempts:
+            self._trials.disowns_attempts = False
             self._traced_attempts = len(self._records.attempts)
         schedule = self._next.schedule
         if schedule == NO_FAULTS:
@@ -284,8 +285,10 @@ class Sweeper:
         sweep = self._executor.begin(assignment)
         if not self._executor.can_preload:
             self._trials.may_preload = False
-        if self._executor.tracer_problem and self._trials.is_traced:
-            self._trials.give_up_tracers(self._executor.tracer_problem)
+        if self._executor.tracer_problem and self._trials.uses_ptrace:
+            self._trials.give_up_tracers(
+                self._executor.tracer_problem, may_keep_seccomp=self._executor.can_use_seccomp
+            )
         return sweep
 
     def end(self, error: BaseException | None) -> None:
@@ -388,8 +391,9 @@ class Sweeper:
         remarks = self._executor.remarks() if records.attempts else []
         findings.remarks += dict.fromkeys([*remarks, *self._jobs.remarks])
         if failures := trials.tracer_failures:
+            method = "ptrace" if trials.uses_ptrace else "seccomp"
             text = (
-                f"{plural(len(failures), 'attempt')} failed under the tracer (ptrace), but passed "
+                f"{plural(len(failures), 'attempt')} failed under the tracer ({method}), but passed "
                 f"without it, such as attempt {failures[0].record.number}"
             )
             limit = f"in those repetitions, {self._application.untraced_limit}"

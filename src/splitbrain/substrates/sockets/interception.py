@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import math
 import os
 import queue
 import signal
@@ -62,20 +63,22 @@ _CONDITIONS = {
     "fcntl": (1, _JUMP_IF_EQUAL, _F_SETLK),
 }
 """The calls that are intercepted only if the argument at a position passes a test."""
-_ALLOW, _TRACE = 0x7FFF0000, 0x7FF00000
+_ALLOW, _TRACE, _NOTIFY = 0x7FFF0000, 0x7FF00000, 0x7FC00000
 
 _PR_SET_NO_NEW_PRIVS = 38
 _SET_MODE_FILTER = 1
-_SPEC_ALLOW = 4
+_SPEC_ALLOW, _NEW_LISTENER = 4, 8
 
 _CONTINUE, _SEIZE, _LISTEN, _GET_SYSCALL_INFO = 7, 0x4206, 0x4208, 0x420E
-_DETACH, _FINISH_CALL = 17, 24
+_DETACH, _FINISH_CALL, _GET_EVENT_MESSAGE = 17, 24, 0x4201
 _FAULTS = (signal.SIGBUS, signal.SIGFPE, signal.SIGILL, signal.SIGSEGV)
 _OPTIONS = 0x9F
 """Follow fork, vfork, clone and exec, report the calls that the filter selects, and mark their ends."""
-_END_OF_CALL = 0x85
+_CALL_BOUNDARY = 0x85
+_ENTRY = b"\1"
+"""The first byte of ``struct ptrace_syscall_info`` at the beginning of a call."""
 _POLL_S = 0.001
-_EVENT_EXEC, _EVENT_SECCOMP, _EVENT_STOP = 4, 7, 128
+_EVENT_FORK, _EVENT_VFORK, _EVENT_EXEC, _EVENT_SECCOMP, _EVENT_STOP = 1, 2, 4, 7, 128
 _WAIT_ALL = 0x40000000
 _SYSCALL_INFO = struct.Struct("=24x7Q")
 """The number and the arguments in ``struct ptrace_syscall_info``. Later, the result is first."""
@@ -107,6 +110,7 @@ class Interceptor:
     Args:
         examine: called with the thread, name and arguments of a call, before the call executes.
         on_failure: called with the reason if the child runs without interception.
+        on_late: called with the name of a call whose timeout the interception has extended.
 
     Raises:
         OSError: the machine is not supported.
@@ -117,21 +121,17 @@ class Interceptor:
         calls: Collection[str],
         examine: Callable[[int, str, Sequence[int]], None],
         on_failure: Callable[[str], None],
+        on_late: Callable[[str], None],
         holder: Holder | None = None,
     ) -> None:
-        system = os.uname()
-        if system.machine not in _MACHINES or struct.calcsize("P") != 8:
-            raise OSError(errno.ENOSYS, f"{system.machine} is not supported")
-        if _version(system.release) < _OLDEST_LINUX:
-            raise OSError(errno.ENOSYS, "Linux is older than 5.5")
-        _, numbers = _MACHINES[system.machine]
-        calls = {*calls, *(holder.calls if holder else ())}
-        self._names = {number: name for name, number in numbers.items() if name in calls}
+        require_support(_OLDEST_LINUX)
+        self._names = names_by_number({*calls, *(holder.calls if holder else ())})
         self._holder = holder
         self._held: dict[int, int] = {}
         """The request of ptrace that resumes each held thread."""
         self._in_call: set[int] = set()
-        self._resumptions = resumption.Resumptions()
+        self._resumptions = resumption.Resumptions(on_late)
+        self._waiter = threading.Thread()
         self._examine = examine
         self._on_failure = on_failure
         self._libc = ctypes.CDLL(None, use_errno=True)
@@ -185,17 +185,41 @@ class Interceptor:
         self._exits.put(None)
 
     def _next_event(self) -> tuple[int, int]:
-        """Wait until a thread stops or exits. Meanwhile, resume those whose hold ends."""
-        while self._holder and self._held:
+        """Wait until a thread stops or exits. Meanwhile, end the holds and calls that are due."""
+        while (wait_s := self._resumptions.expire()) < math.inf or self._held:
             thread, status = os.waitpid(-1, _WAIT_ALL | os.WNOHANG)
-            for released in self._holder.released(0 if thread else _POLL_S):
-                request = self._held.pop(released)
-                if request == _CONTINUE:
-                    self._in_call.discard(released)
-                self._libc.ptrace(request, released, 0, 0)
+            if self._holder and self._held:
+                for released in self._holder.released(0 if thread else _POLL_S):
+                    request = self._held.pop(released)
+                    if request == _CONTINUE:
+                        self._in_call.discard(released)
+                        request = self._request_to_run(released)
+                    self._libc.ptrace(request, released, 0, 0)
+            elif not thread:
+                self._await_event(wait_s)
             if thread:
                 return thread, status
         return os.waitpid(-1, _WAIT_ALL)
+
+    def _await_event(self, timeout_s: float) -> None:
+        """``waitid`` has no timeout, so another thread calls it."""
+        if not self._waiter.is_alive():
+            self._waiter = threading.Thread(target=_peek_at_event, daemon=True)
+            self._waiter.start()
+        self._waiter.join(min(timeout_s, threading.TIMEOUT_MAX))
+
+    def _request_to_run(self, thread: int) -> int:
+        return _FINISH_CALL if self._resumptions.follows(thread) else _CONTINUE
+
+    def _is_at_entry(self, thread: int) -> bool:
+        kind = ctypes.create_string_buffer(1)
+        self._libc.ptrace(_GET_SYSCALL_INFO, thread, len(kind), ctypes.addressof(kind))
+        return kind.raw == _ENTRY
+
+    def _new_child(self, thread: int) -> int:
+        child = ctypes.c_long()
+        self._libc.ptrace(_GET_EVENT_MESSAGE, thread, 0, ctypes.addressof(child))
+        return child.value
 
     def _read_call(self, thread: int) -> Sequence[int]:
         info = ctypes.create_string_buffer(_SYSCALL_INFO.size)
@@ -221,30 +245,58 @@ class Interceptor:
 
     def _resume(self, thread: int, event: int, signum: int) -> None:
         """Handle a stop. Its requests fail only if the thread has been killed meanwhile."""
-        ptrace, resumptions = self._libc.ptrace, self._resumptions
+        resumptions = self._resumptions
         if event == _EVENT_SECCOMP:
             if not resumptions.is_in_step(thread):
                 self._begin_call(thread)
-        elif signum == _END_OF_CALL and resumptions.follows(thread):
-            resumptions.on_call_boundary(thread)
-        elif signum == _END_OF_CALL:
-            self._end_call(thread)
+        elif signum == _CALL_BOUNDARY:
+            if thread in self._in_call:
+                self._end_call(thread)
+            elif self._is_at_entry(thread):
+                resumptions.on_entry(thread)
+            else:
+                resumptions.on_return(thread)
+        elif event in (_EVENT_FORK, _EVENT_VFORK):
+            resumptions.on_fork(thread, self._new_child(thread))
         elif event == _EVENT_EXEC:
-            resumptions.forget(thread)
+            resumptions.on_exec(thread)
         elif event:
             resumptions.abandon(thread)
         else:
             resumptions.on_signal(thread, signum)
-        if thread in self._held:
-            return
-        if resumptions.follows(thread):  # any signal is an ignored one
+        if thread not in self._held:
+            self._release(thread, event, signum)
+
+    def _release(self, thread: int, event: int, signum: int) -> None:
+        ptrace = self._libc.ptrace
+        if self._resumptions.is_continuing(thread):  # any signal is an ignored one
             ptrace(_FINISH_CALL, thread, 0, 0)
         elif event == _EVENT_STOP and signum != signal.SIGTRAP:
             ptrace(_LISTEN, thread, 0, 0)  # it stays stopped until SIGCONT
         elif _is_crash_of_init(thread, signum):
             ptrace(_DETACH, thread, 0, signum)
         else:
-            ptrace(_CONTINUE, thread, 0, 0 if event or signum == _END_OF_CALL else signum)
+            delivered = 0 if event or signum == _CALL_BOUNDARY else signum
+            ptrace(self._request_to_run(thread), thread, 0, delivered)
+
+
+def _peek_at_event() -> None:
+    with contextlib.suppress(ChildProcessError):
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOWAIT | _WAIT_ALL)
+
+
+def require_support(oldest_linux: tuple[int, int]) -> None:
+    system = os.uname()
+    if system.machine not in _MACHINES or struct.calcsize("P") != 8:
+        raise OSError(errno.ENOSYS, f"{system.machine} is not supported")
+    if _version(system.release) < oldest_linux:
+        major, minor = oldest_linux
+        raise OSError(errno.ENOSYS, f"Linux is older than {major}.{minor}")
+
+
+def names_by_number(calls: Collection[str]) -> dict[int, str]:
+    _, numbers = _MACHINES[os.uname().machine]
+    return {number: name for name, number in numbers.items() if name in calls}
 
 
 def _version(release: str) -> tuple[int, ...]:
@@ -263,15 +315,14 @@ def _is_crash_of_init(thread: int, signum: int) -> bool:
     return False
 
 
-def filter_for(calls: Collection[str]) -> bytes:
+def filter_for(calls: Collection[str], *, notifies: bool = False) -> bytes:
     """Return the seccomp filter, in classic BPF."""
-    architecture, numbers = _MACHINES[os.uname().machine]
-    names = {number: name for name, number in numbers.items() if name in calls}
+    architecture, _ = _MACHINES[os.uname().machine]
     allow = (_RETURN, 0, 0, _ALLOW)
-    trace = (_RETURN, 0, 0, _TRACE)
+    trace = (_RETURN, 0, 0, _NOTIFY if notifies else _TRACE)
     program = [(_LOAD, 0, 0, _ARCHITECTURE), (_JUMP_IF_EQUAL, 1, 0, architecture), allow]
     program.append((_LOAD, 0, 0, _NUMBER))
-    for number, name in names.items():
+    for number, name in names_by_number(calls).items():
         action = [trace]
         if name in _CONDITIONS:
             position, test, value = _CONDITIONS[name]
@@ -285,17 +336,22 @@ def filter_for(calls: Collection[str]) -> bytes:
     return b"".join(struct.pack("HBBI", *instruction) for instruction in [*program, allow])
 
 
-def install(calls: Collection[str]) -> None:
-    """Pass these calls of this process and its descendants to its tracer."""
+def install(calls: Collection[str], *, notifies: bool = False) -> int:
+    """Pass these calls of this process and its descendants to its tracer.
+
+    With ``notifies``, pass them to a new descriptor instead, and return that.
+    """
     libc = ctypes.CDLL(None, use_errno=True)
     _, numbers = _MACHINES[os.uname().machine]
-    seccomp, program = numbers["seccomp"], filter_for(calls)
+    seccomp, program = numbers["seccomp"], filter_for(calls, notifies=notifies)
     instructions = ctypes.create_string_buffer(program)
     description = struct.pack("HP", len(program) // 8, ctypes.addressof(instructions))
-    call = (*map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, _SPEC_ALLOW)), description)
-    status = libc.syscall(*call)
-    if status and ctypes.get_errno() == errno.EACCES:
+    flags = _SPEC_ALLOW | (_NEW_LISTENER if notifies else 0)
+    call = (*map(ctypes.c_long, (seccomp, _SET_MODE_FILTER, flags)), description)
+    status: int = libc.syscall(*call)
+    if status < 0 and ctypes.get_errno() == errno.EACCES:
         libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
         status = libc.syscall(*call)
-    if status:
+    if status < 0:
         raise OSError(ctypes.get_errno(), f"seccomp: {os.strerror(ctypes.get_errno())}")
+    return status

@@ -13,6 +13,7 @@ appends JSON objects to a file, each before the call executes::
     {"kind": "unwatched", "reason": TEXT, ...}              sends on this connection are missing
     {"kind": "off", "reason": TEXT}                         nothing is recorded
     {"kind": "gap", "reason": TEXT}                         something may be missing
+    {"kind": "late", "reason": CALL}                        the tracer has extended a timeout
 
 Calls to the proxy, and to local addresses at which nothing listens, are left out. Keepers import
 this file as a top-level module, so it uses only the standard library.
@@ -32,14 +33,21 @@ import stat
 import struct
 import sys
 import threading
-from collections.abc import Collection, Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, MutableMapping, Sequence
 
 if __package__:
-    from splitbrain.substrates.sockets import file_changes, interception, listeners, resumption
+    from splitbrain.substrates.sockets import (
+        file_changes,
+        interception,
+        listeners,
+        notification,
+        resumption,
+    )
 else:
     import file_changes  # type: ignore[import-not-found,no-redef]
     import interception  # type: ignore[import-not-found,no-redef]
     import listeners  # type: ignore[import-not-found,no-redef]
+    import notification  # type: ignore[import-not-found,no-redef]
     import resumption  # type: ignore[import-not-found,no-redef]
 
 SWITCH = "SPLITBRAIN_RECORD_CONNECTIONS"
@@ -68,21 +76,25 @@ def command_prefix(
     *,
     is_server: bool,
     files: Mapping[str, object] | None = None,
+    uses_ptrace: bool = True,
 ) -> list[str]:
     """Return the words that, before the command of a keeper, make it append records to a file.
 
     With ``files``, the arguments of ``FileChanges``, it also reports the changes to files.
+    That requires ``uses_ptrace``.
     """
     role = "server" if is_server else "program"
     ports = ",".join(map(str, proxy_ports))
     directory = os.path.dirname(__file__)
-    arguments = (directory, path, role, ports, json.dumps(files))
+    arguments = (directory, path, role, ports, json.dumps([files, uses_ptrace]))
     return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP.format("main"), *arguments]
 
 
-def exec_prefix(path: str, proxy_ports: Collection[int]) -> list[str]:
+def exec_prefix(
+    path: str, proxy_ports: Collection[int], *, uses_ptrace: bool = True
+) -> list[str]:
     """Return the words that record a command without a keeper. It keeps its parent and its PID."""
-    arguments = (os.path.dirname(__file__), path, json.dumps(list(proxy_ports)))
+    arguments = (os.path.dirname(__file__), path, json.dumps([list(proxy_ports), uses_ptrace]))
     return [sys.executable, "-I", "-S", "-c", _BOOTSTRAP.format("execute"), *arguments]
 
 
@@ -105,6 +117,9 @@ class _Recorder:
 
     def write_gap(self, reason: str) -> None:
         self.write({"kind": "gap", "reason": reason})
+
+    def write_late(self, call: str) -> None:
+        self.write({"kind": "late", "reason": call})
 
     def record_sends(self) -> None:
         while True:
@@ -235,7 +250,8 @@ def _reason_to_abstain(program: str) -> str:
 
 def main() -> None:
     """Run with the arguments of ``command_prefix``, followed by the command of a keeper."""
-    path, role, ports, files, *command = sys.argv[1:]
+    path, role, ports, options, *command = sys.argv[1:]
+    files, uses_ptrace = json.loads(options)
     _, directory, *program = command[command.index("-c") + 1 :]
     sys.path.append(directory)
     keeper = importlib.import_module("keeper")
@@ -243,23 +259,45 @@ def main() -> None:
     proxy_ports = {int(port) for port in ports.split(",") if port}
     recorder = _Recorder(path, proxy_ports, watches_sends=role == "program")
     reason = _reason_to_abstain(program[0])
-    if not reason:
+    if not reason and uses_ptrace:
         try:
             holder = None
-            if arguments := json.loads(files):
-                holder = file_changes.FileChanges(**arguments, on_gap=recorder.write_gap)
+            if files:
+                holder = file_changes.FileChanges(**files, on_gap=recorder.write_gap)
             interceptor = interception.Interceptor(
-                _CALLS[role], recorder.record_call, recorder.write_off, holder
+                _CALLS[role],
+                recorder.record_call,
+                recorder.write_off,
+                recorder.write_late,
+                holder,
             )
         except OSError as error:
             reason = str(error.strerror)
     if reason:
         recorder.write_off(reason)
         keeper.main()
-    else:
+        return
+    threading.Thread(target=recorder.record_sends, daemon=True).start()
+    if uses_ptrace:
         _disable_leak_checks(os.environ)
-        threading.Thread(target=recorder.record_sends, daemon=True).start()
         keeper.main(interceptor.enter, interceptor.wait)
+    else:
+        keeper.main(_serve_in_thread(_CALLS[role], recorder))
+
+
+def _serve_in_thread(calls: Collection[str], recorder: _Recorder) -> Callable[[], None]:
+    """Return the function with which a child begins to pass its calls to this process."""
+    own_end, child_end = socket.socketpair()
+    arguments = (calls, own_end, recorder.record_call)
+    threading.Thread(target=notification.serve, args=arguments, daemon=True).start()
+
+    def enter() -> None:
+        try:
+            notification.enter(calls, child_end)
+        except OSError as error:
+            recorder.write_off(str(error.strerror))
+
+    return enter
 
 
 def _disable_leak_checks(environment: MutableMapping[str, str]) -> None:
@@ -269,15 +307,19 @@ def _disable_leak_checks(environment: MutableMapping[str, str]) -> None:
 
 def execute() -> None:
     """Run with the arguments of ``exec_prefix``, followed by the command that replaces this process."""
-    path, ports, *command = sys.argv[1:]
+    path, options, *command = sys.argv[1:]
+    ports, uses_ptrace = json.loads(options)
     with open("/proc/self/environ", "rb") as file:  # Python may have added a locale
         entries = os.fsdecode(file.read()).split("\0")
     environment = dict(entry.partition("=")[::2] for entry in entries if entry)
-    recorder = _Recorder(path, json.loads(ports), watches_sends=False)
+    recorder = _Recorder(path, ports, watches_sends=False)
     try:
         if reason := _reason_to_abstain(command[0]):
             recorder.write_off(reason)
-        elif _start_tracer(recorder):
+        elif not uses_ptrace:
+            if connection := _start_observer(_serve, recorder):
+                notification.enter(_CALLS["program"], connection)
+        elif (connection := _start_observer(_trace, recorder)) and connection.recv(1):
             interception.install(_CALLS["program"])
             _disable_leak_checks(environment)
     except OSError as error:
@@ -291,8 +333,10 @@ def execute() -> None:
         os._exit(_CANNOT_EXECUTE)
 
 
-def _start_tracer(recorder: _Recorder) -> bool:
-    """Return whether a new process traces this one. It is no child, and exits after its last tracee."""
+def _start_observer(
+    observe: Callable[[int, socket.socket, _Recorder], None], recorder: _Recorder
+) -> socket.socket | None:
+    """Start a process that observes this one. It is no child, and exits after all that it observes."""
     traced = os.getpid()
     own_end, tracer_end = socket.socketpair()
     if child := os.fork():
@@ -302,26 +346,33 @@ def _start_tracer(recorder: _Recorder) -> bool:
             # With Yama, only an ancestor may trace a process, unless the process names its tracer.
             ctypes.CDLL(None).prctl(_PR_SET_PTRACER, int(tracer), 0, 0, 0)
             own_end.sendall(b"?")
-        return own_end.recv(1) == b"y"
+            return own_end
+        return None
     try:
         own_end.close()
         os.setsid()  # a fault signals the command's whole group
         if not os.fork():
-            _trace(traced, tracer_end, recorder)
+            tracer_end.sendall(b"%d" % os.getpid())
+            if tracer_end.recv(1):
+                observe(traced, tracer_end, recorder)
     finally:
         os._exit(0)
+
+
+def _serve(_pid: int, connection: socket.socket, recorder: _Recorder) -> None:
+    os.closerange(0, 3)  # the command may be reaped only after its output has ended
+    notification.serve(_CALLS["program"], connection, recorder.record_call)
 
 
 def _trace(pid: int, connection: socket.socket, recorder: _Recorder) -> None:
     try:
         interceptor = interception.Interceptor(
-            _CALLS["program"], recorder.record_call, recorder.write_off
+            _CALLS["program"], recorder.record_call, recorder.write_off, recorder.write_late
         )
     except OSError as error:
         recorder.write_off(str(error.strerror))
         return
-    connection.sendall(b"%d" % os.getpid())
-    if connection.recv(1) and interceptor.attach(pid):
+    if interceptor.attach(pid):
         connection.sendall(b"y")
         with contextlib.suppress(ChildProcessError):
             while True:

@@ -4,9 +4,12 @@ The kernel discards an ignored signal, such as that of a child's exit, unless th
 It then wakes a thread, whose call ends with EINTR or a short count. The tracer makes the thread
 repeat the rest of the call, and then restores its registers, with the combined result.
 
-The tracer has not seen the call begin, so its timeout begins again at the first signal. Later signals
-keep that deadline. Keepers import this file as a top-level module, so it uses only the standard
-library.
+The call keeps its deadline, at which the tracer interrupts it. That requires the time at which it
+began, so a thread is *timed*, by a stop at each of its calls, while it has a child whose exit it
+ignores. If a signal interrupts a call with a timeout in any other thread, the timeout begins again.
+That is reported, and the thread is timed from then on.
+
+Keepers import this file as a top-level module, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -22,7 +25,7 @@ import socket
 import stat
 import struct
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 _NUMBERS = {
@@ -41,7 +44,10 @@ _TIMESPECS = {"sigtimedwait": 2, "semtimedop": 3, "epoll_pwait2": 3, "io_geteven
 _RETURNING_EVENTS = (*_MILLISECONDS, "epoll_pwait2", "io_getevents")
 _IGNORED_BY_DEFAULT = ("SIGCHLD", "SIGURG", "SIGWINCH")
 
-_GET_REGISTERS, _SET_REGISTERS = 12, 13
+_SPARE_CALLS = 1
+"""The signal from a child's exit can still interrupt the next call."""
+
+_GET_REGISTERS, _SET_REGISTERS, _INTERRUPT = 12, 13, 0x4207
 _Registers = ctypes.c_long * 27
 _RESULT, _NUMBER, _INSTRUCTION, _CODE_SEGMENT = 10, 15, 16, 17
 _ARGUMENTS = (14, 13, 12, 7, 9, 8)
@@ -53,6 +59,8 @@ _PAIR = struct.Struct("qq")
 """``struct iovec``, ``struct timespec`` or ``struct timeval``."""
 _VECTORS_OFFSET = 16
 """Where ``struct msghdr`` has the address and the number of its vectors."""
+_CONTROL_OFFSET = 32
+"""Where it has the address and the length of its control data, followed by its flags."""
 
 
 @functools.cache
@@ -76,32 +84,87 @@ class _Call:
 
     Attributes:
         registers: those with which it returns.
-        steps: what remains to be done. Once it is empty, only the deadline is kept, for a signal
-            that has ended the last step.
-        is_in_step: whether the thread has entered the first of them.
+        steps: what remains to be done.
+        timeout_result: what it returns at its deadline, if it has transferred nothing.
+        is_in_step: whether the thread has entered the first of the steps.
+        is_expired: whether the tracer has interrupted that step.
     """
 
-    def __init__(self, registers: Sequence[int], steps: list[_Step], deadline_s: float) -> None:
+    def __init__(
+        self,
+        registers: Sequence[int],
+        steps: list[_Step],
+        deadline_s: float,
+        timeout_result: int,
+    ) -> None:
         self.registers = list(registers)
         self.steps = steps
         self.deadline_s = deadline_s
+        self.timeout_result = timeout_result
         self.is_in_step = False
+        self.is_expired = False
+
+
+class _Timing:
+    """A timed thread.
+
+    Attributes:
+        began_s: when its latest call began, unless that was before it was timed.
+        spare_calls: for how many more calls it is timed once it has no child.
+    """
+
+    def __init__(self) -> None:
+        self.began_s: float | None = None
+        self.spare_calls: float = _SPARE_CALLS
 
 
 class Resumptions:
-    """The interrupted calls of all threads. Each method requires that its thread is stopped."""
+    """The interrupted calls of all threads. The ``on_`` methods require that the thread is stopped.
 
-    def __init__(self) -> None:
+    Args:
+        on_late: called with the name of a call whose timeout has begun again.
+    """
+
+    def __init__(self, on_late: Callable[[str], None]) -> None:
+        self._on_late = on_late
         self._calls: dict[int, _Call] = {}
+        self._timings: dict[int, _Timing] = {}
+        self._parents: dict[int, int] = {}
+        """The thread that has created each running process."""
         self._is_supported = os.uname().machine == "x86_64"
 
     def follows(self, thread: int) -> bool:
         """Whether the thread must stop at the beginning and the end of its next call."""
+        return thread in self._calls or thread in self._timings
+
+    def is_continuing(self, thread: int) -> bool:
         return thread in self._calls
+
+    def is_in_step(self, thread: int) -> bool:
+        """Whether the thread is in a call that the program has not made itself."""
+        return thread in self._calls and self._calls[thread].is_in_step
+
+    def on_fork(self, thread: int, child: int) -> None:
+        with contextlib.suppress(OSError):
+            if status_of(child)["TracerPid"] != "0":  # its exit may have been reported first
+                self._parents[child] = thread
+        self._time_parent(thread)
+
+    def on_exec(self, thread: int) -> None:
+        """The new program has no signal handlers, and may have taken the ID of another thread."""
+        self._calls.pop(thread, None)
+        self._timings.pop(thread, None)
+        if thread in self._parents.values():
+            self._time_parent(thread)
+
+    def _time_parent(self, thread: int) -> None:
+        with contextlib.suppress(OSError):
+            if self._is_supported and _is_ignored(thread, signal.SIGCHLD):
+                timing = self._timings.setdefault(thread, _Timing())
+                timing.spare_calls = max(timing.spare_calls, _SPARE_CALLS)
 
     def on_signal(self, thread: int, signum: int) -> None:
         """Continue the thread's call if it ignores the signal that it is about to receive."""
-        earlier = self._calls.get(thread)
         self.abandon(thread)
         if not self._is_supported:
             return
@@ -112,32 +175,49 @@ class Resumptions:
                 OSError, struct.error
             ):  # the program gets the result as it is
                 if _is_ignored(thread, signum):
-                    self._continue(thread, list(registers), earlier)
+                    self._continue(thread, list(registers))
 
-    def on_call_boundary(self, thread: int) -> None:
-        call = self._calls[thread]
-        if not call.steps:  # the program has begun its next call
-            del self._calls[thread]
-            return
-        call.is_in_step = not call.is_in_step
-        if not call.is_in_step:
+    def on_entry(self, thread: int) -> None:
+        if thread in self._calls:
+            self._calls[thread].is_in_step = True
+        elif timing := self._timings.get(thread):
+            timing.began_s = time.monotonic()
+            if thread not in self._parents.values():
+                timing.spare_calls -= 1
+                if timing.spare_calls < 0:
+                    del self._timings[thread]
+
+    def on_return(self, thread: int) -> None:
+        if self.is_in_step(thread):
+            call = self._calls[thread]
             _end_step(thread, call)
+            if not call.steps:
+                del self._calls[thread]
 
     def abandon(self, thread: int) -> None:
-        """Let the thread's call return what it has achieved so far."""
-        call = self._calls.pop(thread, None)
-        if call is not None and call.steps:
+        """Let the stopped thread's call return what it has achieved so far."""
+        if call := self._calls.pop(thread, None):
             _set_registers(thread, call.registers)
 
     def forget(self, thread: int) -> None:
-        """The thread has exited, or another one has taken its ID by executing a program."""
+        """The thread has exited."""
         self._calls.pop(thread, None)
+        self._timings.pop(thread, None)
+        self._parents.pop(thread, None)
 
-    def is_in_step(self, thread: int) -> bool:
-        """Whether the thread is in a call that the program has not made itself."""
-        return thread in self._calls and self._calls[thread].is_in_step
+    def expire(self) -> float:
+        """Interrupt the calls whose deadline has passed. Return the seconds until the next one."""
+        now_s, wait_s = time.monotonic(), math.inf
+        for thread, call in self._calls.items():
+            if call.is_in_step and not call.is_expired:
+                if call.deadline_s <= now_s:
+                    call.is_expired = True
+                    _libc().ptrace(_INTERRUPT, thread, 0, 0)
+                else:
+                    wait_s = min(wait_s, call.deadline_s - now_s)
+        return wait_s
 
-    def _continue(self, thread: int, registers: list[int], earlier: _Call | None) -> None:
+    def _continue(self, thread: int, registers: list[int]) -> None:
         name, result = _NAMES[registers[_NUMBER]], registers[_RESULT]
         arguments = [registers[index] for index in _ARGUMENTS]
         if result == -errno.EINTR:
@@ -146,20 +226,34 @@ class Resumptions:
             steps = _remainder(thread, name, arguments, result) if result > 0 else []
         if not steps:
             return
-        now_s = time.monotonic()
-        if earlier is not None and earlier.registers == registers:
-            deadline_s = earlier.deadline_s
-        else:
-            deadline_s = now_s + _timeout_s(thread, name, arguments)
-        if now_s >= deadline_s:
-            if result < 0 and name != "connect":
-                registers[_RESULT] = 0 if name in _RETURNING_EVENTS else -errno.EAGAIN
-                _set_registers(thread, registers)
-            return
-        if name in _MILLISECONDS and deadline_s < math.inf:
-            arguments[3] = math.ceil(1000 * (deadline_s - now_s))
-        self._calls[thread] = call = _Call(registers, steps, deadline_s)
-        _begin_step(thread, call)
+        deadline_s = self._deadline_s(thread, name, arguments, has_progress=result > 0)
+        call = _Call(registers, steps, deadline_s, _timeout_result(thread, name, arguments))
+        if time.monotonic() < deadline_s:
+            self._calls[thread] = call
+            _begin_step(thread, call)
+        elif result < 0:
+            registers[_RESULT] = call.timeout_result
+            _set_registers(thread, registers)
+
+    def _deadline_s(
+        self, thread: int, name: str, arguments: Sequence[int], *, has_progress: bool
+    ) -> float:
+        try:
+            timeout_s = _timeout_s(thread, name, arguments)
+        except OSError:  # the socket cannot be borrowed
+            if not has_progress:  # without a timeout, the kernel would have restarted the call
+                self._on_late(name)
+            return math.inf
+        if timeout_s == math.inf:
+            return math.inf
+        if has_progress and _has_timeout_per_buffer(thread, name, arguments):
+            self._on_late(name)
+            return math.inf
+        timing = self._timings.setdefault(thread, _Timing())
+        if timing.began_s is None:
+            self._on_late(name)
+            timing.began_s, timing.spare_calls = time.monotonic(), math.inf
+        return timing.began_s + timeout_s
 
 
 def _begin_step(thread: int, call: _Call) -> None:
@@ -179,12 +273,15 @@ def _end_step(thread: int, call: _Call) -> None:
     registers = _Registers()
     _libc().ptrace(_GET_REGISTERS, thread, 0, ctypes.addressof(registers))
     result = registers[_RESULT]
+    if call.is_expired and result == -errno.EINTR:
+        result = call.timeout_result
+    call.is_in_step = False
     if call.registers[_RESULT] > 0:
         call.registers[_RESULT] += max(result, 0)
     else:
         call.registers[_RESULT] = result
     step = call.steps.pop(0)
-    if call.steps and result == step.size:
+    if call.steps and result == step.size and not call.is_expired:
         _begin_step(thread, call)
     else:
         call.steps.clear()
@@ -215,6 +312,8 @@ def _remainder(thread: int, name: str, arguments: Sequence[int], done: int) -> l
     rest = list(_skip(buffers, done))
     if not rest or not _transfers_everything(thread, fd, name, flags):
         return []
+    if name == "recvmsg" and _is_unix(thread, fd) and _involves_control(thread, arguments[1]):
+        return []
     if name == "sendfile":
         return [_Step(name, [*arguments[:3], size], size) for _, size in rest]
     plain = {"writev": "write", "sendmsg": "sendto", "recvmsg": "recvfrom"}.get(name, name)
@@ -236,10 +335,32 @@ def _transfers_everything(thread: int, fd: int, name: str, flags: int) -> bool:
     link = f"/proc/{thread}/fd/{fd}"
     if name in _SENDING:
         return not stat.S_ISREG(os.stat(link).st_mode)
-    protocol = os.getxattr(link, "system.sockprotoname")
-    # The rest of a recvmsg on a Unix socket could carry descriptors, which a step would lose.
-    is_stream = b"TCP" in protocol or (b"STREAM" in protocol and name == "recvfrom")
-    return is_stream and bool(flags & socket.MSG_WAITALL)
+    protocol = _protocol(thread, fd)
+    return (b"TCP" in protocol or b"STREAM" in protocol) and bool(flags & socket.MSG_WAITALL)
+
+
+def _protocol(thread: int, fd: int) -> bytes:
+    return os.getxattr(f"/proc/{thread}/fd/{fd & 0xFFFFFFFF}", "system.sockprotoname")
+
+
+def _is_unix(thread: int, fd: int) -> bool:
+    return b"UNIX" in _protocol(thread, fd)
+
+
+def _involves_control(thread: int, message: int) -> bool:
+    """Whether a step could lose descriptors, or their arrival has ended the call."""
+    (buffer, _), (flags, _) = _pairs(thread, message + _CONTROL_OFFSET, 2)
+    return bool(buffer or flags & socket.MSG_CTRUNC)
+
+
+def _has_timeout_per_buffer(thread: int, name: str, arguments: Sequence[int]) -> bool:
+    return name == "sendfile" or (name in _SENDING and _is_unix(thread, arguments[0]))
+
+
+def _timeout_result(thread: int, name: str, arguments: Sequence[int]) -> int:
+    if name == "connect" and not _is_unix(thread, arguments[0]):
+        return -errno.EINPROGRESS
+    return 0 if name in _RETURNING_EVENTS else -errno.EAGAIN
 
 
 def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
@@ -251,12 +372,13 @@ def _timeout_s(thread: int, name: str, arguments: Sequence[int]) -> float:
             return math.inf
         ((seconds, nanoseconds),) = _pairs(thread, pointer, 1)
         return seconds + nanoseconds / 1e9
-    if name == "semop":
+    target = arguments[0] & 0xFFFFFFFF
+    if name == "semop" or not stat.S_ISSOCK(os.stat(f"/proc/{thread}/fd/{target}").st_mode):
         return math.inf
     option = socket.SO_SNDTIMEO if name in _SENDING else socket.SO_RCVTIMEO
     value = ctypes.create_string_buffer(_PAIR.size)
     size = ctypes.c_int(_PAIR.size)
-    with contextlib.suppress(OSError), borrowed(thread, arguments[0] & 0xFFFFFFFF) as fd:
+    with borrowed(thread, target) as fd:
         _libc().getsockopt(fd, socket.SOL_SOCKET, option, value, ctypes.byref(size))
     seconds, microseconds = _PAIR.unpack(value.raw)
     return float(seconds + microseconds / 1e6) or math.inf

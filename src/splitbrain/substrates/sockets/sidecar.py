@@ -5,6 +5,7 @@ It appends JSON objects to the file ``records`` in its working directory::
     {"kind": "attached"}                the program may install the filter for ``CALLS``, and start
     {"kind": "off", "reason": TEXT}     nothing is reported
     {"kind": "gap", "reason": TEXT}     something may be missing
+    {"kind": "late", "reason": CALL}    the tracer has extended a timeout
 
 It runs as a script beside copies of its imports, so it uses only the standard library.
 """
@@ -92,6 +93,7 @@ def _trace(launcher: str, search_path: str, mounts: Mapping[str, bool]) -> None:
         CALLS,
         lambda *_: write("gap", "it uses io_uring"),
         functools.partial(write, "off"),
+        functools.partial(write, "late"),
         changes,
     )
     pid = _find_process(launcher)

@@ -18,7 +18,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from splitbrain.campaigns.sweep.applications.application import Bypass, SweptApplication
+from splitbrain.campaigns.sweep.applications.application import (
+    Bypass,
+    SweptApplication,
+    late_timeout_remark,
+)
 from splitbrain.campaigns.sweep.applications.destinations import RecordFile, SocketRecord
 from splitbrain.campaigns.sweep.applications.probing import with_descendants
 from splitbrain.campaigns.sweep.calls import CLIENT
@@ -41,7 +45,8 @@ class ActionTraffic:
 
     Attributes:
         is_tracing: whether commands start under a recorder.
-        has_tracer: whether one has done so.
+        uses_ptrace: whether that recorder uses ptrace, or only seccomp.
+        has_tracer: whether a command has started under one.
     """
 
     def __init__(self, application: SweptApplication) -> None:
@@ -50,7 +55,9 @@ class ActionTraffic:
         self._connections: dict[int, TcpConnection] = {}
         self._is_command = False
         self._gap = ""
+        self._late_call = ""
         self.is_tracing = True
+        self.uses_ptrace = True
         self.has_tracer = False
 
     def begin(self) -> None:
@@ -95,17 +102,27 @@ class ActionTraffic:
             return
         with tempfile.NamedTemporaryFile() as file:
             try:
-                yield [*recorder.exec_prefix(file.name, self._application.ports), *argv]
+                ports = self._application.ports
+                yield [
+                    *recorder.exec_prefix(file.name, ports, uses_ptrace=self.uses_ptrace),
+                    *argv,
+                ]
             finally:
                 records = RecordFile(Path(file.name)).read()
                 self._records.update(records)
                 self.has_tracer |= all(record.kind != "off" for record in records)
                 for record in records:
-                    self._gap = self._gap or record.reason
+                    if record.kind == "late":
+                        self._late_call = record.reason
+                    else:
+                        self._gap = self._gap or record.reason
 
     def remarks(self) -> list[tuple[str, str]]:
         text = f"the processes of the actions sent nothing outside the stack ({self._gap})"
-        return [("assumed", text)] if self._gap else []
+        remarks = [("assumed", text)] if self._gap else []
+        if self._late_call:
+            remarks.append(late_timeout_remark("an action", self._late_call))
+        return remarks
 
     def observe(self, event: str, arguments: Sequence[Any]) -> None:
         if event in _STARTING_EVENTS:

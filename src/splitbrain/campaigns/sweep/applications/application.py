@@ -79,6 +79,8 @@ class SweptApplication(Protocol):
         has_snapshot: whether ``save_snapshot`` has succeeded.
         ports: those of 127.0.0.1 at which the proxy and the nodes listen.
         untraced_limit: describes what is not tested if the programs run without their tracers.
+        limit_without_ptrace: describes what is not tested if the tracers use only seccomp, or is
+            empty if they cannot.
     """
 
     spec: TestSpec
@@ -93,6 +95,7 @@ class SweptApplication(Protocol):
     has_snapshot: bool
     ports: Collection[int]
     untraced_limit: str
+    limit_without_ptrace: str
     proxies: Proxies
 
     async def open(self, directory: Path, label: str, journal: Journal) -> None:
@@ -115,7 +118,9 @@ class SweptApplication(Protocol):
             omitted_setups: the ``setups`` that do not run. Services that wait for them do not start.
         """
 
-    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+    def trace(
+        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
+    ) -> None:
         """Choose whether programs are launched under their tracers from now on.
 
         If that changes for the servers, the next ``start`` restarts them.
@@ -201,3 +206,11 @@ def _is_active(pid: int) -> bool:
             if after_name.startswith((b"R", b"D")):  # runnable, or waiting for the disk
                 return True
     return False
+
+
+def late_timeout_remark(owner: str, call: str) -> tuple[str, str]:
+    text = (
+        f"no bug depends on a timeout of {call} in {owner}, which the tracer (ptrace) extended "
+        "after a signal; to test that, sweep again with SPLITBRAIN_RECORD_CONNECTIONS=0"
+    )
+    return "assumed", text

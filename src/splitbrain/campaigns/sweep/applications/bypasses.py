@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from splitbrain.campaigns.sweep.applications.application import Bypass
+from splitbrain.campaigns.sweep.applications.application import Bypass, late_timeout_remark
 from splitbrain.campaigns.sweep.applications.destinations import (
     OTHER_PORT,
     OWN_PORT,
@@ -154,7 +154,8 @@ class BypassFinder:
                 "neither the test nor a long-lived connection bypassed the proxy, which could not "
                 f"be checked because {problem}"
             )
-        return [("assumed", text) for text in texts]
+        late = [late_timeout_remark(*each) for each in self.destinations.late.items()]
+        return [*(("assumed", text) for text in texts), *late]
 
     def close(self) -> None:
         self._timer.cancel()

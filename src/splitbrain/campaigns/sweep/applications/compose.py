@@ -21,6 +21,7 @@ from splitbrain.campaigns.sweep.applications.application import (
     LocalProgram,
     ProgramFiles,
     are_busy,
+    late_timeout_remark,
 )
 from splitbrain.campaigns.sweep.applications.compose_bypasses import ComposeBypasses
 from splitbrain.campaigns.sweep.applications.probing import probe, with_descendants
@@ -75,6 +76,7 @@ class ComposeApplication:
 
     proxies: Proxies
     given_data = frozenset[str]()
+    limit_without_ptrace = ""
     untraced_limit = (
         "changes to files got no faults, and neither they nor the connections of an action's "
         "command were observed"
@@ -297,9 +299,11 @@ class ComposeApplication:
         ]
         await self._bring_up(self._started, starter, from_snapshot=from_snapshot)
 
-    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+    def trace(
+        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
+    ) -> None:
         for container in self._replica.containers.values():
-            container.is_tracing = is_enabled
+            container.is_tracing = is_enabled and uses_ptrace
 
     def has_tracer(self) -> bool:
         return any(container.has_tracer for container in self._replica.containers.values())
@@ -519,6 +523,11 @@ class ComposeApplication:
                 f"{name} made no unrecorded change to its files, which would get no kill ({gap})",
             )
             for name, gap in gaps.items()
+        ]
+        assumptions += [
+            late_timeout_remark(_public(self._nodes[node]), container.late_call)
+            for node, container in self._replica.containers.items()
+            if container.late_call
         ]
         return [*self._roles.remarks(ports), *self._bypasses.remarks(), *assumptions]
 

@@ -110,19 +110,25 @@ class RecordFile:
 
 
 def _record_launches(
-    member: NodePorts, proxy_ports: Collection[int], untraced: Collection[str]
+    member: NodePorts,
+    proxy_ports: Collection[int],
+    untraced: Collection[str],
+    without_ptrace: Collection[str],
 ) -> RecordFile:
     """Make a node start under a recorder, unless its service is among ``untraced`` at that time."""
     path = Path(f"{member.host.paths.control_file}.sockets")
     path.write_bytes(b"")
     launch = member.host.launcher
-    prefix = recorder.command_prefix(
-        str(path), proxy_ports, is_server=not member.is_program, files=member.files
-    )
 
     async def launch_recorded(argv: Sequence[str], **options: Any) -> ProcessInstance:
         if member.service not in untraced:
-            options["command_prefix"] = prefix
+            options["command_prefix"] = recorder.command_prefix(
+                str(path),
+                proxy_ports,
+                is_server=not member.is_program,
+                files=member.files,
+                uses_ptrace=member.service not in without_ptrace,
+            )
         return await launch(argv, **options)
 
     member.host.launcher = launch_recorded
@@ -135,8 +141,10 @@ class Destinations:
     Attributes:
         own_ports: the service of each reserved port.
         gaps: for each service whose records may be incomplete, the reason.
+        late: for each service in which the tracer has extended a timeout, the system call.
         unrecorded: the services whose recorder does not work.
         untraced: the services that are to start without a recorder.
+        without_ptrace: the services whose recorder is to use only seccomp.
         connections: the nodes' TCP connections that bypass the proxy, by inode and with their
             port.
         opened: by port, how many TCP connections the nodes have opened, other than to the proxy.
@@ -144,10 +152,14 @@ class Destinations:
 
     def __init__(self, members: Sequence[NodePorts], proxy_ports: Collection[int]) -> None:
         self.untraced: set[str] = set()
+        self.without_ptrace: set[str] = set()
         self._members = members
         self._services = {member.service: member.is_program for member in members}
         self._proxy_ports = proxy_ports
-        self._files = [_record_launches(each, proxy_ports, self.untraced) for each in members]
+        self._files = [
+            _record_launches(each, proxy_ports, self.untraced, self.without_ptrace)
+            for each in members
+        ]
         self._samples: list[tuple[NodePorts, SocketRecord]] = []
         self._sampled: set[int] = set()
         self._zygotes = {
@@ -158,6 +170,7 @@ class Destinations:
         self._listening: set[int] = set()
         self.own_ports = {port: member.service for member in members for port in member.ports}
         self.gaps: dict[str, str] = {}
+        self.late: dict[str, str] = {}
         self.unrecorded: set[str] = set()
         self.connections: dict[int, tuple[int, Bypass]] = {}
         self.opened = Counter[int]()
@@ -243,6 +256,8 @@ class Destinations:
             self._listening.add(record.socket)
         if record.protocol == "tcp":
             self.opened[record.port] += 1
+        if record.kind == "late":
+            self.late.setdefault(member.service, record.reason)
         if record.kind == "off":
             self.unrecorded.add(member.service)
         if record.kind in ("off", "gap"):

@@ -120,9 +120,13 @@ class StackApplication:
     proxies: Proxies
     ports: Collection[int]
     volatile = frozenset[str]()
+    limit_without_ptrace = (
+        "changes to files were not observed, and got no faults; connections were still observed, "
+        "through seccomp"
+    )
     untraced_limit = (
-        "changes to files were not observed, and got no faults; writes outside the stack were "
-        "noticed only on TCP connections that a program kept open"
+        "changes to files were not observed, and got no faults; writes outside the stack may have "
+        "happened in every attempt, because only TCP connections that stayed open were observed"
     )
     _running: RunningStack
     _view: OutsideView
@@ -370,15 +374,21 @@ class StackApplication:
         async with self._time_limit(None):
             await self._running.bring_up(self._commands, starter, omitted_setups)
 
-    def trace(self, *, is_enabled: bool, includes_servers: bool = False) -> None:
+    def trace(
+        self, *, is_enabled: bool, includes_servers: bool = False, uses_ptrace: bool = True
+    ) -> None:
         assert self._finder is not None
-        untraced = self._finder.destinations.untraced
+        destinations = self._finder.destinations
         services = set(self._commands)
         if includes_servers and not self._server_problem:
             services.update(self._servers)
-        changed = services & untraced if is_enabled else services - untraced
-        untraced.symmetric_difference_update(changed)
-        self._must_restart_servers |= not changed.isdisjoint(self._servers)
+        for exempt, applies in (
+            (destinations.untraced, is_enabled),
+            (destinations.without_ptrace, uses_ptrace),
+        ):
+            changed = services & exempt if applies else services - exempt
+            exempt.symmetric_difference_update(changed)
+            self._must_restart_servers |= not changed.isdisjoint(self._servers)
 
     def has_tracer(self) -> bool:
         assert self._finder is not None
@@ -483,7 +493,7 @@ class StackApplication:
                 ),
                 (
                     "",
-                    "short connections to or from them that bypass the proxy were not observed",
+                    "they may have written outside the stack, on short connections",
                 ),
             ]
         return remarks

@@ -71,6 +71,7 @@ class NextAttempt(NamedTuple):
             its start is costly, it saves the snapshot at once, and runs the test from that.
         extended: the services whose startup continues for some seconds after they are ready.
         is_traced: if false, the tracers are used only until the last fault at a file has struck.
+        uses_ptrace: if false, they use only seccomp, and observe connections but no files.
     """
 
     schedule: AttemptSchedule
@@ -79,6 +80,7 @@ class NextAttempt(NamedTuple):
     origin: Literal["usual", "first-start", "cheapest"] = "usual"
     extended: frozenset[str] = frozenset()
     is_traced: bool = True
+    uses_ptrace: bool = True
 
     @property
     def allows_snapshot(self) -> bool:
@@ -155,6 +157,7 @@ class SweepAttempt:
         self._request = request
         self.action_traffic = action_traffic
         action_traffic.is_tracing = request.is_traced
+        action_traffic.uses_ptrace = request.uses_ptrace
         self._disks = disks
         self._recorded = recorded
         self.application = application
@@ -253,6 +256,7 @@ class SweepAttempt:
         self.application.trace(
             is_enabled=self._request.is_traced or needs_files,
             includes_servers=self.schedule == NO_FAULTS,
+            uses_ptrace=self._request.uses_ptrace or needs_files,
         )
 
     def time_ns(self) -> int:

@@ -367,5 +367,7 @@ def assign(trials: SweepTrials, request: NextAttempt) -> Assignment:
     known = trials.plan.ledger.recorded
     points = (step.point for step in request.schedule.steps)
     recorded = {point: known[point] for point in points if point in known}
-    request = request._replace(is_traced=request.is_traced and trials.is_traced)
+    request = request._replace(
+        is_traced=request.is_traced and trials.is_traced, uses_ptrace=trials.uses_ptrace
+    )
     return Assignment(request, trials.habits, recorded, trials.may_preload)

@@ -65,6 +65,7 @@ class Executor:
         label: identifies the application's processes to ``splitbrain heal``, after ``open``.
         can_preload: false once a program with preloaded libraries has failed to start.
         tracer_problem: describes a start that has failed only under the tracers.
+        can_use_seccomp: false if that start has also failed with tracers that use only seccomp.
     """
 
     def __init__(
@@ -86,6 +87,7 @@ class Executor:
         self._deadline: ControlDeadline | None = None
         self.can_preload = True
         self.tracer_problem = ""
+        self.can_use_seccomp = True
         self.label = ""
         self._action_traffic = ActionTraffic(application)
 
@@ -153,8 +155,10 @@ class Executor:
         except NodeFailed as error:
             if request.study and not self._has_started and attempt.has_tracer:
                 self.stop()
-                untraced = request._replace(is_traced=False)
-                sweep = self.begin(assignment._replace(request=untraced))
+                is_traced = request.uses_ptrace and bool(self._application.limit_without_ptrace)
+                self.can_use_seccomp = is_traced
+                reduced = request._replace(is_traced=is_traced, uses_ptrace=False)
+                sweep = self.begin(assignment._replace(request=reduced))
                 self.tracer_problem = str(error).partition("\n")[0]
                 return sweep
             if not (self._has_started and may_preload):

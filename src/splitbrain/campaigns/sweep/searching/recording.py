@@ -86,16 +86,7 @@ class HabitRecorder:
 
     def record(self) -> Attempts[bool]:
         """Run the test without faults, and return whether the sweep could be planned."""
-        beginning = self._checkpoint
-        try:
-            is_planned = yield from self._record_from_any_start()
-        except _TracerError as error:
-            beginning.restore()
-            habits = self._habits
-            vars(habits).update(vars(Habits(habits.exclusions, habits.old_signatures)))
-            self._trials.give_up_tracers(str(error))
-            self._checkpoint = _Checkpoint(self._trials, None)
-            is_planned = yield from self._record_from_any_start()
+        is_planned = yield from self._record_under_any_tracer()
         if objection := self._habits.snapshot.objection:
             self._findings.remarks.append(objection_remark(objection))
         if passive := self._application.passive:
@@ -103,6 +94,19 @@ class HabitRecorder:
         if self._habits.views is not None:
             self._findings.remarks += [("assumed", text) for text in self._habits.views.doubts]
         return is_planned
+
+    def _record_under_any_tracer(self) -> Attempts[bool]:
+        while True:
+            beginning = self._checkpoint
+            try:
+                return (yield from self._record_from_any_start())
+            except _TracerError as error:
+                beginning.restore()
+                habits = self._habits
+                vars(habits).update(vars(Habits(habits.exclusions, habits.old_signatures)))
+                self._trials.give_up_tracers(str(error))
+                self._trials.disowns_attempts = True
+                self._checkpoint = _Checkpoint(self._trials, None)
 
     def _record_from_any_start(self) -> Attempts[bool]:
         self._may_try_snapshot = self._settings.snapshot and self._trials.only is None

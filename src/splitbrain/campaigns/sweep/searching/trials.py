@@ -69,6 +69,8 @@ class SweepTrials:
         unkillable: the callers that cannot be killed or paused.
         may_preload: whether programs may still start from a process with preloaded libraries.
         is_traced: false once the sweep has given the tracers up.
+        uses_ptrace: false once it has given up at least ptrace.
+        disowns_attempts: whether the attempts so far have had a tracer that was just given up.
         tracer_failures: the attempts that a tracer has caused to fail.
         first_calls: compares the first attempt with later ones, once it has passed.
         misses: the attempts whose fault should have found its call, but never did.
@@ -103,6 +105,8 @@ class SweepTrials:
             application.services, application.protected, self.habits.exclusions
         )
         self.is_traced = True
+        self.uses_ptrace = True
+        self.disowns_attempts = False
         self.tracer_failures: list[Finished] = []
         self.first_calls: FirstCalls | None = None
         self.misses: list[Finished] = []
@@ -123,11 +127,14 @@ class SweepTrials:
         """Whether data has left the stack. No further attempt may begin then."""
         return bool(self.bypasses.escapes)
 
-    def give_up_tracers(self, problem: str) -> None:
-        self.is_traced = False
-        self.findings.tracer_lines += [
+    def give_up_tracers(self, problem: str, *, may_keep_seccomp: bool = True) -> None:
+        """Give up ptrace. If that has happened before, also stop observing connections."""
+        reduced_limit = self.application.limit_without_ptrace
+        self.is_traced = self.uses_ptrace and may_keep_seccomp and bool(reduced_limit)
+        self.uses_ptrace = False
+        self.findings.tracer_lines = [
             ("untraced", f"the sweep ran without its tracer (ptrace), under which {problem}"),
-            ("", self.application.untraced_limit),
+            ("", reduced_limit if self.is_traced else self.application.untraced_limit),
         ]
 
     @property

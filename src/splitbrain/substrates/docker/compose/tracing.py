@@ -52,6 +52,8 @@ class TracedContainer(Container):
     ) -> None:
         super().__init__(engine, name, docker_name, config, log)
         self.gap = ""
+        self.late_call = ""
+        """A system call whose timeout the tracer has extended."""
         self.is_tracing = True
         self._sidecar: Container | None = None
         self._is_traceable: bool | None = None
@@ -186,7 +188,10 @@ class TracedContainer(Container):
         *lines, _ = (self._directory / sidecar.RECORDS).read_bytes().split(b"\n")
         records = [json.loads(line) for line in lines]
         for record in records:
-            self.gap = self.gap or record["reason"]
+            if record["kind"] == "late":
+                self.late_call = record["reason"]
+            else:
+                self.gap = self.gap or record["reason"]
         return [record["kind"] for record in records]
 
     async def remove(self) -> None:
