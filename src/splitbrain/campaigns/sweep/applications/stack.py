@@ -122,7 +122,7 @@ class StackApplication:
     volatile = frozenset[str]()
     limit_without_ptrace = (
         "changes to files were not observed, and got no faults; connections were still observed, "
-        "through seccomp"
+        "through seccomp, except in the repetitions of a failure"
     )
     untraced_limit = (
         "changes to files were not observed, and got no faults; writes outside the stack may have "
