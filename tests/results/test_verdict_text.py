@@ -491,7 +491,9 @@ def test_valid_verdict_lists_only_faults_that_took_effect() -> None:
         ]
     )
     text = verdict_text(Result(verdict="valid", summary="fine"), history)
-    assert text.evidence == (("faults", "1 kill"),)
+    assert text.evidence == (
+        ("faults", "1 kill; not counting 1 pause, because another fault masked it"),
+    )
 
 
 @pytest.mark.parametrize(

@@ -127,8 +127,6 @@ def verdict_text(
         lines += summary_lines(result)
     elif result.verdict == VALID:
         injected = bands_of(history, faults)
-        if restarts_nodes:  # faults cannot keep a node down
-            injected = tuple(band for band in injected if band.effect != "masked")
         lines += injected_lines(injected)
         if failover_lines:
             lines += failover_lines
