@@ -4,7 +4,7 @@ A new client performs an operation behind a fence, which refuses all addresses e
 it fails, the refused addresses are admitted until it succeeds. The clients of the run itself are
 never fenced, so a client that cannot work behind a fence makes only this experiment inconclusive.
 
-Whoever starts a client program applies ``FENCE`` to it. An audit hook applies it to Python's sockets.
+``systems.client_program`` applies ``FENCE`` to programs. An audit hook applies it to Python's sockets.
 """
 
 from __future__ import annotations

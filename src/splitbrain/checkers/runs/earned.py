@@ -782,14 +782,13 @@ def _served_elsewhere(
 ) -> Statement | None:
     if record.served:
         return served_statement(record.served, "paused")
-    if record.needed:
-        return needed_statement(record.needed)
+    needed = needed_statement(record.needed) if record.needed else None
     if not record.nodes_stay_dead:
-        return None
+        return needed
     outages = disproved_pauses(history, nodes, bound=False, faults=CRASHES)
     ops = (op for outage in outages for op in outage.served)
     served = Counter(op.f for op in ops if is_known_write(op) or op.f in ("read", "get"))
-    return served_statement(served, "dead") if served else None
+    return served_statement(served, "dead") if served else needed
 
 
 def _pause_problems(pauses: Sequence[Pause]) -> Problems:
