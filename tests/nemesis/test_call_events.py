@@ -123,7 +123,8 @@ def test_faults_that_wait_together_each_affect_one_call(run):
         system,
         *waiting("lost-reply", f"after-request({WRITE} => data)#4"),
         *waiting("dropped-request", f"before-request({WRITE})#12"),
-        options={"keep-data": True, "check-durability": False},  # no witness keys in the log
+        # Witness keys and the check of the clients would add lines to the log.
+        options={"keep-data": True, "check-durability": False, "verify-clients": False},
     )
     assert result.valid, result
     faults = struck(result)
