@@ -161,3 +161,10 @@ def test_a_failure_with_another_reason_is_no_evidence(
     path.write_text("".join(f"{json.dumps(event)}\n" for event in events))
     result = splitbrain.check(path, model="cas-register", fields=options)
     assert (result.verdict, unchecked(result)) == (verdict, count)
+
+
+def test_a_write_by_the_process_of_the_faults_is_counted(tmp_path):
+    path = save(tmp_path, [("write", 1, "ok", None)] * 2 + [("read", 1, "ok", None)], "jsonl")
+    path.write_text(path.read_text().replace('"process": 1', '"process": "nemesis"'))
+    problems = [o.problem for o in splitbrain.check(path, model="register").observations]
+    assert "2 write events of process -1 or nemesis were taken for faults" in problems

@@ -541,7 +541,9 @@ FAILING_START = "import splitbrain, time; splitbrain.always(False, 'recovers')\n
 
 
 def test_an_error_quotes_the_failed_assertions_and_its_history_is_invalid(tool):  # noqa: F811
-    done = tool.call("run", *service_with(tool.directory, f"{FAILING_START}raise SystemExit(1)"))
+    done = tool.call(
+        "run", *service_with(tool.directory, f"{FAILING_START}raise SystemExit(1)")
+    )
     assert done.returncode == 4, done.stdout + done.stderr
     assert "failed assertion: always('recovers') was false" in done.stderr
     assert tool.call("check", "store/latest", "--load=plugin.py").returncode == 1

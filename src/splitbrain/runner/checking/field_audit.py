@@ -52,7 +52,7 @@ from splitbrain.history.functions import READS, WITH_ARGUMENT, WITHOUT_VALUE
 from splitbrain.history.history import History
 from splitbrain.history.missing_keys import MissingKeys
 from splitbrain.history.missing_values import find_missing_values
-from splitbrain.history.op import Op
+from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.text import shorten
 from splitbrain.results.verdict_text.lines import KEY_MAX
 from splitbrain.runner.catalog import Catalog
@@ -170,6 +170,7 @@ class FieldAudit:
         )
         self._assumed: tuple[str, ...] = ()
         self._invoked: set[str] = set()
+        self._of_nemesis = Counter[str]()
         self._succeeded = {"crash"}  # Maelstrom's way to restart a client, which never succeeds
 
     def add(self, ops: Iterable[Op]) -> None:
@@ -184,6 +185,7 @@ class FieldAudit:
             self._missing_keys.add(invocations, functions)
         self._sample.add(ops, always=bool(self._remarks.wrapper))
         self._invoked |= functions
+        self._of_nemesis.update(op.f for op in ops if op.process == NEMESIS)
         if not self._invoked.isdisjoint(self._model.conditional):
             self._failures.add(ops)
         missing = self._invoked - self._succeeded
@@ -278,11 +280,16 @@ class FieldAudit:
         assumed = (*result.assumed, *remarks.assumed, *self._assumed)
         if unused and self._model.sees_events:
             assumed += ("the custom model reads any of the unused fields that matter",)
+        left_out = dict(remarks.skipped)
+        for f in sorted(self._invoked & self._of_nemesis.keys()):
+            left_out[f"{f} events of process -1 or nemesis were taken for faults"] = (
+                self._of_nemesis[f]
+            )
         skipped = [
             Observation(
                 subject=text, expected=n, observed=0, problem=f"{n:,} {text}", reason=None
             )
-            for text, n in remarks.skipped.items()
+            for text, n in left_out.items()
         ]
         if self._failures.count:
             problem, *advice = self._failures.sentences()
