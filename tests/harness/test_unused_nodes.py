@@ -37,15 +37,20 @@ socketserver.ThreadingTCPServer.allow_reuse_address = True
 server = socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler)
 alias = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
 threading.Thread(target=alias.serve_forever, daemon=True).start()
+local = socketserver.ThreadingUnixStreamServer(f"{sys.path[0]}/{sys.argv[1]}", Handler)
+threading.Thread(target=local.serve_forever, daemon=True).start()
 print("listening", flush=True)
 server.serve_forever()
 """
 CLIENT = """
 import json, socket, sys, time
 
-def ask(address, line):
+def ask(address, line, is_unix=False):
     host, port = address.split(":")
-    with socket.create_connection((host, int(port)), 1) as connection:
+    with socket.socket(socket.AF_UNIX if is_unix else socket.AF_INET) as connection:
+        connection.settimeout(None if is_unix else 1)
+        connection.connect(f"{sys.path[0]}/{port}" if is_unix else (host, int(port)))
+        connection.settimeout(1)
         connection.sendall(line.encode() + b"\\n")
         if not (reply := connection.recv(100).decode().strip()):
             raise OSError("closed")
@@ -61,6 +66,9 @@ def perform(line):
     if habit == "ping":
         ask(own, "WHERE")
         return ask(other, line)
+    if habit in ("unix", "own-unix"):
+        ask(own, "WHERE")
+        return ask(other if habit == "unix" else own, line, is_unix=True)
     if habit == "undeclared-port":
         return ask(ask(own, "ALIAS"), line)
     if habit == "proxied":
@@ -105,17 +113,31 @@ PLUGIN = """
 import ctypes, socket, struct, sys
 import splitbrain as sb
 
-def ask(port, line):
-    with socket.create_connection(("localhost", port), 1) as connection:
+def connect(port, is_unix):
+    if not is_unix:
+        return socket.create_connection(("localhost", port), 1)
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.connect(f"{directory}/{{port}}")
+    except OSError:
+        connection.close()
+        raise
+    connection.settimeout(1)
+    return connection
+
+def ask(port, line, is_unix=False):
+    with connect(port, is_unix) as connection:
         connection.sendall(line.encode() + b"\\n")
         return connection.recv(100).decode().strip()
 
 class Client:
     def __init__(self, address, timeout_s):
         self.port = int(address.split(":")[1])
-        self.native = socket.socket()
+        self.native = socket.socket(socket.AF_UNIX if {is_unix} else socket.AF_INET)
         if {is_native}:  # as libpq does, it connects without Python's socket module
             name = struct.pack("H", socket.AF_INET) + struct.pack(">H4B8x", {other}, 127, 0, 0, 1)
+            if {is_unix}:
+                name = struct.pack("H", socket.AF_UNIX) + b"{directory}/{other}"
             ctypes.CDLL(None).connect(self.native.fileno(), name, len(name))
 
     def close(self):
@@ -127,7 +149,7 @@ class Client:
             if {is_native}:
                 self.native.sendall(line.encode() + b"\\n")
                 return self.native.recv(100).decode().strip()
-            return ask({other}, line)
+            return ask(self.port if {is_correct} else {other}, line, {is_unix})
         except OSError as error:
             raise sb.Undetermined("no-answer", str(error)) from error
 
@@ -168,7 +190,10 @@ def run(tmp_path):
                 PLUGIN.format(
                     server=str(tmp_path / "server.py"),
                     other=port,
-                    is_native=habit == "native-plugin",
+                    directory=tmp_path,
+                    is_native="native" in habit,
+                    is_unix="unix" in habit,
+                    is_correct="own" in habit,
                 )
             )
         (tmp_path / "system.toml").write_text(
@@ -194,6 +219,7 @@ def run(tmp_path):
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as other:
         other.stdout.readline()
         run.other = f"127.0.0.1:{port}"
+        run.other_socket = tmp_path / str(port)
         yield run
         other.kill()
 
@@ -216,18 +242,21 @@ def confinable():
 
 
 @pytest.mark.usefixtures("confinable")
-@pytest.mark.deep_except("ping")
-@pytest.mark.parametrize("habit", ["ping", "plugin", "slow"])
+@pytest.mark.deep_except("ping", "unix")
+@pytest.mark.parametrize("habit", ["ping", "plugin", "slow", "unix", "unix-plugin"])
 def test_client_that_needs_another_server_makes_a_run_unknown(run, habit):
     result = run(habit, ("pause", "n1"), **{"op-timeout": 3})
     assert (result.verdict, result.reason) == ("unknown", "no-effect")
-    assert f"only if they can connect to {run.other}" in str(result)
+    other = run.other_socket if "unix" in habit else run.other
+    assert f"only if they can connect to {other}" in str(result)
     assert "did not stop" not in str(result)
 
 
 @pytest.mark.usefixtures("confinable")
 @pytest.mark.deep_except("undeclared-port")
-@pytest.mark.parametrize("habit", ["undeclared-port", "proxied", "telemetry"])
+@pytest.mark.parametrize(
+    "habit", ["undeclared-port", "proxied", "telemetry", "own-unix", "own-unix-plugin"]
+)
 def test_other_addresses_of_a_correct_client_keep_a_run_valid(run, habit):
     result = run(habit, ("pause", "n1"))
     assert result.valid
@@ -236,9 +265,11 @@ def test_other_addresses_of_a_correct_client_keep_a_run_valid(run, habit):
 
 
 @pytest.mark.deep
-def test_verdict_names_a_server_that_a_c_library_uses(run):
-    result = run("native-plugin", ("pause", "n1"))
-    assert f"they also send data to {run.other}" in str(result)
+@pytest.mark.parametrize("habit", ["native-plugin", "native-unix-plugin"])
+def test_verdict_names_a_server_that_a_c_library_uses(run, habit):
+    result = run(habit, ("pause", "n1"))
+    other = run.other_socket if "unix" in habit else run.other
+    assert f"they also send data to {other}" in str(result)
 
 
 @pytest.mark.deep

@@ -4,6 +4,8 @@ A new client performs an operation behind a fence, which refuses all addresses e
 it fails, the refused addresses are admitted until it succeeds. The clients of the run itself are
 never fenced, so a client that cannot work behind a fence makes only this experiment inconclusive.
 
+An address is ``host:port``, the absolute path of a Unix socket, or ``@NAME`` for an abstract one.
+
 ``systems.client_program`` applies ``FENCE`` to programs. An audit hook applies it to Python's sockets.
 """
 
@@ -14,6 +16,7 @@ import errno
 import functools
 import os
 import socket
+import struct
 import sys
 import tempfile
 from abc import abstractmethod
@@ -24,6 +27,17 @@ from typing import Any, Final, NamedTuple, Protocol
 _LOOPBACK: Final = ("127.0.0.1", "::1")
 _DNS_PORT: Final = 53
 _ROUNDS_MAX: Final = 4
+_CREDENTIALS: Final = struct.Struct("i 2I")
+SYSTEM_SOCKETS: Final = (
+    "/dev/log",
+    "/run/avahi-daemon/",
+    "/run/nscd/",
+    "/run/systemd/journal/",
+    "/run/systemd/resolve/",
+    "/run/systemd/userdb/",
+    "/var/lib/sss/pipes/",
+)
+"""The services with which the C library looks up names and writes to the system log."""
 
 
 class OwnAddresses(NamedTuple):
@@ -32,12 +46,18 @@ class OwnAddresses(NamedTuple):
     Attributes:
         hosts: the IP addresses at which every port belongs to the test.
         ports: the test's ports on this machine.
+        sockets: the Unix sockets to which the test's processes are known to be bound.
+        pids: those processes. They also identify a socket that was renamed, or cannot be inspected.
     """
 
     hosts: frozenset[str]
     ports: frozenset[int]
+    sockets: frozenset[str] = frozenset()
+    pids: frozenset[int] = frozenset()
 
     def includes(self, address: str) -> bool:
+        if is_socket(address):
+            return _is_among(address, self.sockets) or _listener_of(address) in self.pids
         host, _, port = address.rpartition(":")
         return host in self.hosts or (int(port) in self.ports and is_local(host))
 
@@ -51,14 +71,14 @@ class OwnsAddresses(Protocol):
 
     @abstractmethod
     def process_connections(self) -> Mapping[int, str]:
-        """Return the destination of each TCP socket on which this process has sent data, by inode."""
+        """Return the destination of each connection that this process uses, by inode."""
 
 
 class Fence:
     """The destinations that a client may reach.
 
     Attributes:
-        log: the file to which each refused ``host:port`` is appended.
+        log: the file to which each refused address is appended.
         is_enforced: false once it has ended, or if it could not be applied to a program.
     """
 
@@ -69,8 +89,12 @@ class Fence:
         self.is_enforced = True
 
     def refused(self) -> set[str]:
-        with open(self.log, encoding="ascii") as log:
-            return {line.strip().replace("[", "").replace("]", "") for line in log}
+        with open(self.log, "rb") as log:
+            lines = [os.fsdecode(line.removesuffix(b"\n")) for line in log]
+        return {
+            line if is_socket(line) else line.replace("[", "").replace("]", "")
+            for line in lines
+        }
 
 
 FENCE: Final = ContextVar[Fence | None]("fence", default=None)
@@ -97,7 +121,7 @@ async def outside_dependence(
     Args:
         attempt: opens a client, and returns whether its operation succeeded.
     """
-    inside = {f"{host}:{port}" for host in _LOOPBACK for port in own.ports}
+    inside = {f"{host}:{port}" for host in _LOOPBACK for port in own.ports} | own.sockets
     outside: set[str] = set()
     for _ in range(_ROUNDS_MAX):
         with fenced(own.hosts, inside | outside) as fence:
@@ -133,6 +157,32 @@ def fenced(hosts: Collection[str], addresses: Collection[str]) -> Iterator[Fence
             fence.is_enforced = False  # a driver's background tasks keep their context
 
 
+def is_socket(address: str) -> bool:
+    """Whether an address is that of a Unix socket."""
+    return address.startswith(("/", "@"))
+
+
+def _is_among(address: str, addresses: Collection[str]) -> bool:
+    """Whether a Unix socket is a system service or one of these, possibly through another mount."""
+    if address in addresses or address.startswith(SYSTEM_SOCKETS):
+        return True
+    for other in addresses:
+        with contextlib.suppress(OSError):
+            if other.startswith("/") and os.path.samefile(address, other):
+                return True
+    return False
+
+
+def _listener_of(address: str) -> int | None:
+    """Return the process that began to listen at a Unix socket."""
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        probe.connect(address.replace("@", "\0") if address.startswith("@") else address)
+        credentials = probe.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        return int(_CREDENTIALS.unpack(credentials)[0])
+    return None
+
+
 def is_local(host: str) -> bool:
     """Whether an IP address is one of this machine's."""
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -161,13 +211,32 @@ def _refuse_connection(event: str, arguments: Sequence[Any]) -> None:
     if event != "socket.connect" or not (fence := FENCE.get()) or not fence.is_enforced:
         return
     client, address = arguments
-    if client.family not in (socket.AF_INET, socket.AF_INET6):
-        return
-    name, port, *_ = address
+    refused = None
+    if client.family in (socket.AF_INET, socket.AF_INET6):
+        refused = _outside_port(fence, client, *address[:2])
+    elif client.family == socket.AF_UNIX:
+        name = address if isinstance(address, str) else os.fsdecode(bytes(address))
+        refused = _outside_socket(fence, name)
+    if refused:
+        with open(fence.log, "ab") as log:
+            log.write(os.fsencode(f"{refused}\n"))
+        raise ConnectionRefusedError(errno.ECONNREFUSED, "the address is outside the test")
+
+
+def _outside_socket(fence: Fence, name: str) -> str | None:
+    if name.startswith("\0"):
+        address = name.replace("\0", "@")
+    elif os.path.exists(name):
+        address = os.path.realpath(name)
+    else:
+        return None
+    return None if _is_among(address, fence.addresses) else address
+
+
+def _outside_port(fence: Fence, client: socket.socket, name: str, port: int) -> str | None:
     if client.type != socket.SOCK_STREAM or port == _DNS_PORT:
-        return
+        return None
     for host in ips_of(os.fsdecode(name), client.family)[:1]:
         if host not in fence.hosts and f"{host}:{port}" not in fence.addresses:
-            with open(fence.log, "a", encoding="ascii") as log:
-                log.write(f"{host}:{port}\n")
-            raise ConnectionRefusedError(errno.ECONNREFUSED, "the address is outside the test")
+            return f"{host}:{port}"
+    return None

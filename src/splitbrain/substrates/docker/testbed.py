@@ -124,7 +124,12 @@ class DockerTestbed(PacketTestbed[C]):
                 hosts.update(filter(None, map(network.get, ("IPAddress", "GlobalIPv6Address"))))
             for bindings in (settings.get("Ports") or {}).values():
                 ports.update(int(binding["HostPort"]) for binding in bindings or ())
-        return OwnAddresses(frozenset(hosts), frozenset(ports))
+        return own._replace(hosts=frozenset(hosts), ports=frozenset(ports))
+
+    def process_connections(self) -> Mapping[int, str]:
+        """Leave out splitbrain's own requests to Docker."""
+        connections = super().process_connections().items()
+        return {inode: to for inode, to in connections if not to.endswith("/docker.sock")}
 
     @property
     def _agent_image(self) -> str:

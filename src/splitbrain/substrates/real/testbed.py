@@ -50,6 +50,7 @@ from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.real.own_addresses import (
     find_own_addresses,
     find_process_connections,
+    find_unix_connections,
 )
 from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
@@ -361,10 +362,15 @@ class RealTestbed(
             for node in self.nodes.values()
             for address in (node.address, *node.ports.values())
         ]
-        return await asyncio.to_thread(find_own_addresses, self.run.label, declared)
+        pids = self._node_pids()
+        return await asyncio.to_thread(find_own_addresses, self.run.label, declared, pids)
 
     def process_connections(self) -> Mapping[int, str]:
-        return find_process_connections()
+        unix = find_unix_connections(self.run.label, self._node_pids())
+        return find_process_connections() | unix
+
+    def _node_pids(self) -> list[int]:
+        return [pid for pids in self._pids().values() for pid in pids]
 
     def caller(self, client: str, *, near: str = "") -> Caller | None:
         """Return None, because clients use the network."""

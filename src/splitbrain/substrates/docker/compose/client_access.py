@@ -19,6 +19,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from splitbrain.contracts.fence import SYSTEM_SOCKETS, is_socket
 from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import address_of, split_address
 from splitbrain.substrates.docker.compose.cluster_file import ClusterFile
@@ -109,7 +110,7 @@ def before_copy(
 def confined_to(
     argv: Sequence[str], hosts: Sequence[str], addresses: Sequence[str], log: str
 ) -> Sequence[str] | None:
-    """Return a command whose only IP destinations are these, or None if it cannot be confined."""
+    """Return a command whose only destinations are these, or None if it cannot be confined."""
     if not _can_confine():
         return None
     return _confined(
@@ -119,7 +120,7 @@ def confined_to(
         published=[],
         log=log,
         resolvers=_resolvers(),
-        allows_all_sockets=True,
+        sockets=list(filter(is_socket, addresses)),
     )
 
 
@@ -178,6 +179,7 @@ def _report(project: Project, addresses: Collection[str]) -> None:
 
 
 def _confined(argv: Sequence[str], **policy: object) -> Sequence[str]:
+    policy["system_sockets"] = SYSTEM_SOCKETS
     return (*_PYTHON, _CONFINEMENT, json.dumps(policy), *argv)
 
 

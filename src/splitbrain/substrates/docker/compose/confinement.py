@@ -48,16 +48,6 @@ _MESSAGE_NAME = struct.Struct("QI")
 _MESSAGE_BYTES, _MESSAGES_MAX, _ADDRESS_BYTES_MAX = 64, 1024, 128
 _MAPPED = "::ffff:"
 _DNS_PORT = 53
-_SYSTEM_SOCKETS = (
-    "/dev/log",
-    "/run/avahi-daemon/",
-    "/run/nscd/",
-    "/run/systemd/journal/",
-    "/run/systemd/resolve/",
-    "/run/systemd/userdb/",
-    "/var/lib/sss/pipes/",
-)
-"""The services with which the C library looks up names and writes to the system log."""
 _NOT_STARTED = 127
 _LIBC = ctypes.CDLL(None, use_errno=True)
 
@@ -75,7 +65,8 @@ class Policy:
         published: for each published port, its host (or ""), its number, and the address behind it.
         log: the file to which each refused address is appended.
         resolvers: the IP addresses of this machine's DNS servers.
-        allows_all_sockets: whether no Unix socket is refused.
+        sockets: the Unix sockets that it may reach, as paths or ``@NAME``.
+        system_sockets: the prefixes of the paths of further such sockets.
     """
 
     def __init__(
@@ -85,10 +76,15 @@ class Policy:
         published: list[tuple[str, int, str, int]],
         log: str,
         resolvers: Sequence[str] = (),
-        allows_all_sockets: bool = False,
+        sockets: Sequence[str] = (),
+        system_sockets: Sequence[str] = (),
     ) -> None:
         self._resolvers = resolvers
-        self._allows_all_sockets = allows_all_sockets
+        self._system_sockets = tuple(system_sockets)
+        self._sockets: set[object] = set(sockets)
+        for path in sockets:
+            with contextlib.suppress(OSError):  # it is abstract, or has been removed
+                self._sockets.add(_identity(path))
         self._hosts = hosts
         self._proxies = proxies
         self._published = published
@@ -118,9 +114,9 @@ class Policy:
         Raises:
             OSError: the file does not exist.
         """
-        if self._allows_all_sockets or _identity(path) in self.own_sockets:
+        if _identity(path) in self._sockets | self.own_sockets:
             return True
-        return _displayed(path).startswith(_SYSTEM_SOCKETS)
+        return _displayed(path).startswith(self._system_sockets)
 
     def record_refusal(self, address: Address | SocketPath) -> None:
         if isinstance(address, str):
@@ -136,7 +132,7 @@ class Policy:
 
 def _identity(path: SocketPath) -> object:
     if path.startswith("\0"):
-        return path
+        return _displayed(path)
     status = os.stat(path)
     return status.st_dev, status.st_ino
 
