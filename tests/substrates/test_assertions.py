@@ -147,9 +147,11 @@ STDIO_WRITER = r"""
 #include <stdio.h>
 #include <stdlib.h>
 #include <sys/stat.h>
+#include <sys/wait.h>
 #include <unistd.h>
 
-/* Uses the file like the SDK for C++. A second argument makes it fork after the first. */
+/* Uses the file like the SDK for C++. A second argument makes it fork after the first.
+   A third has the options of waitid for a child that then calls _exit. */
 int main(int count, char **texts) {
     const char *path = getenv("ANTITHESIS_SDK_LOCAL_OUTPUT");
     if (path) {
@@ -157,8 +159,15 @@ int main(int count, char **texts) {
         fchmod(fileno(file), 0644);
         fputs(texts[1], file);
         if (count > 2) {
-            if (fork()) pause();
-            fputs(texts[2], file);
+            if (fork() == 0) {
+                fputs(texts[2], file);
+                if (count > 3) _exit(0);
+            } else if (count > 3) {
+                siginfo_t child;
+                waitid(P_ALL, 0, &child, atoi(texts[3]));
+            } else {
+                pause();
+            }
         }
     }
     write(1, "written\n", 8);
@@ -216,6 +225,17 @@ def test_buffers_are_read_before_a_kill(case, stdio_writer, texts, skipped):
     found = with_node(case, steps)
     assert set(names(found)) == set(texts)
     assert [skipped in text for text in found.skipped] == [True]
+
+
+@pytest.mark.parametrize("case", ["local"], indirect=True)
+@pytest.mark.parametrize("child", ["reaped", "zombie", "only before exec"])
+def test_a_child_that_has_ended_may_have_lost_its_buffer(case, stdio_writer, child):
+    arguments = [line("first")]
+    if has_forked := child != "only before exec":
+        arguments += [line("lost"), str(os.WEXITED | (os.WNOWAIT if child == "zombie" else 0))]
+    argv = ("sh", "-c", '(:); exec "$@"', "sh", str(stdio_writer), *arguments)
+    found = with_node(case, lambda node: start(node, argv, "written"))
+    assert ["before _exit" in text for text in found.skipped] == [True] * has_forked
 
 
 @pytest.mark.parametrize("case", ["local"], indirect=True)

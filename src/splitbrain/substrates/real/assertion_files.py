@@ -231,6 +231,11 @@ class AssertionFile:
         self._has_foreign_writer |= piece.is_foreign
         if writer.is_complete:
             return
+        if piece.has_forked and writer.is_cpp:
+            self.skip(
+                f"any assertions that forked children of {self._node} had buffered when they "
+                "ended. With the SDK for C++, call fflush(NULL) before _exit"
+            )
         if not piece.is_open:
             self._end_writer(writer)
         if self._buffering_at_shutdown is not None:

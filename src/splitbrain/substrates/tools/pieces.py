@@ -20,6 +20,7 @@ class Piece(NamedTuple):
         has_new_mode: whether its writer has changed its mode.
         error: why the spool has failed, or "".
         buffers: what each of its writers has not flushed yet, in Latin-1. It is empty if unknown.
+        has_forked: whether a child of a writer may have ended with its own copy of the buffer.
     """
 
     file: int
@@ -31,6 +32,7 @@ class Piece(NamedTuple):
     has_new_mode: bool = False
     error: str = ""
     buffers: Sequence[str] = ()
+    has_forked: bool = False
 
 
 class Tail:

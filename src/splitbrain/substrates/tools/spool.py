@@ -19,6 +19,7 @@ import stat
 import struct
 import threading
 
+from splitbrain.substrates.tools.forks import Forks
 from splitbrain.substrates.tools.pieces import Piece, Tail
 from splitbrain.substrates.tools.stdio_buffers import StdioBuffers
 
@@ -36,6 +37,7 @@ class _File:
         self.state = Piece(number)
         self.first_status = os.fstat(fd)
         self.opener: int | None = None
+        self.forks: Forks | None = None
         self._stdio: StdioBuffers | None = None
         self._version: tuple[object, ...] = ()
         self._tail = Tail()
@@ -45,7 +47,11 @@ class _File:
         status = os.fstat(self.fd)
         has_new_mode = status.st_mode != self.first_status.st_mode
         buffers = self._buffers(status) if is_open and has_new_mode else ()
-        version = is_open, status.st_size, status.st_mtime_ns, status.st_mode, buffers
+        if self.forks and is_open and has_new_mode and not self.state.has_forked:
+            has_forked = self.forks.may_have_ended(self._stdio.pids if self._stdio else ())
+            self.state = self.state._replace(has_forked=has_forked)
+        content = status.st_size, status.st_mtime_ns, status.st_mode, buffers
+        version = is_open, self.state.has_forked, *content
         if version == self._version:
             return None
         self._version = version
@@ -154,6 +160,7 @@ class Spool:
             self._files.append(file)
             pids = _waiting_pids(file.first_status.st_ino)
             file.opener = min(pids) if len(pids) == 1 else None
+            file.forks = None if file.opener is None else Forks(file.opener)
             file.state = file.state._replace(
                 is_open=True,
                 is_shared=len(pids) > 1 or not self._has_leases,

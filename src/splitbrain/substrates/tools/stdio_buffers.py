@@ -34,13 +34,18 @@ class _Stream(NamedTuple):
 
 
 class StdioBuffers:
-    """The buffers of one ``FILE``, in the process that has opened it and in its forks."""
+    """The buffers of one ``FILE``, in the process that has opened it and in its forks.
+
+    Attributes:
+        pids: the processes that had a buffer at the last successful ``read``.
+    """
 
     def __init__(self, status: os.stat_result, fd: int, address: int, link: str) -> None:
         self._status = status
         self._fd = fd
         self._address = address
         self._link = link
+        self.pids: list[int] = []
 
     @classmethod
     def find(cls, pid: int, status: os.stat_result) -> StdioBuffers | None:
@@ -58,10 +63,11 @@ class StdioBuffers:
     def read(self) -> list[bytes]:
         """Return the buffer of each process, or nothing if any of them cannot be read now."""
         try:
-            buffers = [self._read(pid) for pid in self._holders()]
+            buffers = {int(pid): self._read(pid) for pid in self._holders()}
         except OSError:
             return []
-        return [buffer for buffer in buffers if buffer is not None]
+        self.pids = [pid for pid, buffer in buffers.items() if buffer is not None]
+        return [buffer for buffer in buffers.values() if buffer is not None]
 
     def _holders(self) -> Iterator[str]:
         for pid in filter(str.isdigit, os.listdir("/proc")):
