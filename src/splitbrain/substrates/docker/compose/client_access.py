@@ -166,15 +166,16 @@ def _report(project: Project, addresses: Collection[str]) -> None:
             "a client tried to connect to the ORIGINAL of the Compose project, at "
             f"{', '.join(inside[:_LISTED_MAX])}. The connection was refused, so the original is "
             "unchanged and the copy did not get these requests. Use only the addresses in the "
-            "init request, or a port in the project's ports"
+            "init request, or a TCP port in the project's ports. Published UDP ports do not "
+            "lead to the copy"
         )
     if others := [address for address, part in parts.items() if not part]:
         note_once(
             f"clients were not allowed to connect to {', '.join(others[:_LISTED_MAX])}, "
             "which is outside the copy of the Compose project. If a node advertises that "
-            "address, make it advertise a published port. If the client downloads its "
-            "dependencies, build it or run it once before the test. Otherwise, see the options "
-            "client-service and confine-clients"
+            "address, make it advertise a published TCP port. Published UDP ports do not lead "
+            "to the copy. If the client downloads its dependencies, build it or run it once "
+            "before the test. Otherwise, see the options client-service and confine-clients"
         )
 
 
