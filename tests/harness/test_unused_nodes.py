@@ -12,7 +12,7 @@ from splitbrain.substrates.docker.compose.client_access import _can_confine
 pytestmark = pytest.mark.processes
 
 SERVER = """
-import socket, socketserver, sys, threading
+import pathlib, socket, socketserver, sys, threading
 
 class Handler(socketserver.StreamRequestHandler):
     def handle(self):
@@ -37,7 +37,9 @@ socketserver.ThreadingTCPServer.allow_reuse_address = True
 server = socketserver.ThreadingTCPServer(("127.0.0.1", int(sys.argv[1])), Handler)
 alias = socketserver.ThreadingTCPServer(("127.0.0.1", 0), Handler)
 threading.Thread(target=alias.serve_forever, daemon=True).start()
-local = socketserver.ThreadingUnixStreamServer(f"{sys.path[0]}/{sys.argv[1]}", Handler)
+path = pathlib.Path(sys.path[0], sys.argv[1])
+path.unlink(missing_ok=True)
+local = socketserver.ThreadingUnixStreamServer(str(path), Handler)
 threading.Thread(target=local.serve_forever, daemon=True).start()
 print("listening", flush=True)
 server.serve_forever()
