@@ -28,6 +28,26 @@ def charge():
         connection.sendall(b"charge")
 
 
+def find_route(message=b""):
+    with socket.socket(type=socket.SOCK_DGRAM) as probe:
+        probe.connect(("127.0.0.1", int(os.environ["OUTSIDE"])))
+        if message:
+            probe.send(message)
+
+
+def charge_natively():
+    """Like a client in C, this raises no audit event, and waits for a reply."""
+    import ctypes
+
+    address = ("127.0.0.1", int(os.environ["OUTSIDE"]))
+    packed = socket.AF_INET.to_bytes(2, sys.byteorder) + address[1].to_bytes(2, "big")
+    with socket.socket() as connection:
+        packed += socket.inet_aton(address[0]) + bytes(8)
+        ctypes.CDLL(None).connect(connection.fileno(), packed, len(packed))
+        connection.sendall(b"charge")
+        time.sleep(0.2)
+
+
 def is_traced():
     own, keeper = (Path(f"/proc/{pid}/status").read_text() for pid in ("self", os.getppid()))
     if "seccomp" in habits:
@@ -55,7 +75,9 @@ class Handler(BaseHTTPRequestHandler):
             threading.Timer(0.1, charge).start()
         if "child" in habits:
             subprocess.run([sys.executable, "-S", __file__], check=True)
-        if "datagram" in habits:
+        if "route" in habits:
+            find_route(b"charge" if "used" in habits else b"")
+        elif "datagram" in habits:
             with socket.socket(type=socket.SOCK_DGRAM) as sender:
                 sender.sendto(b"charge", ("127.0.0.1", int(os.environ["OUTSIDE"])))
         self.do_GET()

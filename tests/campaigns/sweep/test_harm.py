@@ -163,8 +163,10 @@ def test_the_command_of_an_action_may_not_write_outside(shop):
         ("", "", "sender.charge()"),
         ("unix", "", "sender.charge()"),
         ("", "kept = sender.connect()", "kept.send(b'charge')"),
+        ("", "", "sender.charge_natively()"),
+        ("", "import threading", "threading.Timer(0.05, sender.charge).start()"),
     ],
-    ids=["short", "unix", "kept"],
+    ids=["short", "unix", "kept", "native", "thread"],
 )
 def test_the_function_of_an_action_may_not_write_outside(shop, habits, preparation, statement):
     shop.prepare(habits)
@@ -181,6 +183,31 @@ def test_an_action_may_use_a_server_of_the_test_and_keep_an_unused_connection(sh
     )
     done = shop.run_pytest("socket.create_connection(own.getsockname()).close()", preparation)
     assert done.returncode == 0
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("message", [b"", b"charge"])
+def test_a_udp_connection_counts_only_if_it_is_used(shop, message):
+    shop.prepare("datagram route")
+    done = shop.run_pytest(f"sender.find_route({message})")
+    assert done.returncode == bool(message)
+    assert ("the test's action reached" in done.stdout) == bool(message)
+    assert "web reached" not in done.stdout
+
+
+@pytest.mark.deep
+def test_a_datagram_just_before_a_program_closes_its_socket_ends_the_sweep(shop):
+    shop.prepare("datagram route used")
+    assert f"web reached {shop.address}" in shop.sweep()["sentence"]
+
+
+@pytest.mark.deep
+def test_an_action_may_use_a_child_that_exits_and_the_verdict_states_the_child(shop):
+    shop.prepare("")
+    preparation = "import multiprocessing; spawn = multiprocessing.get_context('spawn')"
+    done = shop.run_pytest("spawn.Manager().shutdown()", preparation)
+    assert done.returncode == 0
+    assert "the processes of the actions sent nothing outside" in done.stdout
 
 
 @pytest.mark.deep_except("traced")

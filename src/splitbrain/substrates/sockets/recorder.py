@@ -15,6 +15,7 @@ appends JSON objects to a file, each before the call executes::
     {"kind": "gap", "reason": TEXT}                         something may be missing
     {"kind": "late", "reason": CALL}                        the tracer has extended a timeout
 
+A program's ``connect`` on an unbound UDP socket sends nothing, so it is recorded as ``bind``.
 Calls to the proxy, and to local addresses at which nothing listens, are left out. Keepers import
 this file as a top-level module, so it uses only the standard library.
 """
@@ -64,6 +65,7 @@ _MESSAGE = struct.Struct("PI52x")
 """The address and its length in ``struct mmsghdr``, which begins with a ``struct msghdr``."""
 _MESSAGES_MAX = 1024
 _EPOLL_CTL_ADD = 1
+_KEPT_MAX = 64
 _PR_SET_PTRACER = 0x59616D61
 _CANNOT_EXECUTE = 126
 
@@ -106,6 +108,8 @@ class _Recorder:
         self._events = select.epoll()
         self._keys: dict[str, int] = {}
         self._sends: dict[int, Record] = {}
+        self._polling = threading.Lock()
+        self._kept: list[int] = []
         self._libc = ctypes.CDLL(None, use_errno=True)
 
     def write(self, record: Record) -> None:
@@ -122,10 +126,16 @@ class _Recorder:
         self.write({"kind": "late", "reason": call})
 
     def record_sends(self) -> None:
-        while True:
-            for key, events in self._events.poll():
-                if not events & select.EPOLLHUP:
-                    self.write(self._sends[key])
+        readiness = select.poll()
+        readiness.register(self._events, select.POLLIN)
+        while readiness.poll():
+            with self._polling:
+                self._write_sends(self._events.poll(0))
+
+    def _write_sends(self, edges: Sequence[tuple[int, int]]) -> None:
+        for key, events in edges:
+            if not events & select.EPOLLHUP:
+                self.write(self._sends[key])
 
     def record_call(self, thread: int, name: str, arguments: Sequence[int]) -> None:
         try:
@@ -152,13 +162,15 @@ class _Recorder:
             elif destination := self._destination(thread, link, address):
                 is_tcp = destination["protocol"] == "tcp"  # sendto can also open a connection
                 kind = "connect" if name == "connect" or is_tcp else "send"
-                self.write({"kind": kind, "socket": os.stat(link).st_ino, **destination})
+                record: Record = {"kind": kind, "socket": os.stat(link).st_ino, **destination}
                 if kind == "connect" and self._watches_sends and not is_tcp:
                     try:
-                        self._watch_sends(thread, fd, {"kind": "send", **destination})
+                        if self._watch_sends(thread, fd, {"kind": "send", **destination}):
+                            record = {"kind": "bind", "socket": record["socket"]}
                     except OSError as error:
                         reason = f"pidfd_getfd: {error.strerror}"
                         self.write({"kind": "unwatched", "reason": reason, **destination})
+                self.write(record)
 
     def _destination(self, thread: int, link: str, address: bytes) -> Record | None:
         family = _family(address)
@@ -185,18 +197,36 @@ class _Recorder:
             return None
         return {"protocol": protocol, "address": host, "port": port, "listener": listener}
 
-    def _watch_sends(self, thread: int, fd: int, record: Record) -> None:
+    def _watch_sends(self, thread: int, fd: int, record: Record) -> bool:
         """Write the record whenever the process sends on this socket, which has no counters.
 
         Each delivered message frees buffer space, which causes an edge in epoll. The registration
-        outlives the borrowed descriptor, and does not keep the socket open.
+        outlives the borrowed descriptor, and does not keep the socket open. Closing the socket discards
+        an edge, so the latest UDP sockets without a port of their own are kept open. Return whether
+        this is one of them.
         """
         key = self._keys.setdefault(json.dumps(record), len(self._keys))
         self._sends[key] = record
         # The key is there twice, because struct epoll_event is packed only on x86.
         event = struct.pack("4I", select.EPOLLOUT | select.EPOLLET, key, key, 0)
-        with resumption.borrowed(thread, fd) as borrowed:
-            self._libc.epoll_ctl(self._events.fileno(), _EPOLL_CTL_ADD, borrowed, event)
+        with resumption.borrowed(thread, fd) as borrowed, self._polling:
+            if self._libc.epoll_ctl(self._events.fileno(), _EPOLL_CTL_ADD, borrowed, event):
+                return False
+            if record["protocol"] != "udp" or self._has_port(borrowed):
+                return False
+            edges = self._events.poll(0)
+            with contextlib.suppress(ValueError):
+                edges.remove((key, select.EPOLLOUT))  # the registration itself causes one
+            self._write_sends(edges)
+            self._kept.append(os.dup(borrowed))
+            if len(self._kept) > _KEPT_MAX:
+                os.close(self._kept.pop(0))
+            return True
+
+    def _has_port(self, fd: int) -> bool:
+        address = ctypes.create_string_buffer(_ADDRESS_BYTES_MAX)
+        self._libc.getsockname(fd, address, ctypes.byref(ctypes.c_uint(len(address))))
+        return any(address.raw[2:4])
 
 
 def _addresses(thread: int, name: str, arguments: Sequence[int]) -> Iterator[bytes]:

@@ -465,7 +465,7 @@ class SweepAttempt:
         if not traffic.is_armed:
             await self.observer.begin()
         await self._collect_bypasses("test" if traffic.is_armed else "startup")
-        self.action_traffic.begin()
+        self.action_traffic.begin_action()
         self._update_triggers(may_act=bool(traffic.actions))
         await proxies.catch_up()
         if not traffic.is_armed:
@@ -494,7 +494,8 @@ class SweepAttempt:
         traffic = self.traffic
         await self._collect_bypasses("test")
         if traffic.actions == 1:
-            self.bypasses["test"] |= self.action_traffic.end()
+            has_faults = bool(self.schedule.steps)
+            self.bypasses["test"] |= self.action_traffic.end_action(has_faults=has_faults)
         self._update_triggers(may_act=traffic.actions > 1)
         await self.application.proxies.catch_up()
         traffic.end_action()
@@ -632,7 +633,9 @@ class SweepAttempt:
 
     async def _collect_last_writes(self) -> None:
         """The programs can still send data outside after the test has ended."""
-        self.bypasses["test"] |= self.action_traffic.end()
+        if self._study:
+            await asyncio.to_thread(self.action_traffic.await_threads, self.settings.quiet_s)
+        self.bypasses["test"] |= self.action_traffic.end_attempt()
         if self.traffic.is_armed:
             self.bypasses["test"].update(
                 bypass

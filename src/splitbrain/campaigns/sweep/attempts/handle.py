@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextvars
 import inspect
 import linecache
 import re
@@ -203,7 +204,8 @@ class Sweep:
         name = _name_of(check, "the check")
         self._record(0, "invoke", CHECK, {"name": name})
         while True:
-            self._loop.run(attempt.quiet.await_quiet(wait))
+            with attempt.action_traffic.waiting():
+                self._loop.run(attempt.quiet.await_quiet(wait))
             outcome = _call(partial(self._try, check))
             if self._loop.run(attempt.quiet.is_decided(wait, has_passed=outcome.ok)):
                 break
@@ -233,7 +235,8 @@ class Sweep:
             value["actor"] = actor
         self._record(process, "invoke", ACT, value)
         key = len(self._attempt.actions), actor
-        outcome = self._outcomes[key] = self._call_action(action, self._usual.get(key))
+        with self._attempt.action_traffic.acting():
+            outcome = self._outcomes[key] = self._call_action(action, self._usual.get(key))
         error = "" if outcome.error is None else _describe(outcome.error)
         self._record(process, "ok" if outcome.ok else "info", ACT, value, error)
         return outcome
@@ -312,5 +315,6 @@ def _completed(value: Any) -> Any:
             result.set_exception(error)
 
     # The thread is never joined, so that a time limit or Ctrl-C ends the wait.
-    threading.Thread(target=complete, daemon=True).start()
+    context = contextvars.copy_context()
+    threading.Thread(target=context.run, args=[complete], daemon=True).start()
     return result.result()
