@@ -30,6 +30,7 @@ def test_upgrade_uses_the_directories_on_the_host(ssh_home, tmp_path) -> None:
             *("--load", "tiny.py", "--system", "silent", "--hosts", "hosts", "--node", "n1"),
             *("--nemesis", "upgrade", "--nemesis-interval", "1", "--time-limit", "3"),
             *("--option", "binaries=/opt/v1", "--option", "upgrade-binaries=/opt/v2"),
+            *("--option", "verify-clients=false"),  # the clients keep the data themselves
         ],
         cwd=tmp_path,
         capture_output=True,
