@@ -336,5 +336,7 @@ def _remove(path: Path, store: Path) -> str | None:
     except FileNotFoundError:
         return None  # another process has removed it
     except OSError as error:
+        if renamed.exists():
+            return f"{error.strerror}. The rest was removed, and what remains is in {renamed}"
         return str(error.strerror)
     return None
