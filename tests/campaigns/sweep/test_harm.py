@@ -165,8 +165,13 @@ def test_the_command_of_an_action_may_not_write_outside(shop):
         ("", "kept = sender.connect()", "kept.send(b'charge')"),
         ("", "", "sender.charge_natively()"),
         ("", "import threading", "threading.Timer(0.05, sender.charge).start()"),
+        (
+            "",
+            "import time, concurrent.futures as f; pool = f.ThreadPoolExecutor(1); pool.submit(int)",
+            "pool.submit(lambda: (time.sleep(0.05), sender.charge()))",
+        ),
     ],
-    ids=["short", "unix", "kept", "native", "thread"],
+    ids=["short", "unix", "kept", "native", "thread", "pool"],
 )
 def test_the_function_of_an_action_may_not_write_outside(shop, habits, preparation, statement):
     shop.prepare(habits)

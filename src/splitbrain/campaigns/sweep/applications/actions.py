@@ -18,7 +18,6 @@ import socket
 import sys
 import tempfile
 import threading
-import time
 from collections.abc import Iterator, Sequence
 from contextvars import ContextVar
 from pathlib import Path
@@ -103,7 +102,6 @@ class ActionTraffic:
         self._sampler: SocketSampler | None = None
         self._children = _Children(0, frozenset())
         self._libraries: set[str] = set()
-        self._older_threads: set[threading.Thread] = set()
         self._is_command = False
         self._gap = ""
         self._late_call = ""
@@ -119,7 +117,6 @@ class ActionTraffic:
         if self not in _observers:
             _install_hook()
             _observers.append(self)
-            self._older_threads = set(threading.enumerate())
         self._connections = self._open_connections()
         self._children = _Children.now()
         self._is_acting = True
@@ -141,14 +138,10 @@ class ActionTraffic:
                 self._note_gaps(has_faults=has_faults)
         return self._take_escapes()
 
-    def await_threads(self, limit_s: float) -> None:
-        """Let the threads that have started since the first action finish their work."""
-        if self in _observers and not self._is_command:
-            deadline_s = time.monotonic() + limit_s
-            for thread in set(threading.enumerate()) - self._older_threads:
-                is_idle_worker = thread.name.startswith("asyncio_")  # such as the calling one
-                if thread.is_alive() and not is_idle_worker:
-                    thread.join(max(0, deadline_s - time.monotonic()))
+    @property
+    def has_run_function(self) -> bool:
+        """Whether an action has run in this process, where it may have left work to a thread."""
+        return self in _observers and not self._is_command
 
     def end_attempt(self) -> set[Bypass]:
         """Stop observing, and return what else has left the application."""

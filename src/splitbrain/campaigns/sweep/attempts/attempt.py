@@ -633,8 +633,8 @@ class SweepAttempt:
 
     async def _collect_last_writes(self) -> None:
         """The programs can still send data outside after the test has ended."""
-        if self._study:
-            await asyncio.to_thread(self.action_traffic.await_threads, self.settings.quiet_s)
+        if self._study and self.action_traffic.has_run_function:
+            await asyncio.sleep(self.settings.quiet_s)
         self.bypasses["test"] |= self.action_traffic.end_attempt()
         if self.traffic.is_armed:
             self.bypasses["test"].update(
