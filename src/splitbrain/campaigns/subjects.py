@@ -1,0 +1,75 @@
+"""Finds the failed run and the finding that an argument of ``shrink`` or ``verify`` names."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.campaigns.replay import stored_catalog, stored_run
+from splitbrain.checkers.verdict import Result
+from splitbrain.errors import RequestError
+from splitbrain.results.findings.damage import Damage, damages_of
+from splitbrain.results.findings.identity import Identity
+from splitbrain.results.findings.record import FindingRecord, record_of
+from splitbrain.results.runs import StoredRun
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.checking.evaluation import stored_verdict
+
+
+class Subject(msgspec.Struct, frozen=True, kw_only=True):
+    """One finding of a stored run.
+
+    Attributes:
+        result: the run's verdict.
+        damage: the finding's anomalies in that run.
+        record: its identity, and what earlier repetitions have shown.
+    """
+
+    run: StoredRun
+    catalog: Catalog
+    result: Result
+    damage: Damage
+    record: FindingRecord
+
+
+def locate(finding: str, store: Path, kind: str = "") -> tuple[Path, str]:
+    """Return the directory that ``finding`` names, and the kind of its anomaly or "".
+
+    Args:
+        finding: a directory, or the ID of a finding of the hunt in the results directory ``store``.
+        kind: the kind that the user has chosen.
+    """
+    return Path(finding), kind
+
+
+def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Subject:
+    """Return the finding of a run that has this kind of anomaly, or else its most harmful one.
+
+    Raises:
+        RequestError: the directory does not contain a failed run, or the run has no such anomaly.
+    """
+    catalog = stored_catalog(directory, load)
+    run = stored_run(directory)
+    result = stored_verdict(run, catalog)
+    damages = damages_of(result, run.history)
+    if not damages:
+        raise RequestError(
+            f"{directory}: the verdict is {result.verdict}, so the run has no finding. Name a "
+            "run that is invalid, or whose cluster did not recover"
+        )
+    damage = next((each for each in damages if not kind or kind in _names(each)), None)
+    if damage is None:
+        names = dict.fromkeys(name.partition(":")[0] for d in damages for name in d.symptoms)
+        raise RequestError(
+            f"{directory}: the run has no anomaly of the kind {kind!r}. Choose --kind from "
+            f"{', '.join(names)}"
+        )
+    record = record_of(directory, Identity.of(damage, damages))
+    return Subject(run=run, catalog=catalog, result=result, damage=damage, record=record)
+
+
+def _names(damage: Damage) -> set[str]:
+    names = {name for kind in damage.kinds for name in (*kind.ids, *kind.names)}
+    return {*damage.symptoms, *names}

@@ -1,0 +1,72 @@
+"""``findings.json``, in which a failed run's directory keeps what later runs have shown about it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from splitbrain.env.nesting import decode_record
+from splitbrain.errors import HostError, MalformedFile
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.diagnosis import Diagnosis
+from splitbrain.results.findings.identity import Identity
+from splitbrain.results.json_encoding import encode_json
+from splitbrain.results.runs import locked, write_bytes
+
+FILE: Final = "findings.json"
+
+
+class FindingRecord(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """One finding of a run.
+
+    Attributes:
+        identity: how to recognize it.
+        rate: how often it recurred when this run's spec was repeated.
+        diagnosis: its cause, if ``shrink`` has searched for it.
+        shrunk: the directory of a smaller run that shows it.
+    """
+
+    identity: Identity
+    rate: Counts = Counts()
+    diagnosis: Diagnosis | None = None
+    shrunk: str = ""
+
+
+def read_records(directory: Path) -> list[FindingRecord]:
+    """Return no record for a run that has not been repeated.
+
+    Raises:
+        MalformedFile, HostError: the file exists, but cannot be read.
+    """
+    path = directory / FILE
+    try:
+        return decode_record(path.read_bytes(), list[FindingRecord])
+    except FileNotFoundError:
+        return []
+    except OSError as error:
+        raise HostError(f"cannot read {path}: {error.strerror}") from error
+    except msgspec.MsgspecError as error:
+        problem = f"not a valid record of findings: {error}. Fix or delete the file"
+        raise MalformedFile(path, None, problem) from error
+
+
+def record_of(directory: Path, identity: Identity) -> FindingRecord:
+    """Return the stored record of a finding, or a new one."""
+    for record in read_records(directory):
+        if record.identity.overlaps(identity):
+            return msgspec.structs.replace(record, identity=identity + record.identity)
+    return FindingRecord(identity=identity)
+
+
+def write_record(directory: Path, record: FindingRecord) -> None:
+    """Store a record, in place of any earlier one of the same finding.
+
+    Raises:
+        MalformedFile, HostError: the file cannot be read or written.
+    """
+    with locked(directory):
+        records = read_records(directory)
+        others = [each for each in records if not each.identity.overlaps(record.identity)]
+        write_bytes(directory / FILE, encode_json([*others, record]) + b"\n")
