@@ -154,7 +154,9 @@ def test_a_status_becomes_the_right_exception(
     kit: Any, code: grpc.StatusCode, kind: type[Exception]
 ) -> None:
     async def main() -> None:
-        async def refuse(_: Any, context: Any) -> Any:
+        async def refuse(requests: Any, context: Any) -> Any:
+            # If the stream ends while the client still writes, gRPC replaces the status with INTERNAL.
+            await anext(requests)
             await context.abort(code, "failed to connect to all addresses")
             yield
 
