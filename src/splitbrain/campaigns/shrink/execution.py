@@ -16,6 +16,9 @@ from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import HostError, RequestError
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.diagnosis import Diagnosis
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system
 from splitbrain.runner.result import RunResult
@@ -29,6 +32,9 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
         finished: the result, which has a run directory and a report.
         test: the pytest file in that directory.
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs.
+        identity: how to recognize the finding, including the symptoms that the search has seen.
+        rate: how often the returned test showed the finding, without the run that selected it.
+        diagnosis: what the search has shown about the cause.
     """
 
     shrunk: Shrunk
@@ -36,6 +42,9 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
     test: Path
     failed: int
     tried: int
+    identity: Identity = Identity(symptoms=())
+    rate: Counts = Counts()
+    diagnosis: Diagnosis = Diagnosis(statement="not established")
 
 
 def shrink_spec(
