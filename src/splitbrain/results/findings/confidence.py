@@ -42,8 +42,11 @@ def chance_of_passes(earlier: Counts, passes: int) -> float:
     >>> round(chance_of_passes(Counts(3, 3), 3), 3), round(chance_of_passes(Counts(), 3), 3)
     (0.029, 0.25)
     """
+    # The product over the passes telescopes to one factor for each failure, and one more.
     passed = earlier.tried - earlier.failed
-    return math.prod((passed + 1 + run) / (earlier.tried + 2 + run) for run in range(passes))
+    return math.prod(
+        factor / (factor + passes) for factor in range(passed + 1, earlier.tried + 2)
+    )
 
 
 def is_gone(earlier: Counts, passes: int, confidence: float = CONFIDENCE) -> bool:

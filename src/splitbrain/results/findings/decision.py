@@ -1,0 +1,68 @@
+"""Decides, run by run, whether a finding is still present."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+from splitbrain.results.findings.confidence import (
+    CONFIDENCE,
+    Counts,
+    is_gone,
+    passes_needed,
+)
+from splitbrain.results.findings.identity import Outcome, counts_of
+
+Answer = Literal["present", "gone", "unknown"]
+UNDECIDED_MAX: Final = 10
+"""After this many runs in a row that count neither way, further runs are unlikely to help."""
+
+
+class Decision:
+    """The outcomes of a repeated test, and what they show about one finding.
+
+    One failure shows that the finding is present. It is gone once the passes are too many to be a
+    coincidence. The answer may be read after every run, without raising the probability of an error.
+
+    >>> decision = Decision(Counts(4, 5))
+    >>> for outcome in ("passed", "other", "passed", "unknown", "passed"):
+    ...     decision.add(outcome)
+    >>> decision.answer, decision.passes_left, decision.is_finished
+    ('unknown', 1, False)
+
+    Attributes:
+        earlier: how often the test failed on a build that has the bug. It may grow between runs.
+    """
+
+    def __init__(self, earlier: Counts | None = None, confidence: float = CONFIDENCE) -> None:
+        self.earlier = earlier or Counts()
+        self.confidence = confidence
+        self.outcomes: list[Outcome] = []
+
+    def add(self, outcome: Outcome) -> None:
+        self.outcomes.append(outcome)
+
+    @property
+    def counts(self) -> Counts:
+        return counts_of(self.outcomes)
+
+    @property
+    def answer(self) -> Answer:
+        counts = self.counts
+        if counts.failed:
+            return "present"
+        return "gone" if is_gone(self.earlier, counts.tried, self.confidence) else "unknown"
+
+    @property
+    def passes_left(self) -> int:
+        """How many more runs must pass before the finding is gone, unless one has failed."""
+        return max(0, passes_needed(self.earlier, self.confidence) - self.counts.tried)
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether all of the latest runs were unknown, or showed only other findings."""
+        latest = self.outcomes[-UNDECIDED_MAX:]
+        return len(latest) == UNDECIDED_MAX and not counts_of(latest).tried
+
+    @property
+    def is_finished(self) -> bool:
+        return self.answer != "unknown" or self.is_stalled
