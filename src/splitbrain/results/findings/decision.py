@@ -23,11 +23,11 @@ class Decision:
     One failure shows that the finding is present. It is gone once the passes are too many to be a
     coincidence. The answer may be read after every run, without raising the probability of an error.
 
-    >>> decision = Decision(Counts(4, 5))
+    >>> decision = Decision(Counts(3, 5))
     >>> for outcome in ("passed", "other", "passed", "unknown", "passed"):
     ...     decision.add(outcome)
     >>> decision.answer, decision.passes_left, decision.is_finished
-    ('unknown', 1, False)
+    ('unknown', 2, False)
 
     Attributes:
         earlier: how often the test failed on a build that has the bug. It may grow between runs.
