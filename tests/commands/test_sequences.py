@@ -66,7 +66,7 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
         assert text in output
         assert text in report
     assert json.loads((tmp_path / "store/latest/result.json").read_text())["tried_faults"]
-    assert report.count("likely led to the first anomaly") == 1
+    assert report.count('"bad">the last one with a fault before the anomaly') == 1
     assert "byte for byte" in cli("replay store/latest")
     assert "sequence-step" not in cli("export store/latest --format edn")
     cli("shrink store/latest --minutes 0.05")
@@ -127,7 +127,10 @@ def test_loss_is_attributed_to_the_first_play_with_a_fault_after_the_write():
     result = next(iter(CHECKERS.values()))().check(history, {}, sb.Budget())
     text = verdict_text(result, history, sb.TestSpec(workload="set", sequences=tuple("abcd")))
     assert text.evidence[-4:-1] == (
-        ("sequence", "b (play 2 of 4)"),
+        (
+            "sequence",
+            "b (play 2 of 4), the first one with a fault after the data was last observed",
+        ),
         ("14.000 s", "step of b"),
         ("note", "1 later play (c) could also have lost the data"),
     )

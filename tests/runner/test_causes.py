@@ -71,7 +71,7 @@ def test_zero_time_limit_skips_the_search_but_keeps_the_verdict(
     finished = run(replace(SPEC, options=options), tmp_path)
     assert finished.verdict == "invalid"
     assert re.search(
-        r"\n  fault    n\d was partitioned from.*\n  nearby   .* delayed ", str(finished)
+        r"\n  fault    .* delayed .*\n  fault    n\d was partitioned from", str(finished)
     )
 
 

@@ -20,7 +20,6 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
         anomaly: the anomaly to explain.
         faults: the kinds of faults that struck before it. They are unknown for existing servers.
         leader_faults: those that may have struck the leader, and ended at most 5 s before it.
-            If the anomaly has suspected faults, only those count.
     """
 
     anomaly: Anomaly | None = None

@@ -121,15 +121,16 @@ Sign = Literal[
     "no-quorum", "repeated-write", "failed-write", "recent-fault", "idle-leader",
     "uncommitted-write",
 ]  # fmt: skip
+"""Only the first four are still produced. The others occur in files of splitbrain 0.3."""
 
 
 class SuspectFault(msgspec.Struct, frozen=True, kw_only=True):
-    """A fault that may have led to a failure.
+    """The fault after which a node failed to restart.
 
     Attributes:
-        fault: the fault's name, such as `partition`.
+        fault: the fault's name, such as `power`.
         op: the index of the history event that started the fault.
-        nodes: its targets, or the smaller side of a partition.
+        nodes: its targets.
     """
 
     fault: str
@@ -138,13 +139,16 @@ class SuspectFault(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Suspect(msgspec.Struct, frozen=True, kw_only=True):
-    """Where to look for the cause of a failure. It is inferred from the history, and is no proof.
+    """The only node on which a failure was observed. The bug itself may be in another node.
+
+    Files of splitbrain 0.3 may have a guessed node or none, other signs, and guessed faults.
 
     Attributes:
-        node: the node that went wrong; null if no single node stands out.
-        sign: what singles out that node.
-        time_ns: when the failure first became visible.
-        faults: the faults that may have led to it, starting with the most likely one.
+        node: the node's name.
+        sign: what was observed: `crash`, `replica`, `wrong-results` or `stuck`.
+        time_ns: when that was first observed.
+        faults: for a node that crashed before it served again, the fault that had restarted it.
+            Otherwise, it is empty.
     """
 
     node: str | None = None
@@ -152,14 +156,20 @@ class Suspect(msgspec.Struct, frozen=True, kw_only=True):
     time_ns: int
     faults: tuple[SuspectFault, ...] = ()
 
+    def __bool__(self) -> bool:
+        """Whether this is an observation, and not the guess of an earlier version."""
+        return self.sign in _OBSERVATIONS
+
     def __str__(self) -> str:
-        verb = "may have gone" if self.sign == "recent-fault" else "went"
-        subject = f"{self.node} {verb} wrong" if self.node else "failed"
-        faults = " or ".join(
-            f"{each.fault} on {', '.join(each.nodes)}" if each.nodes else each.fault
-            for each in self.faults
-        )
-        return f"{subject} after {faults}" if faults else subject
+        return f"{self.node} {_OBSERVATIONS[self.sign]}" if self else ""
+
+
+_OBSERVATIONS: Final[Mapping[Sign | None, str]] = {
+    "crash": "crashed or logged a failure",
+    "stuck": "was the only node that did not recover",
+    "replica": "has different data than the other nodes",
+    "wrong-results": "returned the wrong results, while other nodes responded correctly",
+}
 
 
 class StoredResult(Result, frozen=True, kw_only=True):
@@ -177,7 +187,7 @@ class StoredResult(Result, frozen=True, kw_only=True):
             operations per second) and the latencies ``p50-ms`` and ``p99-ms``.
         typed_text: true in files that splitbrain 0.3 or later wrote. Earlier versions stored
             headlines, advice and hints only within sentences.
-        suspect: the node and the faults that most likely led to the failure.
+        suspect: the only node on which the failure was observed.
     """
 
     sites: Mapping[str, Site] = {}

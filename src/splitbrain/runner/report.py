@@ -16,7 +16,7 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.pod_events import PODS
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.evidence import call_explain
+from splitbrain.contracts.evidence import Evidence, call_explain
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import op_timeout_of
@@ -28,7 +28,7 @@ from splitbrain.history.streaming import is_long
 from splitbrain.nemesis.base import FaultSet
 from splitbrain.results.anomalies import failing_operation, findings, pick
 from splitbrain.results.anomaly_kinds import examples_first, kinds_of
-from splitbrain.results.bands import bands_of
+from splitbrain.results.bands import Application, affected_nodes, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
 from splitbrain.results.merged_log import merged_lines_until
@@ -39,7 +39,8 @@ from splitbrain.results.report.roles import leader_terms
 from splitbrain.results.runs import StoredRun, is_run, read_run
 from splitbrain.results.stored_result import with_fields
 from splitbrain.results.stored_sweeps import is_attempt, is_sweep
-from splitbrain.results.suspects import Suspects
+from splitbrain.results.suspects import AFTERMATH_NS
+from splitbrain.results.suspects.symptoms import is_lone_write
 from splitbrain.results.text import clock
 from splitbrain.runner.catalog import Catalog, Parts, parts_of
 from splitbrain.runner.checking.evaluation import evaluate_run, stored_verdict
@@ -73,7 +74,7 @@ def explanation_of(
     settings = next((event["values"] for event in settings_events), None)
     kind = anomaly.kind
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
-    evidence = Suspects(result, run.history, run.spec, bands, run.events).evidence(anomaly)
+    evidence = _evidence(anomaly, run, bands)
     explanation = call_explain(parts.system.explain, run.spec, kind, settings, evidence)
     explanation = with_retries(explanation, parts.spec, kind)
     if not explanation or len(run.spec.nodes) == 1:  # a single server is not a leader
@@ -91,6 +92,30 @@ def explanation_of(
         f", then {term.node} from {clock(term.start_ns)}" for term in terms[1:]
     )
     return f"{explanation}; the leader was {terms[0].node}{later_leaders}"
+
+
+def _evidence(
+    anomaly: Anomaly, run: StoredRun | RunResult, bands: Sequence[Application]
+) -> Evidence:
+    """Return the facts that a system's explanation of an anomaly must fit."""
+    operation = failing_operation(anomaly, pick(run.history, anomaly.ops))
+    if operation is None or run.spec.has_endpoints:
+        return Evidence(anomaly=anomaly)
+    end_ns = (
+        run.history[-1].time_ns if is_lone_write(anomaly, run.history) else operation[1].time_ns
+    )
+    earlier = [band for band in bands if band.has_struck and band.start_ns <= end_ns]
+    on_leader = (
+        band.fault
+        for band in earlier
+        if band.until_ns(end_ns) >= end_ns - AFTERMATH_NS
+        if not band.leaders or not set(band.leaders).isdisjoint(affected_nodes(band))
+    )
+    return Evidence(
+        anomaly=anomaly,
+        faults=frozenset(band.fault for band in earlier),
+        leader_faults=frozenset(on_leader),
+    )
 
 
 def _link_diagnosis(run: StoredRun, result: Result) -> str:

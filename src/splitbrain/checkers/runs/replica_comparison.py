@@ -75,6 +75,11 @@ class ComparisonRecord(msgspec.Struct, kw_only=True, omit_defaults=True):
                 return names
         return []
 
+    def dissenters(self) -> tuple[str, ...]:
+        """Return the nodes that are not part of a majority in some diverged entry."""
+        values = [self.rounds[-1].differences[name] for name in self.diverged()]
+        return tuple(sorted({node for each in values for node in _dissenters(each) or each}))
+
 
 def key_entry(key: object) -> str:
     """Return the name of the entry that has the value of a workload's key."""

@@ -141,7 +141,7 @@ class Page:
             [],
         )
         self.plays = self.make_part("Fault sequences", lambda: plays_of(data.history), ())
-        self.suspects = Suspects(data.result, data.history, data.spec, self.bands, data.events)
+        self.suspects = Suspects(data.result, data.history, data.spec, self.bands)
         self.drawn_bands = _choose_drawn(self.bands)
         self.nemesis = [op for op in data.history if op.process == NEMESIS]
         self.frame = self.make_part("Operations", lambda: frame_of(data.history), frame_of(()))

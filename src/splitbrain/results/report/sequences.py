@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from splitbrain.results.plays import suspect_of
 from splitbrain.results.report.page import Page
 from splitbrain.results.report.size_limits import NAME_MAX, cut, fit
+from splitbrain.results.verdict_text.faults import shown_play
 
 _TEXT_MAX = 300
 _STEPS_BUDGET = 20_000
@@ -15,7 +15,7 @@ _STEPS_BUDGET = 20_000
 def sequences_section(page: Page) -> dict[str, Any] | None:
     """Return the template context, or None for a run without sequences.
 
-    If not all plays fit, those that led to the first anomaly or did not count take priority.
+    If not all plays fit, the verdict's play and those that did not count take priority.
     """
     spec = page.data.spec
     plays = page.plays
@@ -25,7 +25,7 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
     if page.findings:
         anomaly = page.findings[0].anomaly
         culprit = page.suspects.of_anomaly(anomaly)
-        suspect = suspect_of(anomaly, page.data.history, plays, page.bands, culprit)
+        suspect = shown_play(anomaly, page.data.history, plays, page.bands, culprit)
     rows: list[dict[str, Any]] = []
     for number, play in enumerate(plays, start=1):
         steps = ((step.time_ns, cut(step.text, _TEXT_MAX)) for step in play.steps)
@@ -48,7 +48,7 @@ def sequences_section(page: Page) -> dict[str, Any] | None:
     started = {play.sequence for play in plays}
     return {
         "rows": sorted(rows, key=lambda row: row["number"]),
-        "is_ambiguous": suspect is not None and bool(suspect.alternatives),
+        "relation": suspect.relation if suspect else "",
         "total": len(plays),
         "omitted": omitted,
         "not_started": [name for name in spec.sequences if name not in started],

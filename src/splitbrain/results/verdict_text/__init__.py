@@ -10,9 +10,9 @@
 
 The headline and the evidence describe the most harmful kind of anomaly, and ``kinds`` lists them all.
 A fault is labeled ``cause`` only if the same run without that fault had no anomaly.  The label
-``fault`` is for those that ``results.suspects`` chooses, and ``nearby`` for others that were active or
-had just ended.  Without a suspect, the latter are labeled ``fault``.  A run
-with fault sequences also shows the steps of the play that led to the anomaly.
+``fault`` only states that a fault was active or had just ended.  If a node failed to restart, ``fault``
+is the one that had stopped it, and the others are ``nearby``.  A run with fault sequences also shows
+the steps of a play.
 
 The text is a pure function of the result, the history and the events, and never changes the verdict.
 """

@@ -21,7 +21,7 @@ from splitbrain.results.anomaly_kinds import (
 )
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
-from splitbrain.results.plays import plays_of, suspect_of
+from splitbrain.results.plays import plays_of
 from splitbrain.results.pod_lines import failover_text
 from splitbrain.results.races import race_lines, unused_site_lines
 from splitbrain.results.stored_result import Suspect, tried_faults_of
@@ -39,7 +39,7 @@ from splitbrain.results.verdict_text.evidence import (
     shared_endpoint_lines,
     traceback_lines,
 )
-from splitbrain.results.verdict_text.faults import context_lines, stuck_lines
+from splitbrain.results.verdict_text.faults import context_lines, shown_play, stuck_lines
 from splitbrain.results.verdict_text.injected import (
     fallback_lines,
     injected_lines,
@@ -105,8 +105,8 @@ def verdict_text(
             lines += write_lines(anomalies[0])
         lines += level_lines(anomalies[0])
         plays = plays_of(history) if spec and spec.sequences else ()
-        suspect = Suspects(result, history, spec, bands, events).of_anomaly(anomalies[0])
-        play = suspect_of(anomalies[0], history, plays, bands, suspect)
+        suspect = Suspects(result, history, spec, bands).of_anomaly(anomalies[0])
+        play = shown_play(anomalies[0], history, plays, bands, suspect)
         lines += context_lines(
             anomalies[0], history, bands, plays, nodes, AFTERMATH_NS, suspect
         )
@@ -139,8 +139,8 @@ def verdict_text(
     elif result.verdict == UNKNOWN:
         if is_stuck(result):
             bands = with_leaders(bands_of(history), events, nodes)
-            suspect = Suspects(result, history, spec, bands, events).of_stuck_cluster()
-            lines += stuck_lines(suspect, bands, nodes)
+            suspect = Suspects(result, history, spec, bands).of_stuck_cluster()
+            lines += stuck_lines(suspect, history, bands, nodes)
         lines += failover_lines
         lines += note_lines(result)
         lines += [("advice", advice_for(result, spec))]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 import msgspec
@@ -14,9 +14,10 @@ from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.bands import Application, describe
-from splitbrain.results.plays import faults_in, suspect_of
-from splitbrain.results.stored_result import Sign, Suspect
-from splitbrain.results.suspects import suspect_bands
+from splitbrain.results.plays import SuspectPlay, faults_in, suspect_of
+from splitbrain.results.stored_result import Suspect
+from splitbrain.results.suspects import end_of_service, suspect_bands
+from splitbrain.results.suspects.symptoms import is_divergence, is_lone_write, step_events
 from splitbrain.results.text import (
     key_text,
     plural,
@@ -26,21 +27,6 @@ from splitbrain.results.verdict_text.lines import STEPS_MAX, Line, elided
 
 FAULTS_MAX: Final = 3
 """The maximum number of causes, and of other active faults, that are listed."""
-_SIGNS: Final[Mapping[Sign | None, str]] = {
-    "stuck": "stopped serving at {time}, and was the only node that did not recover",
-    "idle-leader": "had become the leader by {time}, and the cluster then stopped serving",
-    "replica": "has different data than most nodes, which first showed at {time}",
-    "wrong-results": "returned most or all of the wrong results, starting at {time}",
-    "disagreement": "returned a wrong result at {time}, while another node was correct",
-    "new-leader": "had become the leader by {time}, and its data may have been out of date",
-    "unreachable": "was unreachable while the others continued, and returned a wrong result at {time}",
-    "no-quorum": "acknowledged a write at {time}, while or just after it could not reach a majority",
-    "uncommitted-write": "was the only node to return a possibly uncommitted write, first at {time}",
-    "repeated-write": "received the repeated write; this node or its client may have retried it",
-    "failed-write": "received the write that took effect; this node or its client reported a failure",
-    "recent-fault": "had a fault before the wrong result at {time}; this is weak evidence",
-}
-"""What singles out a node. The evidence of a crash already names its node."""
 
 
 def circumstances(
@@ -68,41 +54,74 @@ def context_lines(
     aftermath_ns: int,
     culprit: Suspect | None = None,
 ) -> list[Line]:
-    """Describe the node that went wrong, the faults around an anomaly, and the play that led to it."""
+    """Describe the node on which an anomaly was observed, the faults around it, and their play."""
     lines = _node_lines(culprit)
-    suspect = suspect_of(anomaly, history, plays, bands, culprit)
-    if suspect is None:
-        return lines + _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
-    # A node that an earlier play damaged may become the leader only in this one.
-    own_bands = [*faults_in(suspect.play, plays, bands), *suspect_bands(culprit, bands)]
-    bands = [band for band in bands if band in own_bands or (band.tried and band.tried.clean)]
+    shown = shown_play(anomaly, history, plays, bands, culprit)
+    if shown is not None and not shown.alternatives:
+        own_bands = faults_in(shown.play, plays, bands)
+        bands = [b for b in bands if b in own_bands or (b.tried and b.tried.clean)]
     lines += _fault_lines(anomaly, history, bands, nodes, aftermath_ns, culprit)
-    position = f" (play {suspect.number} of {len(plays)})" if len(plays) > 1 else ""
-    lines.append(("sequence", f"{suspect.play.sequence}{position}"))
-    steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in suspect.steps]
+    if shown is None:
+        return lines
+    position = f" (play {shown.number} of {len(plays)}), {shown.relation}"
+    lines.append(("sequence", shown.play.sequence + (position if len(plays) > 1 else "")))
+    steps = [(f"{step.time_ns / 1e9:.3f} s", step.text) for step in shown.steps]
     lines += elided(steps, STEPS_MAX)
-    if names := list(dict.fromkeys(play.sequence for play in suspect.alternatives)):
-        later = f"{plural(len(suspect.alternatives), 'later play')} ({name_list(names)})"
-        harm = "lost the data" if anomaly.kind.startswith("lost") else "caused the anomaly"
-        lines.append(("note", f"{later} could also have {harm}"))
+    if names := list(dict.fromkeys(play.sequence for play in shown.alternatives)):
+        later = f"{plural(len(shown.alternatives), 'later play')} ({name_list(names)})"
+        lines.append(("note", f"{later} could also have lost the data"))
     return lines
 
 
+def shown_play(
+    anomaly: Anomaly,
+    history: Sequence[Op],
+    plays: Sequence[PlayRecord],
+    bands: Sequence[Application],
+    culprit: Suspect | None,
+) -> SuspectPlay | None:
+    """Replicas are compared only at the end of a run, so their difference singles out no play."""
+    if is_divergence(anomaly) and len(plays) > 1:
+        return None
+    return suspect_of(anomaly, history, plays, bands, culprit)
+
+
 def stuck_lines(
-    suspect: Suspect | None, bands: Sequence[Application], nodes: Sequence[str]
+    suspect: Suspect | None,
+    history: Sequence[Op],
+    bands: Sequence[Application],
+    nodes: Sequence[str],
 ) -> list[Line]:
-    """Describe the node that did not recover, and what last happened to it."""
-    texts = (
-        describe(band, nodes) + band.leader_clause for band in suspect_bands(suspect, bands)
-    )
-    return _node_lines(suspect) + [("fault", text) for text in texts]
+    """Describe the node that did not recover, and the faults at the time when service ended."""
+    served_ns, failed_ns = end_of_service(history, suspect.node if suspect else None)
+    active = _during(bands, served_ns, failed_ns) if served_ns else []
+    texts = [describe(band, nodes) + band.leader_clause for band in active]
+    return _node_lines(suspect) + _listed("fault", texts)
 
 
 def _node_lines(suspect: Suspect | None) -> list[Line]:
-    if suspect is None or suspect.sign not in _SIGNS:
+    """The evidence of a crash already names its node."""
+    if suspect is None or suspect.sign == "crash":
         return []
-    text = _SIGNS[suspect.sign].format(time=f"{suspect.time_ns / 1e9:.3f} s")
-    return [("node", f"{suspect.node} {text}")]
+    if suspect.sign == "replica":
+        return [("node", str(suspect))]
+    return [("node", f"{suspect} (from {suspect.time_ns / 1e9:.3f} s)")]
+
+
+def _during(bands: Sequence[Application], begin_ns: int, end_ns: int) -> list[Application]:
+    return [
+        band
+        for band in bands
+        if band.has_struck and band.start_ns <= end_ns and band.until_ns(end_ns) >= begin_ns
+    ]
+
+
+def _listed(label: str, texts: Sequence[str]) -> list[Line]:
+    distinct = list(dict.fromkeys(texts))
+    lines = [(label, text) for text in distinct[:FAULTS_MAX]]
+    if rest := distinct[FAULTS_MAX:]:
+        lines.append(("", f"and {plural(len(rest), 'more fault')}, which the report shows"))
+    return lines
 
 
 def _fault_lines(
@@ -141,30 +160,26 @@ def _fault_lines(
 
     bands = [band for band in bands if band.has_struck]
     causes = [band for band in bands if band.caused(last_ns)]
-    others = [
-        band
-        for band in bands
-        if band.start_ns <= last_ns
-        and band.until_ns(last_ns) >= first_ns
-        and band not in causes
-    ]
-    likely = [] if causes else list(suspect_bands(suspect, bands))
-    if not causes and not others:
-        recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
-        if not any(band in recent for band in likely):
-            others = sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
+    restarts = [] if causes else list(suspect_bands(suspect, bands))
+    # A write can be lost at any time between its last observation and the wrong result.
+    correct_ns = [op.time_ns for op in step_events(anomaly, history) if op.type == "ok"]
+    since_ns = max((ns for ns in correct_ns if ns < first_ns and not causes), default=first_ns)
+    until_ns = history[-1].time_ns if is_lone_write(anomaly, history) else last_ns
+    if is_divergence(anomaly):  # the time of the comparison is unrelated to that of the damage
+        bands = []
+    others = [b for b in _during(bands, since_ns, until_ns) if b not in [*causes, *restarts]]
+    recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
+    if not (causes or restarts or _during(bands, first_ns, last_ns)):
+        others = others or sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
         # Jumps accumulate, so a large one still matters after a later, smaller one.
         jumps = [band for band in recent if band.fault == "clock-jump"]
         others += sorted(jumps, key=_jump_ms)[-1:]
-    likely = likely or others
-    others = [band for band in others if band not in likely]
     # A service may lose work long after it has acknowledged the client's operation.
     at_calls = [band for band in bands if "-request" in str(band.parameters.get("at"))]
+    groups = ("cause", causes), ("fault", restarts), ("nearby" if restarts else "fault", others)
     return [
-        (label, text)
-        for label, group in (("cause", causes), ("fault", likely), ("nearby", others))
-        for text in list(dict.fromkeys(map(fault_text, group)))[:FAULTS_MAX]
-    ] + event_lines([*likely, *others] or at_calls)
+        line for label, group in groups for line in _listed(label, list(map(fault_text, group)))
+    ] + event_lines([*restarts, *others] or at_calls)
 
 
 def _jump_ms(band: Application) -> float:

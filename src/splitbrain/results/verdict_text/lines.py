@@ -48,7 +48,7 @@ class VerdictText(msgspec.Struct, frozen=True, kw_only=True):
         headline: what was found.  It has at most 15 words, including the verdict.
         evidence: pairs of a label, such as a time or ``fault``, and a short line of text.
         totals: the closing line, with the numbers of anomalies and operations.  It may be empty.
-        suspect, sequence: the node, the faults and the fault sequence that the evidence names.
+        suspect, sequence: the node and the fault sequence that the evidence names.
     """
 
     verdict: str
