@@ -66,7 +66,7 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
         assert text in output
         assert text in report
     assert json.loads((tmp_path / "store/latest/result.json").read_text())["tried_faults"]
-    assert report.count('"bad">the last one with a fault before the anomaly') == 1
+    assert report.count('<small class="bad">the ') == 1
     assert "byte for byte" in cli("replay store/latest")
     assert "sequence-step" not in cli("export store/latest --format edn")
     cli("shrink store/latest --minutes 0.05")

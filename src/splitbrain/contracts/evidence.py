@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Mapping
+from typing import Protocol, runtime_checkable
 
 import msgspec
 
@@ -30,6 +31,19 @@ class Evidence(msgspec.Struct, frozen=True, kw_only=True):
         """Return whether one of these kinds may be in ``faults``, or in ``leader_faults``."""
         struck = self.leader_faults if on_leader else self.faults
         return struck is None or not struck.isdisjoint(faults)
+
+
+@runtime_checkable
+class HasPublishedBugs(Protocol):
+    """A system whose bug tracker has reports that a user should compare with a new anomaly."""
+
+    def similar_bugs(
+        self, spec: TestSpec, kind: str, settings: Mapping[str, str], evidence: Evidence
+    ) -> str:
+        """Describe the published bugs of this version that have such symptoms, or return "".
+
+        A new bug can have the same symptoms, so ``explain`` must not name these.
+        """
 
 
 def call_explain(

@@ -140,15 +140,15 @@ def split_details(details: Sequence[str]) -> tuple[list[tuple[str, str]], str]:
 
     >>> split_details(["  3.070 s  process 6 wrote 103", "           and 104", "1 anomaly"])
     ([('3.070 s', 'process 6 wrote 103'), ('', 'and 104')], '1 anomaly')
-    >>> split_details(["1 anomaly", "cause   a known bug"])
-    ([('cause', 'a known bug')], '1 anomaly')
+    >>> split_details(["1 anomaly", "cause   a setting"])
+    ([('cause', 'a setting')], '1 anomaly')
     """
     evidence, totals = [], []
     text_column = 0
     for line in details:
         if text_column and line[:text_column].isspace():
             evidence.append(("", line.strip()))
-        elif line.startswith((" ", "cause  ")):  # the system's explanation follows the totals
+        elif line.startswith((" ", "cause  ", "similar  ")):  # the last two follow the totals
             label, gap, text = line.strip().partition("  ")
             evidence.append((label, text.lstrip()) if gap else ("", label))
             if gap:

@@ -16,7 +16,7 @@ from splitbrain.checkers.restating import statement_of
 from splitbrain.checkers.runs.pod_events import PODS
 from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Anomaly, Result
 from splitbrain.contracts.capabilities import capabilities_of
-from splitbrain.contracts.evidence import Evidence, call_explain
+from splitbrain.contracts.evidence import Evidence, HasPublishedBugs, call_explain
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import op_timeout_of
@@ -70,9 +70,7 @@ def explanation_of(
     anomaly: Anomaly, run: StoredRun | RunResult, result: Result, parts: Parts
 ) -> str:
     """Return the system's explanation of an anomaly and the leaders at that time, or ""."""
-    settings_events = (event for event in run.events if event.get("kind") == "settings")
-    settings = next((event["values"] for event in settings_events), None)
-    kind = anomaly.kind
+    kind, settings = anomaly.kind, _server_settings(run)
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
     evidence = _evidence(anomaly, run, bands)
     explanation = call_explain(parts.system.explain, run.spec, kind, settings, evidence)
@@ -92,6 +90,27 @@ def explanation_of(
         f", then {term.node} from {clock(term.start_ns)}" for term in terms[1:]
     )
     return f"{explanation}; the leader was {terms[0].node}{later_leaders}"
+
+
+def similar_to_first(run: StoredRun, result: Result, parts: Parts) -> str:
+    """Describe the published bugs that have the symptoms of the first anomaly, or return ""."""
+    return "".join(similar_to(anomaly, run, parts) for _, anomaly in findings(result)[:1])
+
+
+def similar_to(anomaly: Anomaly, run: StoredRun | RunResult, parts: Parts) -> str:
+    """Describe the published bugs that have the symptoms of an anomaly, or return ""."""
+    if not isinstance(parts.system, HasPublishedBugs) or not (
+        settings := _server_settings(run)
+    ):
+        return ""
+    bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
+    evidence = _evidence(anomaly, run, bands)
+    bugs = parts.system.similar_bugs(run.spec, anomaly.kind, settings, evidence)
+    return bugs and f"{bugs}; similar symptoms do not show that this is the same bug"
+
+
+def _server_settings(run: StoredRun | RunResult) -> Mapping[str, str] | None:
+    return next((each["values"] for each in run.events if each.get("kind") == "settings"), None)
 
 
 def _evidence(
@@ -184,6 +203,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
             **_ci_facts(run),
             **_build_facts(run),
             "cause": cause_of(run, result, parts),
+            "similar": similar_to_first(run, result, parts),
         },
     )
     _write(path, data)

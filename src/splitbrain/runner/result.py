@@ -36,8 +36,11 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         operations: the number of client operations that were invoked.
         seconds: the duration of the run in seconds (simulated seconds in a simulation).
         again: an older name for ``repeat_command``.
-        cause: the system's own explanation of the first anomaly. For an unknown verdict, the likely
-            reason why the nodes could not reach each other. Usually empty.
+        cause: the system's own explanation of the first anomaly, such as a setting that permits it. For
+            an unknown verdict, the likely reason why the nodes could not reach each other. Usually
+            empty.
+        similar: the published bugs of this version that have the symptoms of the first anomaly.
+            The run may have found a different bug. Usually empty.
         server: the name and version of the tested servers.
         interrupted: whether a signal ended the run early.
         overlap: the fraction of the main phase during which two or more faults were active.
@@ -58,6 +61,7 @@ class RunResult(msgspec.Struct, frozen=True, kw_only=True, dict=True):
     seconds: float
     again: str
     cause: str = ""
+    similar: str = ""
     server: str = ""
     interrupted: bool = False
     overlap: float = 0.0

@@ -62,7 +62,12 @@ from splitbrain.runner.checking.evaluation import evaluate_run
 from splitbrain.runner.checking.follower import Follower, has_registers, late_checkers_note
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.marks import marks_of
-from splitbrain.runner.report import cause_of, with_option_names, write_run_report
+from splitbrain.runner.report import (
+    cause_of,
+    similar_to_first,
+    with_option_names,
+    write_run_report,
+)
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.specify import rerun_command
@@ -497,6 +502,7 @@ class _Execution:
             if has_command
             else "",
             cause=cause_of(recording, result, parts),
+            similar=similar_to_first(recording, result, parts),
             server=recording.server,
             interrupted=self._interrupted,
             overlap=overlap(fault_bands(history), marks["main"], marks["heal"])

@@ -9,6 +9,7 @@ from unittest import mock
 import msgspec
 import pytest
 
+from splitbrain import Evidence
 from splitbrain.checkers.transactions.evidence import Footprint
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.workload import TxnOptions
@@ -204,13 +205,15 @@ def test_stale_read_is_explained_by_a_known_bug_of_the_version(address):
         ("3.5.1", True),
         ("3.7.0", False),
     ):
-        explanation = EtcdSystem().explain(spec, "stale-read", {"version": version})
-        assert explanation.startswith(f"etcd {version} may return stale reads") == has_bug
+        similar = EtcdSystem().similar_bugs(
+            spec, "stale-read", {"version": version}, Evidence()
+        )
+        assert similar.startswith(f"etcd {version} may return stale reads") == has_bug
     with_kills = msgspec.structs.replace(spec, nemesis=("kill",))
-    assert "may lose writes" in EtcdSystem().explain(
-        with_kills, "lost-write", {"version": "3.5.1"}
+    assert "may lose writes" in EtcdSystem().similar_bugs(
+        with_kills, "lost-write", {"version": "3.5.1"}, Evidence()
     )
-    assert EtcdSystem().explain(spec, "stale-read") == ""
+    assert EtcdSystem().explain(spec, "stale-read", settings) == ""
 
 
 def test_lock_is_held_while_its_lease_is_renewed(address):

@@ -47,7 +47,9 @@ def test_requested_progress_overtakes_events_on_an_existing_server(tool, tmp_pat
     if version < (3, 4, 25) or (3, 5) <= version < (3, 5, 8):
         assert result["checkers"]["watch"]["stats"]["kinds"]["false-progress"] > 0
         (report,) = tool.store.glob("watch/2*/report.html")
+        assert "Published bugs with similar symptoms: etcd" in report.read_text()
         assert "etcd bug 15220" in report.read_text()
+        assert "Likely cause" not in report.read_text()
     else:
         assert result["verdict"] == "valid", result["summary"]
 
@@ -69,8 +71,9 @@ def test_requested_progress_overtakes_events_on_an_existing_server(tool, tmp_pat
 )
 def test_known_bug_is_named_only_if_the_test_can_trigger_it(kind, faults, version, bug):
     spec = TestSpec(workload="watch", system="etcd", vocabulary="watch", nemesis=faults)
-    cause = EtcdSystem().explain(spec, kind, {"version": version})
-    assert f"etcd bug {bug}" in cause if bug else cause == ""
+    similar = EtcdSystem().similar_bugs(spec, kind, {"version": version}, Evidence())
+    assert f"etcd bug {bug}" in similar if bug else similar == ""
+    assert EtcdSystem().explain(spec, kind, {"version": version}) == ""
 
 
 @pytest.mark.parametrize(
@@ -99,16 +102,16 @@ def test_known_bug_is_named_only_if_the_evidence_fits(skipped, fault, fits):
     )
     anomaly = Anomaly(kind="lost-event", explanation="", picture={"skipped": skipped})
     evidence = Evidence(anomaly=anomaly, faults=frozenset({fault}))
-    cause = EtcdSystem().explain(spec, anomaly.kind, {"version": "3.4.23"}, evidence=evidence)
-    assert ("18089" in cause) == fits
-    assert "19179" not in cause
+    similar = EtcdSystem().similar_bugs(spec, anomaly.kind, {"version": "3.4.23"}, evidence)
+    assert ("18089" in similar) == fits
+    assert "19179" not in similar
 
 
 @pytest.mark.parametrize(("retention", "fits"), [("3s", True), ("0", False)])
 def test_automatic_compaction_can_trigger_a_known_bug(retention, fits):
     options = {"etcd.auto-compaction-retention": retention}
     spec = TestSpec(workload="watch", system="etcd", vocabulary="watch", options=options)
-    cause = EtcdSystem().explain(
-        spec, "lost-event", {"version": "3.4.23"}, evidence=Evidence(faults=frozenset())
+    similar = EtcdSystem().similar_bugs(
+        spec, "lost-event", {"version": "3.4.23"}, Evidence(faults=frozenset())
     )
-    assert ("18089" in cause) == fits
+    assert ("18089" in similar) == fits

@@ -59,6 +59,14 @@ def _typed(name: str, text: str) -> object:
     return int(text) if text.isdecimal() else {"true": True, "false": False}.get(text, text)
 
 
+def _may_be_stale_read(spec: TestSpec, kind: str) -> bool:
+    if (
+        kind == "version-order"
+    ):  # if values repeat, only the revision shows that a read is stale
+        return spec.vocabulary == "kv"
+    return kind in _STALE_READ_KINDS or kind.endswith(("-realtime", "-process"))
+
+
 class EtcdSystem(SystemUnderTest):
     """An etcd cluster that splitbrain starts, or an existing one (--endpoints)."""
 
@@ -136,7 +144,7 @@ class EtcdSystem(SystemUnderTest):
         *,
         evidence: Evidence | None = None,
     ) -> str:
-        """Explain an anomaly by the test's options, or by a known bug of the etcd version."""
+        """Explain an anomaly by the test's options."""
         if kind == "two-holders" and StandardOptions.of(spec).locks != "transactions":
             lease_s = StandardOptions.of(spec).lease_s
             return (
@@ -145,25 +153,23 @@ class EtcdSystem(SystemUnderTest):
             )
         if EtcdOptions.of(spec).unsafe_no_fsync and may_have_fault(spec, "power"):
             return "with unsafe-no-fsync, etcd acknowledges writes before they reach the disk"
-        if settings:
-            retention = self.variations.settings_for(spec).get("auto-compaction-retention", "0")
-            bugs = watch_bugs_behind(
-                spec, kind, settings["version"], evidence, compacts_itself=retention != "0"
-            )
-            if bugs:
-                return bugs
-        if kind == "version-order" and spec.vocabulary == "kv":
-            kind = (
-                "stale-read"  # if values repeat, only the revision shows that a read is stale
-            )
-        if kind not in _STALE_READ_KINDS and not kind.endswith(("-realtime", "-process")):
-            return ""
-        if reads_own_node(spec):
+        if _may_be_stale_read(spec, kind) and reads_own_node(spec):
             return (
                 "read-from=eventual uses etcd's serializable reads, which a member serves "
                 "from its local state without contacting the leader"
             )
-        return bug_behind(spec, settings["version"], evidence) if settings else ""
+        return ""
+
+    def similar_bugs(
+        self, spec: TestSpec, kind: str, settings: Mapping[str, str], evidence: Evidence
+    ) -> str:
+        version = settings["version"]
+        retention = self.variations.settings_for(spec).get("auto-compaction-retention", "0")
+        if bugs := watch_bugs_behind(spec, kind, version, evidence, retention != "0"):
+            return bugs
+        if _may_be_stale_read(spec, kind) and not reads_own_node(spec):
+            return bug_behind(spec, version, evidence)
+        return ""
 
     def program(self, spec: TestSpec, node: Node, links: Links) -> Program:
         """Return the node's command. A restarted member rejoins its cluster from its data."""

@@ -229,7 +229,7 @@ def level_of(spec: TestSpec) -> str:
 
 
 def explanation_of(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
-    """Name the settings or the known bug that can cause an anomaly, or return ""."""
+    """Name the settings that can cause an anomaly, or return ""."""
     settings, causes = Settings.of(spec), []
     if kind == "node-crash":
         return ""
@@ -265,11 +265,25 @@ def explanation_of(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
             causes.append(
                 "a mongos can choose a snapshot that precedes commits through another"
             )
-        elif (has_faults or spec.sequences) and re.fullmatch(
-            r"4\.2\.[0-7]", version := server.get("version", "")
-        ):
-            causes.append(
-                f"MongoDB {version} can report a committed transaction as aborted when its "
-                "commit is retried (SERVER-48307); this is fixed in 4.2.8"
-            )
     return "; ".join(causes)
+
+
+def similar_bug(spec: TestSpec, kind: str, server: Mapping[str, str]) -> str:
+    """Describe the published bug of this version that can have such symptoms, or return ""."""
+    version = server.get("version", "")
+    is_sharded_txn = spec.vocabulary == "txn" and server.get("topology") == "sharded"
+    has_faults = may_have_fault(spec, *spec.nemesis) or spec.schedule or spec.sequences
+    is_other_kind = kind.startswith(("node-crash", "G2", "write-skew")) or kind.endswith(
+        "-realtime"
+    )
+    if (
+        is_sharded_txn
+        and has_faults
+        and not is_other_kind
+        and re.fullmatch(r"4\.2\.[0-7]", version)
+    ):
+        return (
+            f"MongoDB {version} can report a committed transaction as aborted when its "
+            "commit is retried (SERVER-48307, fixed in 4.2.8)"
+        )
+    return ""

@@ -7,6 +7,7 @@ from typing import Final
 
 from splitbrain import (
     Driver,
+    Evidence,
     Fault,
     FaultModel,
     Links,
@@ -27,6 +28,7 @@ from splitbrain.systems.mongodb.settings import (
     explanation_of,
     level_of,
     reject_invalid_settings,
+    similar_bug,
 )
 
 _ELECTION: Final = "electionTimeoutMillis"
@@ -149,6 +151,11 @@ class MongoDBSystem(SystemUnderTest):
         self, spec: TestSpec, kind: str, settings: Mapping[str, str] | None = None
     ) -> str:
         return explanation_of(spec, kind, settings or {})
+
+    def similar_bugs(
+        self, spec: TestSpec, kind: str, settings: Mapping[str, str], evidence: Evidence
+    ) -> str:
+        return similar_bug(spec, kind, settings)
 
     def server_parameters(self, spec: TestSpec) -> Mapping[str, str]:
         settings, timeouts = self.variations.settings_for(spec), self.timeouts_ms(spec)
