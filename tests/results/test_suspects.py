@@ -129,13 +129,14 @@ def test_an_anomaly_inherits_nothing_from_other_kinds():
     with_wrong_reads(["n2"] * 6, run=run)
     run.report("node-crash", run.event("node-crash", node="n2"), node="n2")
     write = run.call("n1", "write", 9)
-    run.fault("pause", "n1")
-    run.fault("power", "n3")
+    for fault, node in (("pause", "n1"), ("power", "n3"), ("kill", "n3"), ("kill", "n1")):
+        run.fault(fault, node)
     run.report_calls("lost-write", write, run.call("n2", "read", 0))
     text = run.text()
     assert text.headline.startswith("lost write")
     assert text.suspect is None
-    assert faults_of(text) == ["n1 was paused", "n3 was powered"]
+    assert faults_of(text) == ["n1 was paused", "n3 was powered", "n1 was killed"]
+    assert "... 1 more fault ..." in str(text)
 
 
 @pytest.mark.parametrize(

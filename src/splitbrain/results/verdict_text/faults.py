@@ -117,11 +117,12 @@ def _during(bands: Sequence[Application], begin_ns: int, end_ns: int) -> list[Ap
 
 
 def _listed(label: str, texts: Sequence[str]) -> list[Line]:
-    distinct = list(dict.fromkeys(texts))
-    lines = [(label, text) for text in distinct[:FAULTS_MAX]]
-    if rest := distinct[FAULTS_MAX:]:
-        lines.append(("", f"and {plural(len(rest), 'more fault')}, which the report shows"))
-    return lines
+    """Keep the first faults after the last correct result, and the last one before the wrong one."""
+    lines = [(label, text) for text in dict.fromkeys(texts)]
+    if len(lines) <= FAULTS_MAX:
+        return lines
+    gap = ("", f"... {plural(len(lines) - FAULTS_MAX, 'more fault')} ...")
+    return [*lines[: FAULTS_MAX - 1], gap, lines[-1]]
 
 
 def _fault_lines(
