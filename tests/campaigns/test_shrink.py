@@ -1,8 +1,6 @@
 """Shrinking reduces a run to a small one with the same anomaly, and writes it as a pytest file."""
 
-import inspect
 import runpy
-from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
@@ -10,7 +8,6 @@ from hypothesis import strategies as st
 
 from splitbrain.campaigns.shrink import search as shrink_nodes
 from splitbrain.campaigns.shrink.execution import shrink_spec, write_small_run
-from splitbrain.campaigns.shrink.pytest_file import python_test
 from splitbrain.campaigns.shrink.search import Search, SearchOnNodes, minimize
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
@@ -18,7 +15,7 @@ from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.runs import StoredRun, read_run
 from splitbrain.runner import catalog as catalogs
-from splitbrain.runner.request import run_trial
+from splitbrain.runner.request import ARGUMENTS, run_trial
 from splitbrain.runner.result import RunResult
 from tests.runs import run_in_memory
 
@@ -81,8 +78,9 @@ def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     assert small.finished.report.is_file()
 
     test = runpy.run_path(str(small.test))[small.test.stem]
-    (mark,) = test.pytestmark
-    arguments = {"workload": mark.args[0], **mark.kwargs}
+    arguments = {}
+    test(lambda workload, **words: arguments.update(words, workload=workload))
+    arguments = {name: arguments[name] for name in arguments.keys() & ARGUMENTS}
     seed = arguments.pop("seed")
     repeated_run = run_trial(arguments, store=tmp_path, seed=seed)
     history = list(read_run(small.finished.directory).history)
@@ -173,41 +171,3 @@ def test_on_real_nodes_only_the_smallest_run_is_kept_and_its_failures_are_counte
     assert (search.tried, search.failed) == (5, sum(failures)) == (len(failures), sum(failures))
     (directory,) = tmp_path.glob("register/*")
     assert directory == search.run.directory == (tmp_path / "latest").resolve()
-
-
-VERDICT = (
-    "INVALID: lost write on key 5\n"
-    '  3.070 s  process 6 wrote """a\\n"""\n'
-    "1 anomaly in 4 operations"
-)
-
-
-class FakeResult(SimpleNamespace):
-    def __str__(self):
-        return VERDICT
-
-
-@pytest.mark.parametrize(("failed", "runs"), [(5, 3), (1, 14)])
-def test_generated_test_for_real_nodes_repeats_according_to_the_failure_rate(
-    failed, runs, tmp_path
-):
-    spec = TestSpec(
-        workload="register", operations=[ScriptedOperation(time_ns=0, f="read", key=0)]
-    )
-    system = catalogs.make_system(spec, catalogs.builtin())
-    path = tmp_path / "test_it.py"
-    path.write_text(python_test(spec, system, "lost-write", VERDICT, failed=failed, tried=5))
-    test = runpy.run_path(str(path))["test_no_lost_write"]
-    assert inspect.getdoc(test) == "\n".join(
-        ["Lost write on key 5.", "", *VERDICT.split("\n")[1:]]
-    )
-    calls = []
-
-    def run(workload, **words):
-        calls.append((workload, words["on"], words["operations"]))
-        return FakeResult(invalid=len(calls) > runs)
-
-    test(run)
-    assert calls == [("register", "local", [(0.0, 0, "read", 0)])] * runs
-    with pytest.raises(AssertionError, match=r"lost write on key 5\s+3.070 s  process 6 wrote"):
-        test(run)

@@ -58,4 +58,4 @@ def test_the_generated_test_fails_until_the_bug_is_fixed(tmp_path):
     assert "splitbrain: 1 invalid" in execute(moved, documented("pytest test_"), 1)
     server = moved / "server.py"
     server.write_text(server.read_text().replace(BUG, FIX))
-    assert "splitbrain: 1 valid" in execute(moved, documented("pytest test_"), 0)
+    assert "1 passed" in execute(moved, documented("pytest test_"), 0)

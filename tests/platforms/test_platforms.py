@@ -47,6 +47,7 @@ ALSO_ON_MACOS = {
     "serve": "--port 0 --results-dir {run}/../..",
     "replay": "{run}",
     "shrink": "{run} --minutes 0.02",
+    "verify": "{run} --runs 1",
     "new system": "mystore --endpoints",
     "prune": "--keep-runs 1 --dry-run --results-dir {run}/../..",
     "edge": "--pd 127.0.0.1:1 --dir edge --port 0",

@@ -29,11 +29,12 @@ from splitbrain.commands.output import (
 )
 from splitbrain.contracts.settings import DEFAULTS, SETTINGS
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.results.text import plural
+from splitbrain.results.text import plural, visible
 
 if TYPE_CHECKING:
     from splitbrain.contracts.spec import TestSpec
     from splitbrain.contracts.test import Test
+    from splitbrain.runner.catalog import Catalog
     from splitbrain.runner.request import Request
 
 
@@ -109,21 +110,29 @@ def command(
     workloads'.
 
     If WORKLOAD is the path of a run directory, such as store/latest, that run's test is run again
-    with the same settings, seed and plugins.
+    with the same settings, seed and plugins. Only --seed, --option and --load can change them, for
+    example to run the test on another build with --option binaries=DIR.
     """
     from splitbrain.runner.catalog import Parts
     from splitbrain.runner.checking.capacity import capacity_warnings
     from splitbrain.runner.crash_reporter import reporting_crashes
     from splitbrain.runner.request import Request
 
-    stored = _stored_spec(settings) if "/" in settings["workload"] else None
+    is_stored = "/" in settings["workload"]
+    stored, catalog = (
+        _stored_test(settings, err=as_json or dry_run) if is_stored else (None, None)
+    )
     settings["context"] = confirmed_context(settings, is_dry_run=dry_run)
     source_of = click.get_current_context().get_parameter_source
     for name in ("system", "on", "nodes", "time_limit"):  # their defaults depend on the test
         if source_of(name) is click.core.ParameterSource.DEFAULT:
             del settings[name]
     request = Request(
-        settings, dry_run=dry_run, spec=stored, choose_substrate="on" not in settings
+        settings,
+        dry_run=dry_run,
+        catalog=catalog,
+        spec=stored,
+        choose_substrate="on" not in settings,
     )
     test = request.test(request.spec.seed)
     if not (as_json or dry_run):
@@ -158,22 +167,31 @@ def command(
         _run_all(request, test, test_count, store, as_json=as_json)
 
 
-def _stored_spec(settings: dict[str, Any]) -> TestSpec:
-    """Read the spec of the run directory that takes the place of the workload."""
+def _stored_test(settings: dict[str, Any], *, err: bool) -> tuple[TestSpec, Catalog]:
+    """Read the spec and the plugins of the run directory that takes the place of the workload."""
     from splitbrain.results.runs import read_spec
     from splitbrain.results.stored_sweeps import reject_sweep
+    from splitbrain.runner.catalog import builtin, load
+    from splitbrain.runner.rerun import rerun_spec, stored_plugins
 
-    reject_sweep(Path(settings["workload"]), "run")
-    spec = read_spec(Path(settings["workload"], "spec.json"))
+    directory = Path(settings["workload"])
+    reject_sweep(directory, "run")
+    spec = read_spec(directory / "spec.json")
     source_of = click.get_current_context().get_parameter_source
-    for name in sorted(settings.keys() - {"workload", "seed", "load", "stop_on_anomaly"}):
+    for name in sorted(
+        settings.keys() - {"workload", "seed", "load", "options", "stop_on_anomaly"}
+    ):
         if source_of(name) is click.core.ParameterSource.COMMANDLINE:
             raise click.UsageError(
                 f"{SETTINGS[name].flag} cannot be used with the run directory {settings['workload']}, "
                 "which has its own settings. To change them, copy the command from the run's report"
             )
+    catalog = load(settings["load"] or stored_plugins(directory), builtin())
+    spec, notes = rerun_spec(spec, catalog, settings["options"])
+    for note in notes:
+        click.echo(f"note    {visible(note)}", err=err)
     seed = spec.seed if settings["seed"] is None else settings["seed"]
-    return msgspec.structs.replace(spec, seed=seed, load=tuple(settings["load"]) or spec.load)
+    return msgspec.structs.replace(spec, seed=seed), catalog
 
 
 def _print_dry_run(test: Test, *, as_json: bool) -> None:

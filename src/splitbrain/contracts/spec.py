@@ -112,6 +112,8 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             the system is resolved.
         shadowed_options: the built-in options whose names a plugin uses for its own. It is filled
             in when the plugins are loaded.
+        file_options: the options that the system file set when the test was created, so that a
+            later run can take them from the changed file.
     """
 
     workload: str
@@ -136,6 +138,7 @@ class TestSpec(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     level: str = ""
     timestamps: bool = True
     shadowed_options: tuple[str, ...] = ()
+    file_options: Mapping[str, Scalar] = {}
     format: int = FORMAT
 
     @property

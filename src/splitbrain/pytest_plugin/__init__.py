@@ -38,6 +38,7 @@ import pytest
 if TYPE_CHECKING:
     from splitbrain.campaigns.sweep.attempts.handle import Sweep
     from splitbrain.pytest_plugin.items import ItemAttempts
+    from splitbrain.pytest_plugin.verification import Verifier
     from splitbrain.runner.result import WatchedResult
 
 
@@ -250,7 +251,7 @@ class Runner:
             settings["workload"] = workload
         return self.run(settings)
 
-    def run(self, words: Mapping[str, Any]) -> WatchedResult:
+    def run(self, words: Mapping[str, Any], seed_offset: int = 0) -> WatchedResult:
         __tracebackhide__ = True
         from splitbrain.errors import SplitbrainError, Unsupported, report_unexpected
         from splitbrain.runner.request import run_trial
@@ -259,7 +260,7 @@ class Runner:
         substrate = self._item.config.getoption("--splitbrain-on")
         settings = words if substrate is None else {**words, "on": substrate}
         test_directory = self._item.path.parent
-        seed = self._seed(settings.get("seed"))
+        seed = self._seed(settings.get("seed")) + seed_offset
         store = _results_dir(self._item.config)
         try:
             result = run_trial(
@@ -352,6 +353,15 @@ def _stable_id(item: pytest.Item) -> str:
 def splitbrain_run(request: pytest.FixtureRequest) -> Runner:
     """A function that runs a test: ``splitbrain_run("register", nemesis="partition")``."""
     return Runner(request.node)
+
+
+@pytest.fixture
+def splitbrain_verify(request: pytest.FixtureRequest, splitbrain_run: Runner) -> Verifier:
+    """A function that repeats a run until a finding has occurred, or is gone with confidence."""
+    from splitbrain.pytest_plugin.verification import Verifier
+
+    skips_unknown = request.config.getoption("--splitbrain-unknown") == "skip"
+    return Verifier(splitbrain_run.run, skips_unknown=skips_unknown)
 
 
 @pytest.fixture

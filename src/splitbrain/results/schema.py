@@ -6,6 +6,7 @@
     experiment.schema.json  experiment.json, and the output of ``experiment --json``
     hunt.schema.json        the output of ``hunt --json`` and ``selftest --json``
     shrink.schema.json      the output of ``shrink --json`` and ``replay --json``
+    verify.schema.json      the output of ``verify --json``
     sweep.schema.json       sweep.json, and the output of ``sweep --json``
     trends.schema.json      the output of ``trends --json``
     compare.schema.json     the output of ``compare --json``
@@ -36,6 +37,7 @@ from splitbrain.results.anomaly_kinds import KindRecord
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
+from splitbrain.results.findings.verification import VerifyOutput
 from splitbrain.results.hunts import HuntOutput, ReplayOutput, SelftestOutput
 from splitbrain.results.stored_result import StoredResult, Suspect, TriedFault
 from splitbrain.results.sweeps import SweepRecord
@@ -216,6 +218,11 @@ SCHEMAS: Mapping[str, tuple[str, str, tuple[type, ...]]] = {
         "The output of splitbrain shrink --json and splitbrain replay --json",
         "One object on stdout.",
         (ShrinkOutput, ReplayOutput),
+    ),
+    "verify": (
+        "The output of splitbrain verify --json",
+        "One object on stdout.",
+        (VerifyOutput,),
     ),
     "sweep": (
         "A sweep's sweep.json, and the output of splitbrain sweep --json",

@@ -113,7 +113,7 @@ def resolve(spec: TestSpec, catalog: Catalog) -> Test:
     if (options := catalog.stored_options(spec.options)).keys() != spec.options.keys():
         spec = msgspec.structs.replace(spec, options=options)
     catalog.require_substrate(spec.substrate, has_endpoints=spec.has_endpoints)
-    _check_options(spec, catalog)
+    check_options(spec, catalog)
     _check_topology(spec)
     _reject_misplaced_options(spec)
     system = make_system(spec, catalog)
@@ -316,7 +316,7 @@ def _require_operations(
     require_declared(spec, workload)
 
 
-def _check_options(spec: TestSpec, catalog: Catalog) -> None:
+def check_options(spec: TestSpec, catalog: Catalog) -> None:
     """Reject unknown options, invalid values, and simulation-only options on other substrates."""
     for name, value in spec.options.items():
         if name not in catalog.options:

@@ -111,6 +111,8 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
     )
     # Create the system first, so that an unknown system is reported before an unknown schedule.
     spec = with_variant(catalog.scoped(spec), catalog)
+    if file_options := file_options_of(spec, catalog):
+        spec = msgspec.structs.replace(spec, file_options=file_options)
     reject_unused_services(DockerOptions.of(spec))
     spec = with_declared_operations(spec)
     spec, system = _with_system(
@@ -157,6 +159,17 @@ def make_spec(settings: Mapping[str, Any], catalog: Catalog) -> TestSpec:
         script_ready_ns=ready_ns,
     )
     return msgspec.structs.replace(spec, schedule=scheduled, left_out=left_out)
+
+
+def file_options_of(spec: TestSpec, catalog: Catalog) -> dict[str, Scalar]:
+    """Return the options that the spec's system file sets, if it has one, as a spec stores them."""
+    given = {"system": spec.system, "containers": spec.options.get("containers")}
+    settings = with_file_settings(given, catalog)
+    options = with_numeric_durations(options_of(settings.get("options", {})), catalog)
+    for name in ("client_program", "compose"):
+        if name in settings:
+            options[name.replace("_", "-")] = settings[name]
+    return options
 
 
 def _reject_conflicts(

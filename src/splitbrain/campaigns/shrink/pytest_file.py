@@ -16,6 +16,8 @@ from splitbrain.checkers.verdict import INVALID, UNKNOWN
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
 from splitbrain.contracts.system import SystemUnderTest
+from splitbrain.results.findings.confidence import CONFIDENCE, Counts, passes_needed
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.text import without_verdict
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.request import ARGUMENTS
@@ -24,8 +26,7 @@ from splitbrain.runner.specify import with_checks
 
 _WIDTH = 88
 """The default line length of ruff and black."""
-_UNMEASURED_RUNS = 3
-"""A failure whose rate is unknown is treated like one that did not recur in this many runs."""
+_ARGUMENT_WIDTH = _WIDTH - 8
 
 
 def file_name(kind: str) -> str:
@@ -48,58 +49,44 @@ def python_test(
     tried: int = 1,
     seeded: bool = True,
     is_invalid: bool = True,
+    identity: Identity | None = None,
 ) -> str:
     """Return the source of a test that fails for as long as the system has the bug.
-
-    On real nodes the test runs in a loop, because such a small test does not fail every time.
 
     Args:
         spec: a test that produces the anomaly.
         kind: the anomaly kind, from which the test's name is derived.
         verdict: the whole text of the verdict, which becomes the docstring.
         catalog: the catalog with the spec's plugins, which determines the names of options.
-        failed: the number of runs that produced the anomaly.
-        tried: the total number of runs, or 0 if the failure rate was not measured.
+        failed: the number of fresh runs that produced the anomaly. It is ignored for a simulation,
+            whose seed always fails.
+        tried: the total number of those runs, or 0 if the failure rate was not measured.
         seeded: whether the test uses the spec's seed, instead of a new one for each run.
-        is_invalid: whether the failure is an invalid verdict. Otherwise ``kind`` is the reason for
-            an unknown verdict.
+        is_invalid: whether the verdict is invalid, instead of unknown.
+        identity: the finding. Without it, any failure fails the test.
     """
     name = file_name(kind).removesuffix(".py")
     docstring = _docstring(without_verdict(verdict, INVALID if is_invalid else UNKNOWN))
-    is_simulated = spec.is_simulated
+    rate = Counts() if spec.is_simulated or not tried else Counts(failed, tried)
     settings = settings_of(spec, system, catalog)
-    arguments = list(
-        _arguments(spec, settings, seeded=seeded, width=_WIDTH - (4 if is_simulated else 12))
-    )
-    if is_simulated:
-        lines = ["import pytest", "", "", "@pytest.mark.splitbrain("]
-        lines += [f"    {line}" for line in arguments]
-        lines += [")", f"def {name}(splitbrain):", *docstring]
-        lines += ["    assert not splitbrain.invalid, str(splitbrain)", ""]
-        return "\n".join(lines)
-    lines = [f"def {name}(splitbrain_run):", *docstring]
-    if tried:
-        lines += [f"    # The anomaly occurred in {failed} of {tried} runs."]
-    lines += [f"    for _ in range({runs_needed(failed, tried or _UNMEASURED_RUNS)}):"]
-    lines += ["        run = splitbrain_run("]
-    lines += [f"            {line}" for line in arguments]
-    lines += ["        )", "        assert not run.invalid, str(run)"]
-    if not is_invalid:
-        lines += ["        reasons = [part.reason for part in run.result.checkers.values()]"]
-        lines += [f"        assert {_literal(kind)} not in [run.reason, *reasons], str(run)"]
+    arguments = [f"{_literal(spec.workload)},"]
+    for field, names in msgspec.to_builtins(identity or {}).items():
+        arguments += _names(field, list(names))
+    if rate.tried:
+        arguments.append(f"failure_rate=({failed}, {tried}),  # {rate} runs failed")
+    arguments += _arguments(spec, settings, seeded=seeded)
+    runs = f"{passes_needed(rate)} {'further seeds' if spec.is_simulated else 'runs'}"
+    lines = [f"def {name}(splitbrain_verify):", *docstring]
+    lines += [
+        f"    # The bug is gone with {CONFIDENCE:.0%} confidence once {runs} have passed."
+    ]
+    lines += ["    splitbrain_verify(", *(f"        {line}" for line in arguments), "    )"]
     return "\n".join((*lines, ""))
 
 
-def runs_needed(failed: int, tried: int) -> int:
-    """Return the number of runs that reproduces a bug with 99% probability.
-
-    The probability per run is estimated with Laplace's rule of succession.
-
-    >>> runs_needed(5, 5), runs_needed(3, 5), runs_needed(1, 5)
-    (3, 6, 14)
-    """
-    share = (failed + 1) / (tried + 2)
-    return math.ceil(math.log(0.01) / math.log(1 - share))
+def _names(field: str, names: list[str]) -> Iterable[str]:
+    line = f"{field}={_literal(names)},"
+    return [line] if len(line) <= _ARGUMENT_WIDTH else _table(field, names)
 
 
 def _docstring(verdict: str) -> list[str]:
@@ -127,11 +114,8 @@ def _docstring_line(line: str) -> str:
     return re.sub('"(?=")', r'\\"', escaped)
 
 
-def _arguments(
-    spec: TestSpec, settings: Mapping[str, Any], *, seeded: bool, width: int
-) -> Iterable[str]:
+def _arguments(spec: TestSpec, settings: Mapping[str, Any], *, seeded: bool) -> Iterable[str]:
     """Yield the source lines of the arguments that differ from their defaults."""
-    yield f"{_literal(spec.workload)},"
     for name, value in settings.items():
         has_other_default = name == "time_limit" and spec.traits.delays.restart_s > 0
         if value != ARGUMENTS[name] or has_other_default:
@@ -141,13 +125,13 @@ def _arguments(
         yield f"seed={spec.seed},"
     if spec.schedule:
         yield "# start (seconds), end (seconds), fault, nodes, parameters"
-        yield from _table("faults", _fault_rows(spec.schedule), width)
+        yield from _table("faults", _fault_rows(spec.schedule))
     if spec.operations:
         columns = "time (seconds), worker, operation, key, value"
         if any(operation.index >= 0 for operation in spec.operations):
             columns += ", index"
         yield f"# {columns}"
-        yield from _table("operations", map(_operation_row, spec.operations), width)
+        yield from _table("operations", map(_operation_row, spec.operations))
 
 
 def settings_of(
@@ -156,6 +140,7 @@ def settings_of(
     """Return the ``splitbrain.run`` arguments for a spec, except its script and seed."""
     added_nodes = instruments_of(system).further_nodes(spec)
     default_options = with_checks(msgspec.structs.replace(spec, options={}), system).options
+    default_options = {**default_options, **spec.file_options}  # a changed file takes effect
     return {
         "system": spec.system,
         "on": spec.substrate,
@@ -214,11 +199,11 @@ def _seconds(time_ns: int) -> float:
     return time_ns / 1e9
 
 
-def _table(name: str, rows: Iterable[Any], width: int) -> Iterable[str]:
+def _table(name: str, rows: Iterable[Any]) -> Iterable[str]:
     yield f"{name}=["
     for row in rows:
         text = _literal(row)
-        yield f"    {text}," + ("  # noqa: E501" if len(text) > width - 5 else "")
+        yield f"    {text}," + ("  # noqa: E501" if len(text) > _ARGUMENT_WIDTH - 5 else "")
     yield "],"
 
 

@@ -7,10 +7,13 @@ import signal
 import subprocess
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 from xml.etree import ElementTree
+
+import msgspec
 
 from splitbrain.env.removal import temporary_directory
 from splitbrain.env.signals import take_signals
@@ -20,6 +23,7 @@ from splitbrain.results.sweeps import SWEEP_FILE, SweepRecord
 from splitbrain.results.text import visible
 
 PYTEST_ATTEMPT: Final = "--splitbrain-attempt"
+_TAIL_LINES: Final = 8
 _PYTEST_CONFIGURATION: Final = (
     *("-c", "--config-file", "--rootdir", "--confcutdir", "--import-mode"),
     *("-o", "--override-ini", "-p", "-W", "--pythonwarnings", "--ds", "--dc", "--asyncio-mode"),
@@ -167,22 +171,88 @@ def run_pytest(repetition: Repetition, store: Path | None, *, as_json: bool) -> 
             arguments.append(f"--splitbrain-results-dir={store.absolute()}")
         output = sys.stderr.fileno() if as_json else None
         status = _run_python(arguments, repetition.directory, output)
-        if junit.is_file():
-            tree = ElementTree.parse(junit)  # noqa: S314 - written by the child process
-            report = tree.find(".//property[@name='splitbrain_report']")
-            if report is not None:
-                return Path(report.attrib["value"]).parent
+        if directory := _sweep_in_junit(junit):
+            return directory
     advice = "" if repetition.directory else ". Replay it in the directory where the sweep ran"
     raise CannotError(f"pytest exited with {status} and produced no verdict{advice}")
 
 
-def _run_python(arguments: Sequence[str], directory: Path | None, output: int | None) -> int:
-    """Run this interpreter. After a signal, wait until it has stopped its services and reported."""
+def run_quietly(repetition: Repetition, store: Path) -> Path:
+    """Run either kind of command without printing its output. Return the new sweep's directory.
+
+    Raises:
+        CannotError: the command did not start a sweep.
+        KeyboardInterrupt: a signal has arrived.
+    """
+    with temporary_directory("splitbrain-replay-") as scratch:
+        junit, log = Path(scratch, "junit.xml"), Path(scratch, "output")
+        if repetition.is_pytest:
+            arguments = ["-m", *repetition.words, f"--junitxml={junit}"]
+            arguments.append(f"--splitbrain-results-dir={store.absolute()}")
+        else:
+            arguments = ["-P", "-m", *repetition.words, f"--results-dir={store.absolute()}"]
+            arguments.append("--json")
+        with log.open("wb") as output:
+            status = _run_python(
+                arguments, repetition.directory, output.fileno(), is_quiet=True
+            )
+        lines = log.read_text(encoding="utf-8", errors="replace").splitlines()
+        if directory := _sweep_in_junit(junit) or _sweep_in_json(lines):
+            return directory
+    tail = "".join(f"\n    {visible(line)}" for line in lines[-_TAIL_LINES:] if line[:1] != "{")
+    raise CannotError(
+        f"{repetition.words[0]} exited with {status} and produced no verdict{tail}"
+    )
+
+
+def _sweep_in_junit(junit: Path) -> Path | None:
+    if not junit.is_file():
+        return None
+    tree = ElementTree.parse(junit)  # noqa: S314 - written by the child process
+    report = tree.find(".//property[@name='splitbrain_report']")
+    return None if report is None else Path(report.attrib["value"]).parent
+
+
+class _SweepOutput(msgspec.Struct):
+    run: str
+    sweep: msgspec.Raw
+
+
+def _sweep_in_json(lines: Sequence[str]) -> Path | None:
+    for line in reversed(lines):
+        with suppress(msgspec.MsgspecError):
+            return Path(msgspec.json.decode(line, type=_SweepOutput).run)
+    return None
+
+
+def _run_python(
+    arguments: Sequence[str],
+    directory: Path | None,
+    output: int | None,
+    *,
+    is_quiet: bool = False,
+) -> int:
+    """Run this interpreter. After a signal, wait until it has stopped its services and reported.
+
+    If ``is_quiet``, its errors also go to ``output``. The user then does not see its report of a
+    signal, so KeyboardInterrupt is raised instead.
+    """
     argv = [sys.executable, *arguments]
-    with subprocess.Popen(argv, cwd=directory, stdout=output) as process:
-        handlers = take_signals(lambda *_: process.send_signal(signal.SIGINT))
+    is_interrupted = False
+
+    def forward(*_: object) -> None:
+        nonlocal is_interrupted
+        is_interrupted = True
+        process.send_signal(signal.SIGINT)
+
+    errors = output if is_quiet else None
+    with subprocess.Popen(argv, cwd=directory, stdout=output, stderr=errors) as process:
+        handlers = take_signals(forward)
         try:
-            return process.wait()
+            status = process.wait()
         finally:
             for kind, handler in handlers.items():
                 signal.signal(kind, handler)
+    if is_quiet and is_interrupted:
+        raise KeyboardInterrupt
+    return status

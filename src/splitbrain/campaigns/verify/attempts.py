@@ -1,0 +1,93 @@
+"""Repeats the failed attempt of a sweep, by running the sweep's command again."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from splitbrain.campaigns.sweep.replay import repetition_of, run_quietly
+from splitbrain.campaigns.verify.trials import Trial
+from splitbrain.checkers.runs.attempts import FAILED_CHECK, name_of
+from splitbrain.checkers.verdict import INVALID, UNKNOWN, VALID, Result
+from splitbrain.errors import CannotError, RequestError
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.damage import Damage
+from splitbrain.results.findings.identity import Identity
+from splitbrain.results.runs import read_run
+from splitbrain.results.stored_sweeps import (
+    attempt_result,
+    is_sweep,
+    read_sweep,
+    steps_of,
+    sweep_of,
+)
+from splitbrain.results.sweeps import AttemptRecord, attempt_directory
+
+
+class AttemptBuild:
+    """The application as it is now, in the directory where the sweep ran.
+
+    Attributes:
+        directory: the failed attempt.
+        identity: the name of the check that failed in it.
+        rate: how often the sweep's confirmations failed.
+
+    Raises:
+        RequestError: ``path`` is neither a failed attempt nor a sweep that has one.
+    """
+
+    def __init__(self, path: Path, store: Path) -> None:
+        self.repetition = repetition_of(path)
+        self._store = store
+        sweep = path if is_sweep(path) else sweep_of(path)
+        assert sweep is not None
+        record = read_sweep(sweep)
+        number = str(record.failure) if sweep == path else path.resolve().name
+        attempt = next((each for each in record.attempts if str(each.number) == number), None)
+        if attempt is None or attempt.result != "failed":
+            raise RequestError(
+                f"{path}: no check has failed, so there is no finding to verify. For a lead, first "
+                "add a check that rejects its state, and run the sweep again"
+            )
+        self._steps = steps_of(attempt)
+        self.directory = attempt_directory(sweep, attempt.number)
+        self.identity = Identity.of(_damage_of(self.directory))
+        results = [
+            each.result
+            for each in self._with_same_steps(record.attempts)
+            if each.purpose == "confirmation" and each.number > attempt.number
+        ]
+        self.rate = Counts(results.count("failed"), len(results))
+
+    def _with_same_steps(self, attempts: Sequence[AttemptRecord]) -> list[AttemptRecord]:
+        return [attempt for attempt in attempts if steps_of(attempt) == self._steps]
+
+    def repeat(self, identity: Identity) -> Trial:
+        sweep = run_quietly(self.repetition, self._store)
+        record = read_sweep(sweep)
+        if record.reason == "error":
+            raise CannotError(f"{record.sentence} (see {sweep})")
+        # A failure counts even if it was not confirmed, unless the sweep has found it to be its own.
+        damages = tuple(
+            _damage_of(attempt_directory(sweep, attempt.number))
+            for attempt in self._with_same_steps(record.attempts)
+            if attempt.result == "failed" and record.verdict != VALID
+        )
+        verdict = VALID if record.verdict == VALID else INVALID if damages else UNKNOWN
+        return Trial(
+            directory=sweep,
+            result=Result(verdict=verdict, summary=record.sentence),
+            sentence=record.sentence,
+            damages=tuple(dict.fromkeys(damages)),
+            may_be_cut_short=bool(damages),  # the first failed check ends an attempt
+        )
+
+    def report(self, trial: Trial) -> Path:
+        return trial.directory / "report.html"
+
+
+def _damage_of(directory: Path) -> Damage:
+    run = read_run(directory)
+    anomalies = attempt_result(run).anomalies
+    name = name_of(run.history[anomalies[0].ops[0]]) if anomalies else "the test"
+    return Damage((f"{FAILED_CHECK}: {name}",))

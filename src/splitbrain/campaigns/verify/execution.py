@@ -1,0 +1,193 @@
+"""Repeats a test on one build, or alternately on two, until there is an answer."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from splitbrain.campaigns.verify.trials import Build, Trial
+from splitbrain.env.removal import remove_directory
+from splitbrain.errors import SplitbrainError
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.decision import Answer, Decision
+from splitbrain.results.findings.identity import Identity, counts_of
+from splitbrain.results.findings.verification import BuildRuns, OtherFinding, Reason
+
+_ERRORS_MAX: Final = 2
+"""A build that fails to run this often in a row is broken. A single error may be a busy port."""
+
+
+class Arm:
+    """A build and its trials. Only the first trial of each finding keeps its directory."""
+
+    def __init__(self, build: Build) -> None:
+        self._build = build
+        self.trials: list[Trial] = []
+        self.error: SplitbrainError | None = None
+        self._errors = self._errors_in_row = self._interruptions = 0
+        self._problem: str | None = None
+        self._failure: Trial | None = None
+        self._has_unknown = False
+        self._reports: dict[Path, Path] = {}
+        self._others: dict[str, OtherFinding] = {}
+
+    @property
+    def has_failed(self) -> bool:
+        return self._failure is not None
+
+    @property
+    def is_broken(self) -> bool:
+        return self._errors_in_row >= _ERRORS_MAX
+
+    def repeat(self, identity: Identity) -> Trial | None:
+        """Perform one trial. Return None after an error."""
+        try:
+            trial = self._build.repeat(identity)
+        except KeyboardInterrupt:
+            self._interruptions += 1
+            raise
+        except SplitbrainError as error:
+            self.error, self._problem = error, error.with_notes
+            self._errors += 1
+            self._errors_in_row += 1
+            return None
+        self._errors_in_row = 0
+        self.trials.append(trial)
+        self._keep_evidence(trial, identity)
+        if trial.directory not in self._reports:
+            remove_directory(trial.directory, ignore_errors=True)
+        return trial
+
+    def _keep_evidence(self, trial: Trial, identity: Identity) -> None:
+        outcome = trial.outcome(identity)
+        if outcome == "failed" and self._failure is None:
+            self._failure = trial
+            self._report(trial)
+        if outcome == "unknown" and not self._has_unknown:
+            self._has_unknown = True
+            self._problem = f"{trial.sentence}: {self._report(trial)}"
+        for damage in trial.damages:
+            if identity.find([damage]) is None:
+                symptom = damage.symptoms[0]
+                other = self._others.get(symptom) or OtherFinding(
+                    symptom=symptom, runs=0, report=self._report(trial)
+                )
+                self._others[symptom] = replace(other, runs=other.runs + 1)
+
+    def _report(self, trial: Trial) -> str:
+        if trial.directory not in self._reports:
+            self._reports[trial.directory] = self._build.report(trial)
+        return str(self._reports[trial.directory])
+
+    def decision(self, identity: Identity, earlier: Counts, confidence: float) -> Decision:
+        """Judge all trials again, because more may be known about the finding by now."""
+        decision = Decision(earlier, confidence)
+        for trial in self.trials:
+            if not trial.has_same_seed:
+                decision.add(trial.outcome(identity))
+        return decision
+
+    def counts(self, identity: Identity) -> Counts:
+        return counts_of(t.outcome(identity) for t in self.trials if not t.has_same_seed)
+
+    def summary(self, identity: Identity) -> BuildRuns:
+        outcomes = Counter(t.outcome(identity) for t in self.trials if not t.has_same_seed)
+        failure = self._failure
+        return BuildRuns(
+            failed=outcomes["failed"],
+            passed=outcomes["passed"],
+            other=outcomes["other"],
+            unknown=outcomes["unknown"],
+            errors=self._errors,
+            interrupted=self._interruptions,
+            same_seed=next((t.outcome(identity) for t in self.trials if t.has_same_seed), None),
+            summary=failure and failure.sentence,
+            run=failure and str(failure.directory),
+            report=failure and self._report(failure),
+            problem=self._problem,
+            other_findings=tuple(self._others.values()),
+        )
+
+
+class Verification:
+    """Decides whether a build has a finding.
+
+    Args:
+        earlier: how often the test failed with the bug. With an old build, its runs are used instead.
+        runs_min: the number of runs that must fail or pass, even if the answer is known earlier.
+
+    Attributes:
+        identity: the finding, with the other findings that have occurred beside it.
+    """
+
+    def __init__(
+        self,
+        identity: Identity,
+        earlier: Counts,
+        new: Build,
+        old: Build | None = None,
+        *,
+        confidence: float,
+        runs_min: int = 0,
+    ) -> None:
+        self.identity = identity
+        self.new, self.old = Arm(new), old and Arm(old)
+        self._earlier, self._confidence, self._runs_min = earlier, confidence, runs_min
+
+    @property
+    def decision(self) -> Decision:
+        rate = self.old.counts(self.identity) if self.old else self._earlier
+        return self.new.decision(self.identity, rate, self._confidence)
+
+    @property
+    def answer(self) -> Answer:
+        if self.new.has_failed:
+            return "present"
+        if self.old and not self.old.counts(self.identity).failed:
+            return "unknown"
+        return self.decision.answer
+
+    def run(self, seconds: float, is_interrupted: Callable[[], bool]) -> Reason | None:
+        """Repeat the test. Return None if there is an answer, and otherwise the reason."""
+        end_s = time.monotonic() + seconds
+        arm, reason = self.new, None
+        while self.answer == "unknown" or self.decision.counts.tried < self._runs_min:
+            reason = "interrupted" if is_interrupted() else self._obstacle()
+            if reason is None and time.monotonic() >= end_s:
+                reason = "budget"
+            if reason is not None:
+                break
+            try:
+                self._learn_from(arm.repeat(self.identity))
+            except KeyboardInterrupt:
+                reason = "interrupted"
+                break
+            needs_old = arm is self.new and self.answer == "unknown"
+            arm = self.old if self.old and needs_old else self.new
+        return reason if self.answer == "unknown" else None
+
+    def _learn_from(self, trial: Trial | None) -> None:
+        """Findings that have occurred beside this one do not hide it."""
+        if trial is None or self.identity.find(trial.damages) is None:
+            return
+        others = [each for each in trial.damages if self.identity.find([each]) is None]
+        beside = tuple(symptom for damage in others for symptom in damage.symptoms)
+        self.identity += Identity(symptoms=(), beside=beside)
+
+    def _obstacle(self) -> Reason | None:
+        """Return why further runs cannot lead to an answer."""
+        if self.new.is_broken or (self.old and self.old.is_broken):
+            return "error"
+        if self.decision.is_stalled:
+            return "undecided"
+        if self.old is None:
+            return None
+        old = self.old.decision(self.identity, self._earlier, self._confidence)
+        if old.is_stalled:
+            return "undecided"
+        return "old-build-passes" if old.answer == "gone" else None

@@ -1,0 +1,313 @@
+"""Verifies the finding of a stored run or sweep, and saves what the runs have shown."""
+
+from __future__ import annotations
+
+import shlex
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+import msgspec
+from msgspec.structs import replace
+
+from splitbrain.campaigns.replay import stored_catalog
+from splitbrain.campaigns.subjects import locate, subject_of
+from splitbrain.campaigns.verify.attempts import AttemptBuild
+from splitbrain.campaigns.verify.execution import Verification
+from splitbrain.campaigns.verify.runs import RunBuild
+from splitbrain.campaigns.verify.trials import Build
+from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import Signals
+from splitbrain.errors import HostError, MalformedFile, PluginError, RequestError
+from splitbrain.results.findings.confidence import Counts, chance_of_passes
+from splitbrain.results.findings.identity import Identity
+from splitbrain.results.findings.record import FindingRecord, record_of, write_record
+from splitbrain.results.findings.verification import Reason, VerifyOutput, percent
+from splitbrain.results.runs import is_run, point_latest, read_spec
+from splitbrain.results.stored_sweeps import is_attempt, is_sweep
+from splitbrain.results.text import plural
+from splitbrain.runner.catalog import Catalog
+from splitbrain.runner.rerun import rerun_spec, stored_plugins
+from splitbrain.runner.resolve import check_options
+from splitbrain.runner.specify import options_of
+
+_SIMULATED_RUNS: Final = 20
+"""The number of other seeds that measure the failure rate of a simulation."""
+_BUILD_OPTIONS: Final = frozenset({"binaries", "image"})
+"""Any other option may change the test, and with it the failure rate."""
+_REASONS: Final[dict[Reason, str]] = {
+    "budget": "the time ran out",
+    "undecided": "the runs neither pass nor show the finding",
+    "old-build-passes": "the old build does not show the finding either",
+    "error": "the test does not run",
+    "interrupted": "the verification was interrupted",
+}
+
+
+class BrokenBuild(RequestError):
+    """The request is well-formed, but a file of the tested build is missing or has an error."""
+
+
+class BuildChoice(msgspec.Struct, frozen=True):
+    """How a build differs from the run's: assignments of options, and files to load instead."""
+
+    options: Sequence[str] = ()
+    load: Sequence[str] = ()
+
+
+class VerifyRequest(msgspec.Struct, frozen=True, kw_only=True):
+    """The arguments of ``splitbrain verify``."""
+
+    finding: str
+    store: Path
+    confidence: float
+    seconds: float
+    kind: str = ""
+    new: BuildChoice = BuildChoice()
+    old: BuildChoice | None = None
+    runs_min: int = 0
+    uses_shrunk: bool = True
+
+
+class Display(Protocol):
+    def note(self, label: str, text: str) -> None: ...
+
+    def progress(self, text: str) -> None: ...
+
+
+class _Plan(msgspec.Struct, frozen=True, kw_only=True):
+    """The test to repeat.
+
+    Attributes:
+        same_tests: the builds whose failure rate is that of the stored test.
+    """
+
+    directory: Path
+    record: FindingRecord
+    new: Build
+    old: Build | None = None
+    same_tests: tuple[Build, ...]
+    is_simulated: bool = False
+
+
+def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
+    """Repeat the test of a finding until there is an answer, or none is possible.
+
+    Raises:
+        RequestError: the request is malformed, or names no finding.
+        BrokenBuild, CannotError: a build cannot run the test.
+    """
+    began_s = time.monotonic()
+    path, kind = locate(request.finding, request.store, request.kind)
+    if path.name == "latest":  # the new runs move this link
+        path = path.parent / path.readlink() if path.is_symlink() else path
+    signals = Signals(own_process=True)
+
+    def show_progress(_state: object = None) -> None:
+        new = verification.new.counts(verification.identity)
+        text = f"{new.failed} failed, {new.tried - new.failed} passed"
+        if verification.old:
+            text += f"; old build: {verification.old.counts(verification.identity)} failed"
+        elif verification.answer == "unknown":
+            text += f", {verification.decision.passes_left} more must pass"
+        is_present = verification.answer == "present"
+        display.progress(f"present; measuring the rate: {text}" if is_present else text)
+
+    def is_interrupted() -> bool:
+        show_progress()
+        return signals.count > 0
+
+    if is_sweep(path) or is_attempt(path):
+        plan = _attempt_plan(path, request, display)
+    else:
+        plan = _run_plan(path, kind, request, display, signals, show_progress)
+    display.note("finding", ", ".join(plan.record.identity.symptoms))
+    is_unmeasured = plan.is_simulated and not plan.record.rate.tried and plan.old is None
+    verification = Verification(
+        plan.record.identity,
+        plan.record.rate,
+        plan.new,
+        plan.old,
+        confidence=request.confidence,
+        runs_min=request.runs_min or (_SIMULATED_RUNS if is_unmeasured else 0),
+    )
+    with _keeping_latest(request.store), signals.campaign():
+        reason = verification.run(request.seconds, is_interrupted)
+        recorded = _save(plan, verification, display)
+    return _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+
+
+def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan:
+    if request.new != BuildChoice() or request.old or request.kind:
+        raise RequestError(
+            f"{path} belongs to a sweep, which has its own command, so --option, --load, --old, "
+            "--old-load and --kind do not apply. Change the application in place"
+        )
+    build = AttemptBuild(path, request.store)
+    display.note("repeat", shlex.join(build.repetition.words))
+    display.note("in", str(build.repetition.directory or Path.cwd()))
+    record = record_of(build.directory, build.identity)
+    if not record.rate.tried:
+        record = replace(record, rate=build.rate)
+    return _Plan(directory=build.directory, record=record, new=build, same_tests=(build,))
+
+
+def _run_plan(
+    path: Path,
+    kind: str,
+    request: VerifyRequest,
+    display: Display,
+    signals: Signals,
+    progress: Callable[[object], None],
+) -> _Plan:
+    plugins = stored_plugins(path) if is_run(path) else ()
+    with _loading():
+        subject = subject_of(path, request.new.load or plugins, kind)
+    record = subject.record
+    if request.uses_shrunk and (shrunk := _shrunk_record(record)) is not None:
+        path, record = Path(record.shrunk), shrunk
+        display.note("note", "repeating the shrunk test; --original repeats the complete one")
+    display.note("test", str(path))
+    stored = read_spec(path / "spec.json")
+    same_tests = []
+
+    def build_of(choice: BuildChoice, catalog: Catalog, label: str) -> Build:
+        spec, notes = rerun_spec(stored, catalog, choice.options)
+        for note in notes:
+            display.note(label, note)
+        check_options(catalog.scoped(spec), catalog)
+        try:
+            build = RunBuild(spec, catalog, request.store, signals, progress)
+        except RequestError as error:
+            raise BrokenBuild(error.with_notes) from error
+        if _is_same_test(stored, spec, choice, catalog):
+            same_tests.append(build)
+        return build
+
+    new, old = build_of(request.new, subject.catalog, "note"), None
+    if request.old is not None:
+        with _loading():
+            catalog = stored_catalog(path, request.old.load or plugins)
+        old = build_of(request.old, catalog, "old")
+    return _Plan(
+        directory=path,
+        record=record,
+        new=new,
+        old=old,
+        same_tests=tuple(same_tests),
+        is_simulated=stored.is_simulated,
+    )
+
+
+@contextmanager
+def _loading() -> Iterator[None]:
+    try:
+        yield
+    except (PluginError, MalformedFile) as error:
+        is_code = Path(error.path).is_file() and Path(error.path).suffix in (".py", ".toml")
+        if is_code:
+            raise BrokenBuild(error.with_notes) from error
+        raise
+
+
+def _shrunk_record(record: FindingRecord) -> FindingRecord | None:
+    """Return the record of the shrunk run, if that still exists and has failed again."""
+    if not (record.shrunk and is_run(Path(record.shrunk))):
+        return None
+    shrunk = record_of(Path(record.shrunk), record.identity)
+    return shrunk if shrunk.rate.failed else None
+
+
+def _is_same_test(
+    stored: TestSpec, spec: TestSpec, choice: BuildChoice, catalog: Catalog
+) -> bool:
+    names = catalog.stored_options(options_of(choice.options)).keys() - _BUILD_OPTIONS
+    return all(spec.options[name] == stored.options.get(name) for name in names)
+
+
+@contextmanager
+def _keeping_latest(store: Path) -> Iterator[None]:
+    """Restore the link, so that ``verify store/latest`` means the same finding next time."""
+    link = store / "latest"
+    target = link.readlink() if link.is_symlink() else None
+    try:
+        yield
+    finally:
+        with suppress(OSError, ValueError):
+            if target is not None:
+                point_latest(store, store / target)
+            elif link.is_symlink() and not link.exists():
+                link.unlink()
+
+
+def _save(plan: _Plan, verification: Verification, display: Display) -> Counts | None:
+    """Add the runs of the builds that have the bug to the record, and return its new rate.
+
+    All of their runs are added, not only the failures. Stopping at the first failure does not bias
+    the rule, whose estimate depends only on the counts.
+    """
+    identity = verification.identity
+    arms = ((plan.new, verification.new), (plan.old, verification.old))
+    counts = [
+        arm.counts(identity)
+        for build, arm in arms
+        if arm and arm.has_failed and build in plan.same_tests
+    ]
+    if not any(each.tried for each in counts):
+        return None
+    record = record_of(plan.directory, identity)  # another process may have changed it
+    counts.append(record.rate if record.rate.tried else plan.record.rate)
+    # Simulations use the same seeds each time, so their counts overlap.
+    rate = max(counts, key=lambda c: c.tried) if plan.is_simulated else sum(counts, Counts())
+    try:
+        write_record(plan.directory, replace(record, rate=rate))
+    except (OSError, HostError) as error:
+        display.note("note", f"the failure rate was not saved: {error}")
+        return None
+    return rate
+
+
+def _output(
+    plan: _Plan,
+    verification: Verification,
+    reason: Reason | None,
+    recorded: Counts | None,
+    seconds: float,
+) -> VerifyOutput:
+    identity, decision, answer = (
+        verification.identity,
+        verification.decision,
+        verification.answer,
+    )
+    is_present = answer == "present"
+    return VerifyOutput(
+        verdict=answer,
+        summary=_headline(identity, verification, reason),
+        reason=reason,
+        finding=identity,
+        test=str(plan.directory),
+        confidence=decision.confidence,
+        chance=None
+        if is_present
+        else chance_of_passes(decision.earlier, decision.counts.tried),
+        passes_left=None if is_present else decision.passes_left,
+        rate=decision.earlier,
+        build=verification.new.summary(identity),
+        old_build=verification.old and verification.old.summary(identity),
+        recorded=recorded,
+        seconds=round(seconds, 3),
+    )
+
+
+def _headline(identity: Identity, verification: Verification, reason: Reason | None) -> str:
+    if reason is not None:
+        return f"CANNOT TELL: {_REASONS[reason]}"
+    if verification.answer == "present":
+        return f"PRESENT: {identity.symptoms[0]} occurred again"
+    decision = verification.decision
+    return (
+        f"GONE: {identity.symptoms[0]} did not occur in {plural(decision.counts.tried, 'run')} "
+        f"(confidence {percent(decision.confidence)})"
+    )
