@@ -104,4 +104,5 @@ runs:
           ${{ runner.temp }}/splitbrain-store/*/2*/report.html
           ${{ runner.temp }}/splitbrain-store/sweep/2*/sweep.json
           ${{ runner.temp }}/splitbrain-store/sweep/2*/runs
+          !${{ runner.temp }}/splitbrain-store/**/postmortem/**
         if-no-files-found: warn

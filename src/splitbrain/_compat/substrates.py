@@ -32,7 +32,8 @@ def bool_option(spec: TestSpec, name: str, *, default: bool) -> bool:
 
 def _attributes(options: Options) -> dict[str, Any]:
     names = (name.replace("-", "_") for name in options.declarations())
-    return {name: getattr(options, name) for name in names}
+    newer = ("failed_data_mb", "log_files")
+    return {name: getattr(options, name) for name in names if name not in newer}
 
 
 class LocalSettings(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,4 @@
-"""``splitbrain export``: converts a history to EDN or JSON Lines."""
+"""``splitbrain export``: packs a run for a bug report, or converts a history to EDN or JSON Lines."""
 
 from __future__ import annotations
 
@@ -9,7 +9,13 @@ import click
 
 from splitbrain.commands import completers
 from splitbrain.commands.field_flag import FIELD
-from splitbrain.commands.flags import FILE, HISTORY_FORMATS, INDEPENDENT, reject_overwrite
+from splitbrain.commands.flags import (
+    FILE,
+    HISTORY_FORMATS,
+    INDEPENDENT,
+    STORE,
+    reject_overwrite,
+)
 from splitbrain.commands.help import Command
 from splitbrain.env.platforms import ALL_PLATFORMS
 from splitbrain.history.field_map import parse_fields
@@ -18,26 +24,42 @@ from splitbrain.history.field_map import parse_fields
 @click.command(
     "export",
     cls=Command,
-    short_help="Convert a history to EDN or JSON Lines.",
+    short_help="Pack a run for a bug report, or convert a history.",
     platforms=ALL_PLATFORMS,
     groups={
-        "Input": ("--from", "--independent", "--field", "--key", "--all"),
         "Output": ("--format", "--output"),
+        "Archives": ("--kind", "--results-dir"),
+        "Histories": ("--from", "--independent", "--field", "--key", "--all"),
     },
     examples=(
+        "splitbrain export store/latest",
         "splitbrain export store/latest --format edn --output history.edn",
         "splitbrain export history.edn --format jsonl",
     ),
 )
-@click.argument("path", metavar="RUN|FILE", type=click.Path(path_type=Path))
+@click.argument("path", metavar="RUN|FINDING|FILE", type=click.Path(path_type=Path))
 @click.option(
     "--format",
     "format_",
-    required=True,
-    type=click.Choice(["edn", "jsonl"]),
-    help="Output format. Jepsen uses edn, and splitbrain uses jsonl.",
+    default="archive",
+    show_default=True,
+    type=click.Choice(["archive", "edn", "jsonl"]),
+    help="Output format. An archive has the whole run. The others have only the history: Jepsen "
+    "uses edn, and splitbrain uses jsonl.",
 )
-@click.option("--output", "-o", type=FILE, help="File to write. Default: stdout.")
+@click.option(
+    "--output",
+    "-o",
+    type=FILE,
+    help="File to write. Default: SYSTEM-TIME.tar.gz for an archive, and otherwise stdout.",
+)
+@click.option(
+    "--kind",
+    metavar="KIND",
+    default="",
+    help="Describe the finding that has this kind of anomaly. Default: the most harmful one.",
+)
+@STORE
 @click.option(
     "--from",
     "source",
@@ -66,13 +88,37 @@ def command(
     path: Path,
     format_: str,
     output: Path | None,
+    kind: str,
+    store: Path,
     source: str,
     independent: bool | None,
     fields: tuple[str, ...],
     key: str | None,
     include_internal: bool,
 ) -> None:
-    """Convert the history in a run directory or a file to EDN or JSON Lines."""
+    """Pack a run into one archive for a bug report, or convert a history to EDN or JSON Lines.
+
+    The archive has a summary in Markdown, the report, the logs, and the nodes' configuration and
+    data. FINDING is the ID of a finding of a hunt.
+    """
+    if format_ == "archive":
+        if (
+            source != "auto"
+            or independent is not None
+            or fields
+            or key is not None
+            or include_internal
+        ):
+            raise click.UsageError(
+                "--from, --independent, --field, --key and --all require --format edn or jsonl."
+            )
+        _pack(path, output, kind, store)
+        return
+    if kind:
+        raise click.UsageError(
+            f"--kind applies only to archives, and not to --format {format_}."
+        )
+
     from splitbrain.results.export import export
 
     reject_overwrite("--output", output, path)
@@ -90,3 +136,26 @@ def command(
         click.echo(f"note: {note}", err=True)
     if output is not None:
         click.echo(f"{output}: {summary.events} events")
+
+
+def _pack(path: Path, output: Path | None, kind: str, store: Path) -> None:
+    from splitbrain.results.archive import SUFFIXES, pack_run
+    from splitbrain.results.text import visible
+
+    if output is not None and not output.name.endswith(SUFFIXES):
+        raise click.UsageError(
+            f"the name of an archive must end in {' or '.join(SUFFIXES)}: {output}. To convert a "
+            "history, add --format edn or --format jsonl."
+        )
+    if not path.exists():
+        from splitbrain.campaigns.subjects import locate
+
+        path, kind = locate(str(path), store, kind)
+    packed = pack_run(path, output, kind)
+    click.echo(f"archive {packed.path} ({packed.path.stat().st_size / 1e6:.1f} MB)")
+    click.echo(f"summary {packed.summary}, in the archive")
+    for note in packed.notes:
+        click.echo(f"note    {visible(note)}")
+    click.echo(
+        "note    Logs, data and plugins can be private. Review them before you publish the archive."
+    )

@@ -27,6 +27,7 @@ import msgspec
 from splitbrain.checkers.runs.log_failures import LogFailures
 from splitbrain.contracts.binaries import Binaries
 from splitbrain.contracts.fault import Cut, Fault, Shape
+from splitbrain.contracts.postmortem import Postmortem
 from splitbrain.contracts.shared_options import TestbedOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.env import Caller, Env, Shell
@@ -530,6 +531,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
         binaries: the directories from which the nodes run their server, if the test selects any.
         log_failures: recognizes the failures in the logs of programs.
         visits: the coverage points that the run reaches, and the invariants that it violates.
+        postmortem: lets the run keep the nodes' files if it fails. If None, they are not kept.
     """
 
     spec: TestSpec
@@ -549,6 +551,7 @@ class RunInfo(msgspec.Struct, frozen=True, kw_only=True):
     binaries: Binaries | None = None
     log_failures: LogFailures = msgspec.field(default_factory=LogFailures)
     visits: Visits = msgspec.field(default_factory=Visits)
+    postmortem: Postmortem | None = None
 
     def intend(self, act: str, target: Any, /, **fields: Any) -> int:
         """Record an action in the journal before performing it, and return the record's number."""

@@ -94,6 +94,24 @@ def own_files(path: str | Path) -> list[str]:
         return sorted(os.path.relpath(file, path) for file in _own_files(directory, path))
 
 
+def walk(
+    path: str | Path, inside: str | Path
+) -> Iterator[tuple[str, os.stat_result | OSError]]:
+    """Yield the relative path and the status of everything in a directory, parents first.
+
+    A mount point, or something unreadable, has an error instead. ``inside`` is as for removal.
+    """
+    path = Path(os.path.abspath(path))
+    try:
+        with _opened(path, inside) as directory:
+            for child, status in _walk(directory, path):
+                yield os.path.relpath(child, path), status
+    except OSError as error:
+        yield ".", error
+    except RecursionError:
+        yield ".", OSError(errno.ELOOP, "the directories are nested too deeply")
+
+
 @contextlib.contextmanager
 def temporary_directory(prefix: str = "splitbrain-") -> Iterator[str]:
     """Create a private directory, and remove it afterwards."""
@@ -205,6 +223,22 @@ def _own_files(directory: int, path: Path) -> Iterator[Path]:
     for name in subdirectories:
         with contextlib.suppress(OSError), _child(directory, path / name) as child:
             yield from _own_files(child, path / name)
+
+
+def _walk(directory: int, path: Path) -> Iterator[tuple[Path, os.stat_result | OSError]]:
+    subdirectories, others = _entries(directory)
+    for name in sorted(others + subdirectories):
+        try:
+            status = os.lstat(name, dir_fd=directory)
+            if not (stat.S_ISDIR(status.st_mode) or stat.S_ISREG(status.st_mode)):
+                yield path / name, status
+                continue
+            with _child(directory, path / name) as child:
+                yield path / name, status
+                if stat.S_ISDIR(status.st_mode):
+                    yield from _walk(child, path / name)
+        except OSError as error:
+            yield path / name, error
 
 
 @contextlib.contextmanager

@@ -436,7 +436,10 @@ class Setup:
         """Stop the system and close the testbed, undoing all changes to the environment."""
         if self._testbed_open:
             await self.stop_system(failed=failed)
-            await self.testbed.close()
+            try:
+                self._recorder.flush()  # the testbed may check the history; see ``Postmortem``
+            finally:
+                await self.testbed.close()
 
     async def stop_system(self, *, failed: bool) -> None:
         """Stop the nemesis and the system. Only the first call has an effect."""
@@ -490,7 +493,8 @@ async def watch_leaders(
     """Poll for the leader and report each change as a node event, until canceled.
 
     A new term begins when a different node becomes the newest leader. An old leader that still
-    reports being the leader keeps its term. Each new set of leaders is also appended to ``changes``.
+    reports being the leader keeps its term. These are not the system's terms, so the events are
+    marked as ``polled``. Each new set of leaders is also appended to ``changes``.
 
     This is for systems whose nodes do not report leader changes themselves, and only the report
     uses the events. Other systems are polled only if the option ``failover-seconds`` is set.
@@ -513,6 +517,7 @@ async def watch_leaders(
         for kind, nodes in (("follower", ended_terms), ("leader", current_terms)):
             for node, term in nodes.items():
                 if kind == "follower" or previous_terms.get(node) != term:
-                    report({"time_ns": time_ns(), "node": node, "kind": kind, "term": term})
+                    event = {"time_ns": time_ns(), "node": node, "kind": kind, "term": term}
+                    report({**event, "polled": True})
         previous_terms = current_terms
         await asyncio.sleep(running.leader_poll_s)

@@ -1,36 +1,47 @@
-"""Extracts the lines of node logs around given times in a test.
+"""Reads the lines of node logs with their times in the test.
 
-A log line starts with a timestamp in one of three formats:
+On real nodes, the file ``NODE.times`` records when each part of ``NODE.log`` arrived. Other logs,
+such as those of simulations, pods and earlier versions, need a timestamp in the first part of a line:
 
     12.345678 started          seconds since the test began (the simulator)
-    04:50:12.345678 n1 ...     time of day, UTC (minitikv's processes)
-    2026-11-25T04:50:12.345Z   date and time, UTC
+    04:50:12.345678 n1 ...     time of day, UTC
+    2026-11-25T04:50:12.345Z   date and time, UTC unless it has an offset
 
-The last two are converted to test time with ``started_wall_ns``, the wall-clock time at which the
-test began. A substrate reports that time in a ``test-start`` event. A line without a timestamp
-belongs to the preceding line. Logs can be large, so lines are located by binary search and only a
-bounded number of bytes is read.
+Wall-clock times are converted to test time with ``started_wall_ns``, the wall-clock time at which the
+test began. A substrate reports that time in a ``test-start`` event. Logs can be large, so the lines
+near a time are located by binary search, and only a bounded number of bytes is read.
 """
 
 from __future__ import annotations
 
+import io
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from datetime import UTC, datetime
+from datetime import datetime
+from itertools import accumulate
 from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
+
+from splitbrain.contracts.postmortem import TIMES_SUFFIX
 
 MARGIN_NS = 2_000_000_000
 """How much of a log to include before and after each time of interest."""
 
+BEFORE_THE_TEST = -(1 << 62)
+"""The ``time_ns`` of the lines that precede the first timestamp of a log."""
+
 _WINDOW_BYTES = 256 * 1024
 _PROBE_BYTES = 16 * 1024
 _LINE_MAX = 400
+_FIRST_PART = 80
 _DAY_NS = 86_400_000_000_000
+_ARRIVAL = re.compile(rb"^(\d{1,20}) (\d{1,20})\n", re.MULTILINE)
 _SECONDS = re.compile(r"\s*(\d{1,9})\.(\d{1,9})(?= )")
 _DAYTIME = re.compile(r"(\d\d):(\d\d):(\d\d)\.(\d{1,9})\b")
 _DATE = re.compile(
-    r"\W{0,3}(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d):(\d\d):(\d\d)(?:[.,](\d{1,9}))?Z?"
+    r"\W{0,3}(\d{4})[-/](\d\d)[-/](\d\d)[T ](\d\d:\d\d:\d\d)(?:[.,](\d{1,9}))?"
+    r"(Z|[+-]\d\d:?\d\d)?"
 )
 
 TimeParser = Callable[[str], int | None]
@@ -41,6 +52,29 @@ class LogLine(NamedTuple):
 
     time_ns: int
     text: str
+
+
+class UntimedLine(LogLine):
+    """A line whose time is unknown. Its ``time_ns`` is that of the nearest earlier line with one."""
+
+    __slots__ = ()
+
+
+class _Arrivals(NamedTuple):
+    """The sizes that a log has had, and the test times at which it reached them."""
+
+    sizes: Sequence[int]
+    times_ns: Sequence[int]
+
+    def lines(self, raw_lines: Iterable[bytes], offset: int) -> Iterator[LogLine]:
+        """Yield the lines that begin at ``offset``. A line arrives with its first byte."""
+        for raw in raw_lines:
+            index = bisect_left(self.sizes, offset + 1)
+            if index < len(self.sizes):
+                yield LogLine(self.times_ns[index], _text(raw))
+            else:
+                yield UntimedLine(self.times_ns[-1], _text(raw))
+            offset += len(raw)
 
 
 def started_wall_ns(events: Iterable[Mapping[str, Any]]) -> int | None:
@@ -78,13 +112,15 @@ def log_lines_around(
     by_node: dict[str, Sequence[LogLine]] = {}
     for path in sorted(directory.glob("*.log")):
         try:
+            arrivals = _read_arrivals(path, wall_ns)
             with path.open("rb") as file:
                 lines = [
-                    LogLine(line.time_ns, line.text.removeprefix(f"{path.stem} "))
-                    for window in windows
-                    for line in _read_window(
-                        file, path.stat().st_size, window, _time_parser(wall_ns)
+                    line._replace(
+                        text=message_of(line.text).removeprefix(f"{path.stem} ")[:_LINE_MAX]
                     )
+                    for start, stop in windows
+                    for line in _lines_from(file, start, arrivals, wall_ns)
+                    if start <= line.time_ns <= stop
                 ]
         except OSError:
             continue
@@ -95,7 +131,7 @@ def log_lines_around(
 
 def simulated_time_ns(line: str) -> int | None:
     """Return the virtual time at the start of a log line, or None if it has none."""
-    return _time_parser(None)(line[:80])
+    return _time_parser(None)(line)
 
 
 def simulated_lines(path: Path) -> Iterator[LogLine]:
@@ -111,6 +147,45 @@ def simulated_lines(path: Path) -> Iterator[LogLine]:
                 yield LogLine(time_ns, message_of(line))
 
 
+def real_lines(path: Path, wall_ns: int | None) -> Iterator[LogLine]:
+    """Yield all lines of a real node's log in order of time, with their own timestamps in the text."""
+    with path.open("rb") as file:
+        if arrivals := _read_arrivals(path, wall_ns):
+            yield from arrivals.lines(file, 0)
+        else:  # the containers of a pod take turns
+            lines = _stamped_lines(file, wall_ns, BEFORE_THE_TEST)
+            yield from sorted(lines, key=lambda line: line.time_ns)
+
+
+def _read_arrivals(log: Path, wall_ns: int | None) -> _Arrivals | None:
+    """Return None if the run has not recorded any. A kill may have cut off the last record."""
+    try:
+        records = _ARRIVAL.findall(log.with_suffix(TIMES_SUFFIX).read_bytes())
+    except FileNotFoundError:
+        return None
+    if wall_ns is None or not records:
+        return None
+    times_ns = accumulate((int(time_ns) - wall_ns for _, time_ns in records), max)
+    return _Arrivals([int(size) for size, _ in records], list(times_ns))
+
+
+def _stamped_lines(
+    raw_lines: Iterable[bytes], wall_ns: int | None, time_ns: int
+) -> Iterator[LogLine]:
+    """Yield lines with the times of their timestamps. ``time_ns`` is for any lines before the first."""
+    parse_time = _time_parser(wall_ns)
+    for text in map(_text, raw_lines):
+        line_ns = parse_time(text)
+        time_ns = time_ns if line_ns is None else line_ns
+        # A simulation has no wall clock, and stamps the first line of every message.
+        is_known = line_ns is not None or (wall_ns is None and time_ns != BEFORE_THE_TEST)
+        yield (LogLine if is_known else UntimedLine)(time_ns, text)
+
+
+def _text(raw: bytes) -> str:
+    return raw.decode("utf-8", errors="replace").rstrip()
+
+
 def _time_parser(wall_ns: int | None) -> TimeParser:
     """Return a function that parses the timestamp of a line and converts it to test time."""
 
@@ -119,30 +194,37 @@ def _time_parser(wall_ns: int | None) -> TimeParser:
             return int(match[1]) * 1_000_000_000 + _fraction_ns(match[2])
         if wall_ns is None:
             return None
-        if match := _DAYTIME.match(line):
+        if not _DAYTIME.match(line) and (match := _first_match(_DATE, line)):
+            date_ns = _date_ns(match)
+            return None if date_ns is None else date_ns - wall_ns
+        if match := _first_match(_DAYTIME, line):
             hours, minutes, seconds = (int(part) for part in match.groups()[:3])
             time_of_day_ns = (hours * 3600 + minutes * 60 + seconds) * 1_000_000_000
             since_start_ns = time_of_day_ns + _fraction_ns(match[4]) - wall_ns % _DAY_NS
             # A run may cross midnight, but lasts less than half a day.
             return (since_start_ns + _DAY_NS // 2) % _DAY_NS - _DAY_NS // 2
-        if match := _DATE.match(line):
-            return _date_ns(match) - wall_ns
         return None
 
     return parse
+
+
+def _first_match(pattern: re.Pattern[str], line: str) -> re.Match[str] | None:
+    """Find a timestamp that begins in the first part of a line."""
+    match = pattern.search(line, 0, 2 * _FIRST_PART)
+    return match if match and match.start() < _FIRST_PART else None
 
 
 def _fraction_ns(digits: str) -> int:
     return int(digits.ljust(9, "0"))
 
 
-def _date_ns(match: re.Match[str]) -> int:
-    year, month, day, hour, minute, second = (int(part) for part in match.groups()[:6])
+def _date_ns(match: re.Match[str]) -> int | None:
+    year, month, day, daytime, fraction, zone = match.groups()
     try:
-        moment = datetime(year, month, day, hour, minute, second, tzinfo=UTC)
+        moment = datetime.fromisoformat(f"{year}-{month}-{day}T{daytime}{zone or 'Z'}")
     except ValueError:
-        return 0
-    return int(moment.timestamp()) * 1_000_000_000 + _fraction_ns(match[7] or "0")
+        return None
+    return int(moment.timestamp()) * 1_000_000_000 + _fraction_ns(fraction or "0")
 
 
 def message_of(line: str) -> str:
@@ -153,21 +235,19 @@ def message_of(line: str) -> str:
     return line.rstrip()
 
 
-def _read_window(
-    file: BinaryIO, size: int, window: tuple[int, int], parse_time: TimeParser
-) -> list[LogLine]:
-    start, stop = window
-    file.seek(_offset_near(file, size, start, parse_time))
-    time_ns, log_lines = None, []
-    for raw in file.read(_WINDOW_BYTES).decode("utf-8", errors="replace").splitlines():
-        moment = parse_time(raw[:80])
-        time_ns = time_ns if moment is None else moment
-        if time_ns is None or time_ns < start:
-            continue
-        if time_ns > stop:
-            break
-        log_lines.append(LogLine(time_ns, message_of(raw)[:_LINE_MAX]))
-    return log_lines
+def _lines_from(
+    file: BinaryIO, start_ns: int, arrivals: _Arrivals | None, wall_ns: int | None
+) -> Iterator[LogLine]:
+    """Return a bounded number of lines, beginning at or shortly before a time."""
+    if arrivals is None:
+        file.seek(_offset_near(file, file.seek(0, 2), start_ns, _time_parser(wall_ns)))
+        return _stamped_lines(io.BytesIO(file.read(_WINDOW_BYTES)), wall_ns, BEFORE_THE_TEST)
+    index = bisect_left(arrivals.times_ns, start_ns)
+    file.seek(arrivals.sizes[index - 1] - 1 if index else 0)
+    if index:
+        file.readline(_WINDOW_BYTES)  # the end of a line that began earlier
+    offset = file.tell()
+    return arrivals.lines(io.BytesIO(file.read(_WINDOW_BYTES)), offset)
 
 
 def _offset_near(file: BinaryIO, size: int, start_ns: int, parse_time: TimeParser) -> int:
@@ -190,4 +270,4 @@ def _first_time(file: BinaryIO, offset: int, parse_time: TimeParser) -> int | No
     """Return the first timestamp on a complete line after ``offset``, if there is one nearby."""
     file.seek(offset)
     lines = file.read(_PROBE_BYTES).decode("utf-8", errors="replace").splitlines()[1:]
-    return next((time for line in lines if (time := parse_time(line[:80])) is not None), None)
+    return next((time for line in lines if (time := parse_time(line)) is not None), None)

@@ -7,8 +7,9 @@ store/<workload>/<time>/
     events.jsonl     events reported by the nodes
     ci.json          the CI job and the tested commit (only in CI)
     journal.jsonl    changes to the machine, and how to undo them (real substrates)
-    logs/            one log per node
-    merged.log       all logs in the order of virtual time (simulations that are not valid)
+    logs/            one log per node, and when its lines arrived (real substrates)
+    merged.log       all logs and faults in order of time (runs that are not valid)
+    postmortem/      the nodes' configuration and data, and the plugins (runs that are not valid)
     result.json      the verdict, which can be recomputed from the files above
     report.html      the report, which can also be regenerated
 store/latest -> the newest run
@@ -20,6 +21,7 @@ import contextlib
 import errno
 import os
 import re
+import shutil
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
@@ -29,7 +31,8 @@ from typing import Any
 
 import msgspec
 
-from splitbrain.checkers.verdict import Result
+from splitbrain.checkers.verdict import Result, Verdict
+from splitbrain.contracts.postmortem import plugin_copies
 from splitbrain.contracts.spec import FORMAT, ScheduledFault, TestSpec
 from splitbrain.env.nesting import NestedTooDeeply, decode_record, reject_deep_nesting
 from splitbrain.env.platforms import WINDOWS, current_platform
@@ -52,6 +55,8 @@ _LOCK_TRIES, _LOCK_WAIT_S = 500, 0.02
 """Locks are held for milliseconds, so after ten seconds the holder is assumed to be stuck."""
 
 CI_FILE = "ci.json"
+SUMMARY_FILE = "summary.md"
+"""Only a run that was unpacked from an archive has this file."""
 _COMMIT = re.compile(r"[0-9a-fA-F]{7,64}")
 _URL = re.compile(r"https?://[!-~]+")
 _CI_TEXT_MAX = 1000
@@ -204,6 +209,14 @@ def write_spec(directory: Path, spec: TestSpec) -> None:
     fields = msgspec.json.decode(msgspec.json.encode(spec), type=dict[str, msgspec.Raw])
     content = msgspec.json.encode({**fields, "recorded_by": current_build()})
     write_bytes(directory / "spec.json", msgspec.json.format(content))
+
+
+def keep_plugins(directory: Path, spec: TestSpec) -> None:
+    """Copy the system file or the plugins of a run into its directory, as far as they exist."""
+    for path, copy in plugin_copies(directory, spec.load).items():
+        with suppress(OSError):
+            copy.parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(path, copy)
 
 
 @contextlib.contextmanager
@@ -449,9 +462,20 @@ def read_spec(path: Path) -> TestSpec:
                 f"{raw['format']}; this version reads up to format {FORMAT}). Upgrade "
                 "splitbrain to read it",
             )
-        return decode_record(data, TestSpec)
+        return _with_packed_plugins(decode_record(data, TestSpec), path.parent)
     except (msgspec.MsgspecError, ValueError, TypeError) as error:
         raise MalformedFile(path, None, f"invalid test spec: {error}") from error
+
+
+def _with_packed_plugins(spec: TestSpec, directory: Path) -> TestSpec:
+    """In an unpacked archive, replace the plugins that this machine does not have by their copies."""
+    if not (spec.load and (directory / SUMMARY_FILE).is_file()):
+        return spec
+    load = (
+        str(copy) if copy.is_file() and not os.path.exists(path) else path
+        for path, copy in plugin_copies(directory, spec.load).items()
+    )
+    return msgspec.structs.replace(spec, load=tuple(load))
 
 
 class _Recorded(msgspec.Struct):
@@ -463,6 +487,12 @@ def _read_build(path: Path) -> Build | None:
         return decode_record(path.read_bytes(), _Recorded).recorded_by
     except (OSError, msgspec.MsgspecError):
         return None
+
+
+def stored_verdict_of(directory: Path) -> Verdict | None:
+    """Return the verdict in a run's result.json, if it has one."""
+    result = _read_result(directory / "result.json", [])
+    return None if result is None else result.verdict
 
 
 def read_ci_job(directory: Path) -> CiJob | None:

@@ -31,7 +31,7 @@ from splitbrain.results.anomaly_kinds import examples_first, kinds_of
 from splitbrain.results.bands import Application, affected_nodes, bands_of
 from splitbrain.results.leaders import with_leaders
 from splitbrain.results.logs import LogLine, log_lines_around, started_wall_ns
-from splitbrain.results.merged_log import merged_lines_until
+from splitbrain.results.merged_log import merged_lines_until, merged_log_of
 from splitbrain.results.pod_logs import container_ends
 from splitbrain.results.provenance import current_build
 from splitbrain.results.report import CARDS_MAX, ReportData, write_report
@@ -187,7 +187,7 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         spec=with_option_names(run.spec, parts.catalog),
         history=run.history,
         faults=run.faults,
-        events=run.events,
+        events=_marked_if_polled(run.events, parts),
         log_tails=_other_tails(run) if pods else run.log_tails,
         pod_logs={node: container_ends(run.path / "logs" / f"{node}.log") for node in pods},
         log_lines=_log_lines(run, result),
@@ -207,6 +207,18 @@ def write_run_report(run: StoredRun, result: Result, parts: Parts, path: Path) -
         },
     )
     _write(path, data)
+
+
+def _marked_if_polled(
+    events: Sequence[Mapping[str, Any]], parts: Parts
+) -> Sequence[Mapping[str, Any]]:
+    """Add the mark ``polled`` to the role changes in the run of an earlier version."""
+    if not capabilities_of(parts.system).polls_leaders:
+        return events
+    return [
+        {**event, "polled": True} if event.get("kind") in ("leader", "follower") else event
+        for event in events
+    ]
 
 
 def with_option_names(spec: TestSpec, catalog: Catalog) -> TestSpec:
@@ -255,8 +267,8 @@ def _log_lines(run: StoredRun, result: Result) -> Mapping[str, Sequence[LogLine]
 
 
 def _merged_log(run: StoredRun, result: Result) -> Sequence[str]:
-    """Return the part of a failed simulation's merged log that leads up to the first anomaly."""
-    if not run.spec.is_simulated or result.verdict == VALID or not any(run.log_tails.values()):
+    """Return the part of a failed run's merged log that leads up to the first anomaly."""
+    if result.verdict == VALID or not merged_log_of(run.path):
         return ()
     indexes = [index for finding in findings(result)[:1] for index in finding.anomaly.ops]
     times_ns = [op.time_ns for op in pick(run.history, indexes).values()]

@@ -22,9 +22,10 @@ from typing import Any
 import msgspec
 
 from splitbrain.checkers.bands import fault_bands, overlap, phase_marks
-from splitbrain.checkers.budget import rare_garbage_collection
+from splitbrain.checkers.budget import Budget, rare_garbage_collection
 from splitbrain.checkers.verdict import INVALID, VALID, Result
 from splitbrain.contracts.fault import Fault
+from splitbrain.contracts.postmortem import Postmortem
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Recorder, Test
@@ -42,6 +43,7 @@ from splitbrain.errors import (
 )
 from splitbrain.harness.driver import Progress, drive
 from splitbrain.harness.memory_recorder import InMemoryRecorder
+from splitbrain.history.streaming import is_long
 from splitbrain.results.anomalies import uncaught_exceptions
 from splitbrain.results.merged_log import write_merged_log
 from splitbrain.results.runs import (
@@ -50,6 +52,7 @@ from splitbrain.results.runs import (
     at_work,
     ci_job,
     create_run,
+    keep_plugins,
     read_run,
     with_overview,
     write_result,
@@ -76,6 +79,8 @@ from splitbrain.substrates.real.testbed import RealSubstrate
 
 StopCondition = Callable[[Progress], str]
 """Is called with each progress report, and returns the reason to stop the run, or ""."""
+
+_QUICK_CHECK_S = 3.0
 
 
 class Abandoned(HarnessError):
@@ -198,7 +203,7 @@ def run(
     if on_directory is not None:
         on_directory(directory)
     try:
-        with at_work(directory), signals or Signals() as handler:
+        with at_work(directory), signals or Signals() as handler, closing(execution):
             recording = execution.record_on_disk(
                 directory,
                 handler,
@@ -273,6 +278,23 @@ class _Execution:
         self._follower: Follower | None = None
         self._stops_on_anomaly = self._keeps_final_reads = False
         self._decided: Mapping[str, Result] = {}
+        self._postmortem: Postmortem | None = None
+
+    def close(self, failed_run: Path | None = None) -> None:
+        """Remove the nodes' data. A failed run first gets a copy of it."""
+        postmortem, self._postmortem = self._postmortem, None
+        if postmortem is not None:
+            postmortem.finish(failed_run)
+
+    def _may_fail(self, directory: Path) -> bool:
+        """Whether a quick check does not find the finished history valid."""
+        if is_long(directory / "history.jsonl"):
+            return True
+        history = read_run(directory).history
+        budget = Budget(seconds=_QUICK_CHECK_S)
+        return (
+            bool(len(history)) and evaluate_run(self._parts, history, budget).verdict != VALID
+        )
 
     def quote_failed_assertions(self, error: SplitbrainError) -> None:
         """Extend the message of an error that prevents a verdict. Hunts do not show its notes."""
@@ -370,6 +392,9 @@ class _Execution:
                 events=recorder.event,
             )
             self._visits = info.visits
+            if directory is not None and not test.spec.is_simulated:
+                self._postmortem = Postmortem(may_fail=partial(self._may_fail, directory))
+                info = msgspec.structs.replace(info, postmortem=self._postmortem)
 
             async def main(stop: asyncio.Event) -> Progress:
                 progress, cut_short = self._progress, asyncio.Event()
@@ -448,8 +473,10 @@ class _Execution:
                 test.system,
             )
             self._write_result(result, recording)
-        if self._directory is not None and spec.is_simulated and result.verdict != VALID:
+        if self._directory is not None and result.verdict != VALID:
             write_merged_log(recording)
+            keep_plugins(self._directory, spec)
+            self.close(self._directory)
         if find_causes and result.verdict == INVALID:
             result = self._with_causes(result, recording)
         with rare_garbage_collection():

@@ -26,7 +26,9 @@ from typing import Any, Self, TypeVar, cast
 
 from msgspec.structs import replace
 
+from splitbrain.checkers.verdict import VALID
 from splitbrain.contracts.capabilities import SelfManaged
+from splitbrain.contracts.postmortem import Postmortem
 from splitbrain.contracts.running import RunningSystem
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import provides
@@ -44,7 +46,7 @@ from splitbrain.env.tasks import run_loop
 from splitbrain.harness.observers.crashes import crash_event
 from splitbrain.harness.workers import one_line
 from splitbrain.history.jsonl import encode_op
-from splitbrain.results.runs import read_run
+from splitbrain.results.runs import read_run, stored_verdict_of
 from splitbrain.runner.run import open_journal
 from splitbrain.systems.cluster import DeployedCluster
 from splitbrain.systems.reuse import ClusterReuse
@@ -66,6 +68,8 @@ class SharedCluster:
         self._running: RunningSystem | None = None
         self._reuse: ClusterReuse | None = None
         self._logs = Path()
+        self._last_run: Path | None = None
+        self._postmortem = Postmortem(may_fail=lambda: self._failed_run() is not None)
         self._events: EventSink | None = None
         """Records an event of the current test. Between tests, events are dropped."""
         self._began_ns = 0
@@ -81,6 +85,13 @@ class SharedCluster:
         finally:
             self._thread.close()
             self._cleanup.close()
+            self._postmortem.finish(self._failed_run())
+
+    def _failed_run(self) -> Path | None:
+        """Return the last run if it was not valid. The cluster's data belongs to no earlier one."""
+        if self._last_run is None or stored_verdict_of(self._last_run) in (None, VALID):
+            return None
+        return self._last_run
 
     def start_with(self, test: Test) -> Test:
         """Return the first test, changed so that it leaves its cluster running."""
@@ -128,7 +139,7 @@ class SharedCluster:
     async def _open(self, substrate: Substrate, run: RunInfo) -> Testbed:
         assert run.directory is not None
         logs = Path(run.directory) / "logs"
-        self._events = run.events
+        self._events, self._last_run = run.events, logs.parent
         if self._testbed is None:
             self._logs = logs
             self._testbed = await substrate.open(self._cluster_info(run, logs.parent))
@@ -149,7 +160,9 @@ class SharedCluster:
         label = run.label[: -len(token)] + token
         (directory / "cluster").mkdir()
         journal = self._cleanup.enter_context(open_journal(directory / "cluster", label))
-        return replace(run, label=label, journal=journal, events=self._record)
+        return replace(
+            run, label=label, journal=journal, events=self._record, postmortem=self._postmortem
+        )
 
     def _record(self, event: Mapping[str, Any]) -> None:
         if self._events is not None:

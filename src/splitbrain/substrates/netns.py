@@ -117,9 +117,7 @@ class NetnsTestbed(PacketTestbed[NamespaceHost]):
     async def _clean_hosts(self) -> None:
         """Kill leftover node processes, unmount the disks, and destroy the namespaces."""
         await asyncio.to_thread(end_labelled, self.run.label)
-        await gather_all(
-            node.host.unmount_disk(keep=self._keep_data) for node in self.nodes.values()
-        )
+        await self._unmount_disks()
         await gather_all(node.host.end_agent() for node in self.nodes.values())
         if self._bridge is not None:
             await self._bridge.close()

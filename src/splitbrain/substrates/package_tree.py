@@ -32,6 +32,7 @@ SUPERVISOR = (
         f"substrates/tools/{name}.py"
         for name in (
             "cgroups",
+            "data_archive",
             "forks",
             "keeper",
             "mounts",

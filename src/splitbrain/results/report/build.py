@@ -132,7 +132,12 @@ def _context(page: Page) -> dict[str, Any]:
             "The reasons for the verdict",
             lambda: fit(tables.undecided_reasons(result, data.spec))[0],
         ),
-        "tiles": ("Counts", lambda: tables.tiles(result, bands, leader_terms)),
+        "tiles": (
+            "Counts",
+            lambda: tables.tiles(
+                result, bands, leader_terms, has_own_terms=roles.reports_terms(data.events)
+            ),
+        ),
         "fault_counts": (
             "Fault counts",
             lambda: fit(tables.fault_counts(result, bands, data.legend), _COUNTS_BUDGET)[0],

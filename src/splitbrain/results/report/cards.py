@@ -36,7 +36,7 @@ from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.anomaly_kinds import kind_label
 from splitbrain.results.bands import Application, describe
-from splitbrain.results.logs import windows_of
+from splitbrain.results.logs import UntimedLine, windows_of
 from splitbrain.results.report import picture
 from splitbrain.results.report.advice import Advice, advice_on
 from splitbrain.results.report.embed import script_json
@@ -125,12 +125,13 @@ class Row(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class NodeMessage(msgspec.Struct, frozen=True, kw_only=True):
-    """A log line or an event from a node."""
+    """A log line or an event from a node. If it is ``untimed``, its time only sets its position."""
 
     time_ns: int
     node: str
     text: str
     event: bool = False
+    untimed: bool = False
 
 
 class Card(msgspec.Struct, frozen=True, kw_only=True):
@@ -529,10 +530,12 @@ def _node_messages(
         return any(start <= time_ns <= stop for start, stop in windows)
 
     messages = [
-        NodeMessage(time_ns=time_ns, node=node, text=text)
+        NodeMessage(
+            time_ns=line[0], node=node, text=line[1], untimed=isinstance(line, UntimedLine)
+        )
         for node, lines in page.data.log_lines.items()
-        for time_ns, text in lines
-        if is_near(time_ns)
+        for line in lines
+        if is_near(line[0])
     ]
     log_texts = {
         (message.node, message.time_ns // _SAME_NS): message.text for message in messages
@@ -544,10 +547,16 @@ def _node_messages(
         if _CHARTED_EVENTS.get(kind) in event:
             continue
         if kind not in log_texts.get((node, time_ns // _SAME_NS), ""):
+            hidden = (
+                "time_ns",
+                "node",
+                "kind",
+                *(("polled", "term") if "polled" in event else ()),
+            )
             fields_text = ", ".join(
                 f"{name} {value_text(value)}"
                 for name, value in event.items()
-                if name not in ("time_ns", "node", "kind") and value
+                if name not in hidden and value
             )
             text = cut(": ".join(filter(None, (kind, fields_text))), MESSAGE_MAX)
             messages.append(NodeMessage(time_ns=time_ns, node=node, text=text, event=True))
@@ -582,7 +591,10 @@ def card_text(card: Card) -> str:
         (f"From the log of {card.node}", list(card.log)),
         (
             "Node logs and events",
-            [f"{clock(s.time_ns)} {s.node}: {s.text}" for s in card.messages[:_LOG_LINES_MAX]],
+            [
+                f"{'?' if s.untimed else clock(s.time_ns)} {s.node}: {s.text}"
+                for s in card.messages[:_LOG_LINES_MAX]
+            ],
         ),
     )
     for title, body in sections:

@@ -21,6 +21,7 @@ from splitbrain.results.anomalies import failing_operation, pick
 from splitbrain.results.anomaly_kinds import examples_first, kind_label, kinds_of
 from splitbrain.results.bands import Application, bands_of
 from splitbrain.results.leaders import with_leaders
+from splitbrain.results.logs import LogLine, UntimedLine
 from splitbrain.results.plays import plays_of
 from splitbrain.results.pod_logs import KeptLine
 from splitbrain.results.report.frame import frame_of
@@ -233,7 +234,7 @@ def _shorten_texts(data: ReportData) -> ReportData:
             for node, lines in data.log_tails.items()
         },
         log_lines={
-            cut(node, NAME_MAX): [(time_ns, cut(text, MESSAGE_MAX)) for time_ns, text in lines]
+            cut(node, NAME_MAX): [_cut_line(line) for line in lines]
             for node, lines in data.log_lines.items()
         },
         merged_log=[cut(line, MESSAGE_MAX) for line in data.merged_log],
@@ -278,3 +279,8 @@ def _choose_drawn(bands: Sequence[Application]) -> Sequence[Application]:
     ]
     chosen |= dict.fromkeys(sorted(range(len(bands)), key=lengths.__getitem__, reverse=True))
     return [bands[index] for index in sorted(list(chosen)[:BANDS_MAX])]
+
+
+def _cut_line(line: tuple[int, str]) -> LogLine:
+    kind = UntimedLine if isinstance(line, UntimedLine) else LogLine
+    return kind(line[0], cut(line[1], MESSAGE_MAX))

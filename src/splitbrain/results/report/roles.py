@@ -3,7 +3,8 @@
 They are drawn from the events that nodes report in ``events.jsonl``, and do not affect the verdict.
 
 - A role change has the new role as its ``kind`` (``leader``, ``follower``, ``candidate``), and a
-  ``term``. Each candidacy is drawn as a tick.
+  ``term``. Each candidacy is drawn as a tick. If the event is ``polled``, its term is only
+  splitbrain's count of leaders, and is not shown.
 - ``{"kind": "lease", "left_ms": 600}`` acquires or renews a lease, and ``"left_ms": 0`` releases
   it. A lease also ends when its holder loses the leadership.
 - ``{"kind": "timestamp", "ms": 1750000005766}`` samples the physical part of an issued timestamp.
@@ -84,6 +85,11 @@ def leader_terms(
     return sorted(terms, key=lambda leader: leader[:2])
 
 
+def reports_terms(events: Iterable[Mapping[str, Any]]) -> bool:
+    """Whether the terms in the events are the system's own."""
+    return not any(event.get("polled") for event in events)
+
+
 def _role_events(events: Iterable[Mapping[str, Any]]) -> Iterator[tuple[int, str, str, int]]:
     """Yield the events of the first shard that have a time and node, as (time, node, kind, term).
 
@@ -105,11 +111,12 @@ def leader_strip(
     nodes: Sequence[str],
     bands: Sequence[Application],
     horizon_ns: int,
-    events: Iterable[Mapping[str, Any]] = (),
+    events: Sequence[Mapping[str, Any]] = (),
 ) -> Strip | None:
     """Draw a lane for each node with its terms as leader, and a tick for each candidacy."""
     if not terms:
         return None
+    has_own_terms = reports_terms(events)
     rows = [*nodes, *sorted({leader.node for leader in terms} - set(nodes))][:_ROWS_MAX]
     top = {node: row * ROW for row, node in reversed([*enumerate(rows)])}
     drawn_terms = [leader for leader in terms if leader.node in top]
@@ -123,7 +130,8 @@ def leader_strip(
             f'<rect class="reign t{leader.term % 2}" x="{number(start)}" y="{top[leader.node] + 3}" '
             f'width="{number(max(stop - start, 0.001))}" height="{ROW - 6}"/>'
         )
-        labels.append(Label(f"term {leader.term}", top[leader.node], start, stop))
+        text = f"term {leader.term}" if has_own_terms else "leader"
+        labels.append(Label(text, top[leader.node], start, stop))
     elections = [
         f"M{number(ms(time_ns))} {top[node] + 3}v{ROW - 6}"
         for time_ns, node, kind, _ in _role_events(events)
@@ -131,13 +139,18 @@ def leader_strip(
     ]
     elements.append(f'<path class="votes" d="{"".join(elections[:_VOTES_MAX])}"/>')
     term_count = plural(len({leader.term for leader in terms}), "term")
+    source = (
+        f"{term_count}, as reported by the nodes"
+        if has_own_terms
+        else "The leaders that splitbrain found by polling the nodes"
+    )
     drawn_clause = (
         f"; only the {_TERMS_MAX} longest are shown" if len(terms) > _TERMS_MAX else ""
     )
     return Strip(
         name="leaders",
         title="Leaders (a tick marks the start of an election)",
-        summary=f"{term_count}, as reported by the nodes; the last leader was "
+        summary=f"{source}; the last leader was "
         f"{visible(terms[-1].node)}, from {clock(terms[-1].start_ns)}{drawn_clause}",
         height=len(rows) * ROW,
         svg=svg_markup(elements),

@@ -146,9 +146,17 @@ def reports_leaders(
     return was_hit or bool(terms) or any(band.leaders for band in bands)
 
 
-def tiles(result: Result, bands: Sequence[Application], terms: Sequence[LeaderTerm]) -> Pairs:
+def tiles(
+    result: Result,
+    bands: Sequence[Application],
+    terms: Sequence[LeaderTerm],
+    *,
+    has_own_terms: bool = True,
+) -> Pairs:
     """Return the figures that show how thorough the test was, for the top of the fault section."""
-    elections = {"elections": len({term.term for term in terms})} if terms else {}
+    elections = (
+        {"elections": len({term.term for term in terms})} if terms and has_own_terms else {}
+    )
     stats = {**elections, **result.stats, **_stats_of(result, "earned")}
     rows = [("faults injected", count(len(bands)))] if bands else []
     hidden = () if reports_leaders(result, bands, terms) else _LEADER_STATS

@@ -442,6 +442,8 @@ def borrowed_by_engine(acts: Iterable[Act]) -> dict[str, tuple[Borrowed, ...]]:
 class BorrowedContainer(ContainerHost):
     """An existing container that hosts a node."""
 
+    is_borrowed = True
+
     def __init__(
         self, target: Target, paths: Paths, testbed: ContainerTestbed, *, is_new: bool = False
     ) -> None:

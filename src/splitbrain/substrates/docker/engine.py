@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import hashlib
+import io
 import os
 import re
 import threading
 import time
-from collections.abc import Callable, Coroutine, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
+from datetime import datetime
 from pathlib import Path
 from typing import Any, TypeVar
 
@@ -23,11 +25,13 @@ import requests.exceptions
 import docker
 from splitbrain.errors import HostError
 from splitbrain.substrates.docker.image.engine import reason
+from splitbrain.substrates.real.log_times import LogTimes
 
 T = TypeVar("T")
 
 TIMEOUT_S = 60
 """The timeout for each API call. It must be long enough for a busy machine."""
+_TIMESTAMP = re.compile(rb"(\d{4}-\d\d-\d\dT[\d:.]+(?:Z|[+-]\d\d:\d\d)) ")
 SHORT_TIMEOUT_S = 3
 """The timeout after a call has timed out, so that cleanup does not wait 60 s per call."""
 
@@ -208,8 +212,25 @@ class EngineEvents:
         await asyncio.to_thread(self._thread.join, _CLOSE_S)
 
 
+class ChunkReader(io.RawIOBase):
+    """Reads a streamed response of the engine as a file."""
+
+    def __init__(self, chunks: Iterator[bytes]) -> None:
+        self._chunks = chunks
+        self._rest = memoryview(b"")
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        self._rest = self._rest or memoryview(next(self._chunks, b""))
+        count = min(len(buffer), len(self._rest))
+        buffer[:count], self._rest = self._rest[:count], self._rest[count:]
+        return count
+
+
 class LogCopy:
-    """Copies a container's output to a file, across restarts.
+    """Copies a container's output to a file, across restarts, and records the engine's timestamps.
 
     Args:
         path: the local file to append to.
@@ -220,6 +241,7 @@ class LogCopy:
         self._engine = engine
         self._container = container
         self._path = Path(path)
+        self._times = LogTimes(path)
         self._since = since
         self._stream: Any = None
         self._thread: threading.Thread | None = None
@@ -235,6 +257,10 @@ class LogCopy:
         if previous is not None:
             previous.join(_CLOSE_S)
         try:
+            # The output of a terminal is not divided into messages, each with its timestamp.
+            is_framed = not self._engine.call_now("inspect_container", self._container)[
+                "Config"
+            ]["Tty"]
             self._stream = self._engine.call_now(
                 "logs",
                 self._container,
@@ -243,18 +269,25 @@ class LogCopy:
                 stream=True,
                 follow=True,
                 since=self._since,
+                timestamps=is_framed,
             )
         except (HostError, FileNotFoundError) as error:  # for example, a driver without logs
             self._append(f"(the container's output is not available: {error})\n".encode())
             return
         with contextlib.suppress(Exception):  # ``close`` ends this loop by closing the stream
             for chunk in self._stream:
-                self._append(chunk)
+                if is_framed and (stamp := _TIMESTAMP.match(chunk)):
+                    written = datetime.fromisoformat(stamp[1].decode())
+                    self._append(chunk[stamp.end() :], round(written.timestamp() * 1e6) * 1000)
+                else:
+                    self._append(chunk)
         self._since = time.time_ns() / 1e9
 
-    def _append(self, data: bytes) -> None:
+    def _append(self, data: bytes, wall_ns: int = 0) -> None:
         with contextlib.suppress(OSError), self._path.open("ab") as file:
             file.write(data)
+            if wall_ns or b"\n" in data:
+                self._times.add(file.tell(), wall_ns or time.time_ns())
 
     async def close(self) -> None:
         if self._thread is None:

@@ -37,7 +37,13 @@ from splitbrain.errors import HostError
 from splitbrain.substrates.addresses import PORT
 from splitbrain.substrates.clocks.client import CLOCK_AGENT_ARGV, MODULE, ProgramClocks
 from splitbrain.substrates.docker import pausing
-from splitbrain.substrates.docker.engine import Engine, labels, object_name, returncode
+from splitbrain.substrates.docker.engine import (
+    ChunkReader,
+    Engine,
+    labels,
+    object_name,
+    returncode,
+)
 from splitbrain.substrates.package_tree import tar_archive, unpack_tar
 from splitbrain.substrates.packets.client import AGENT_ARGV, netns_prefix
 from splitbrain.substrates.packets.net import PacketNet
@@ -48,6 +54,7 @@ from splitbrain.substrates.real.node import Instance, Paths, ProcessState, write
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.cgroups import is_frozen, memory_bytes, throttled_ns, used_ns
+from splitbrain.substrates.tools.data_archive import pack_stream
 from splitbrain.substrates.tools.mounts import is_lossy
 
 DATA, CONFIG, RUN_DIR = "/splitbrain/data", "/splitbrain/config", "/splitbrain/run"
@@ -475,6 +482,20 @@ class CreatedContainer(ContainerHost):
         )
         content = await asyncio.to_thread(b"".join, stream)
         await asyncio.to_thread(unpack_tar, content, directory)
+
+    async def pack_data(self, path: str, limit_bytes: int) -> Mapping[str, str]:
+        """Pack the node's data while Docker sends it. See ``real.testbed.Packer``."""
+        chunks, _ = await self._engine.call(
+            "get_archive", self._require_container(), f"{DATA}/."
+        )
+        try:
+            return await asyncio.to_thread(
+                pack_stream, io.BufferedReader(ChunkReader(chunks)), path, limit_bytes
+            )
+        except tarfile.TarError as error:
+            raise HostError(f"Docker sent an incomplete archive ({error})") from error
+        finally:
+            chunks.close()
 
     async def _remove(self) -> None:
         await self.end_agent()

@@ -244,19 +244,22 @@ class CreatedTestbed(DockerTestbed[CreatedContainer]):
         return f"127.0.0.1:{self._ports[address].number}" if address in self._ports else address
 
     async def _clean_hosts(self) -> None:
+        volumes = {
+            name: node.host
+            for name, node in self.nodes.items()
+            if node.host.container and node.host.disk is None
+        }
         try:
             if self._options.keep_data:
                 await gather_all(
-                    node.host.copy_data(self.files.data(name))
-                    for name, node in self.nodes.items()
-                    if node.host.container and node.host.disk is None
+                    host.copy_data(self.files.data(name)) for name, host in volumes.items()
                 )
+            await self._fetch_failed_data(
+                {name: host.pack_data for name, host in volumes.items()}
+            )
         finally:
             await super()._clean_hosts()
-            await gather_all(
-                node.host.unmount_disk(keep=self._options.keep_data)
-                for node in self.nodes.values()
-            )
+            await self._unmount_disks()
             if self._network is not None:
                 id_, act = self._network
                 await self.engine.call("remove_network", id_)

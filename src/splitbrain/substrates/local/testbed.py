@@ -40,7 +40,6 @@ from splitbrain.substrates.real.testbed import (
     RealTestbed,
     ReservedPort,
     RunFiles,
-    gather_all,
 )
 
 _PROXY_FAULTS = (Fault.PARTITION, Fault.ONE_WAY, Fault.DELAY, Fault.RATE, Fault.CLIENT_LINKS)
@@ -228,9 +227,7 @@ class LocalTestbed(RealTestbed[LocalHost], DiagnosesLinks):
         """Kill leftover node processes and unmount the disks."""
         if is_linux():
             await asyncio.to_thread(end_labelled, self.run.label)
-        await gather_all(
-            node.host.unmount_disk(keep=self._keep_data) for node in self.nodes.values()
-        )
+        await self._unmount_disks()
 
     async def _disconnect(self) -> None:
         for ports in self._ports.values():

@@ -44,6 +44,7 @@ from splitbrain.substrates.clocks.client import ProgramClocks
 from splitbrain.substrates.real.assertion_files import AssertionFile
 from splitbrain.substrates.real.binaries import with_binaries
 from splitbrain.substrates.real.disk import NodeDisk
+from splitbrain.substrates.real.log_files import LogFiles
 from splitbrain.substrates.real.log_watch import LogWatch
 from splitbrain.substrates.tools.child import describe_exit
 
@@ -199,10 +200,15 @@ class Host(abc.ABC):
         disk: the node's lossy disk, if it has one.
         clocks: the node's clock agent, if it has one.
         assertion_file: where the node's program writes its assertions.
+        log_files: follows the log files in the node's data directory, if the test names any.
+        is_borrowed: whether it is the user's container, with its own program and data, and with a
+            log that Docker timestamps.
     """
 
     disk: NodeDisk | None = None
     clocks: ProgramClocks | None = None
+    log_files: LogFiles | None = None
+    is_borrowed = False
 
     def __init__(self, name: str, paths: Paths) -> None:
         self.name = name
@@ -244,7 +250,11 @@ class Host(abc.ABC):
         All of the node's processes must have exited. ``seed`` determines which unsynced data
         survives.
         """
-        return None if self.disk is None else await self.disk.lose_power(seed)
+        if self.disk is None:
+            return None
+        files = self.log_files
+        async with contextlib.nullcontext() if files is None else files.during_power_loss():
+            return await self.disk.lose_power(seed)
 
     async def unmount_disk(self, *, keep: bool) -> None:
         """Unmount the node's lossy disk, if it has one. With ``keep``, preserve its data."""
@@ -305,6 +315,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
 
     Attributes:
         may_exit: returns whether an exit would now be normal, as it is for a removed member.
+        programs: the distinct programs that the node has run, in order.
     """
 
     def __init__(
@@ -318,6 +329,7 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
         self.name = host.name
         self.host = host
         self.may_exit: Callable[[], bool] = lambda: False
+        self.programs: list[Program] = []
         self._run = run
         self._random = run.random.child("substrate")
         self._time_ns = time_ns
@@ -650,6 +662,8 @@ class RealNode(ReportsPanics, ReportsAssertions, ExpectsExits, Generic[H]):
             return self._instance
 
     async def _launch(self, program: Program) -> Instance:
+        if program not in self.programs:
+            self.programs.append(program)
         if self._run.binaries is not None:
             program = with_binaries(program, self._run.binaries, self._upgrade_id)
         log = self.host.paths.log

@@ -3,10 +3,13 @@
 ::
 
     <run>/logs/n1.log      n1's standard output and error (the proxies also log to logs/)
+    <run>/logs/n1.times    when each part of that log arrived
     <run>/data/n1/         n1's data, removed after the run unless ``keep-data`` is set
     <run>/config/n1/       the program's configuration files
     <run>/events/n1.jsonl  events reported by n1
     <sockets>/n1           n1's control socket, in a private directory with a short path
+
+With a ``Postmortem``, the data stays until the verdict is known, so that a failed run can keep it.
 """
 
 from __future__ import annotations
@@ -15,18 +18,20 @@ import abc
 import asyncio
 import contextlib
 import functools
+import logging
 import os
 import socket
 import sys
 import time
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from pathlib import Path, PurePosixPath
 from typing import Any, Generic, Self, TypeVar, cast
 
 import msgspec
 
 from splitbrain.contracts.fault import CLOCK_FAULTS, Fault
 from splitbrain.contracts.fence import OwnAddresses, OwnsAddresses
-from splitbrain.contracts.option import Options, option
+from splitbrain.contracts.option import Options, option, split_list
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_capabilities import (
     ChangesProgramClocks,
@@ -42,17 +47,21 @@ from splitbrain.env.nesting import decode_json
 from splitbrain.env.platforms import platform_problem
 from splitbrain.env.removal import remove_directory
 from splitbrain.env.tasks import run_loop
-from splitbrain.errors import HostError, UnknownName
+from splitbrain.errors import HostError, RequestError, UnknownName
 from splitbrain.substrates.clocks.client import impossible_faults, problems_here
 from splitbrain.substrates.real.clock_faults import RealClocks
 from splitbrain.substrates.real.links import RealNet
+from splitbrain.substrates.real.log_files import LogFiles
+from splitbrain.substrates.real.log_times import SAMPLE_S, LogTimes
 from splitbrain.substrates.real.node import Host, Paths, RealNode
 from splitbrain.substrates.real.own_addresses import (
     find_own_addresses,
     find_process_connections,
     find_unix_connections,
 )
+from splitbrain.substrates.real.postmortem import NodeFiles
 from splitbrain.substrates.sockets.unix_links import UnixLink, UnixLinks
+from splitbrain.substrates.tools.data_archive import REST
 from splitbrain.substrates.tools.private import make_private, private_path, remove_private
 
 HOST = "127.0.0.1"
@@ -62,12 +71,30 @@ _EVENT_POLL_S = 0.08
 _CHUNK = 1 << 18
 _LINE_BYTES_MAX = 1 << 20
 
+_logger = logging.getLogger(__name__)
+
 T = TypeVar("T")
 H = TypeVar("H", bound=Host)
+Packer = Callable[[str, int], Awaitable[Mapping[str, str]]]
+"""Packs a node's data into a local file of at most some bytes, and returns what it has omitted."""
 
 
 class RealOptions(Options, owner="local, netns, docker, ssh"):
     keep_data: bool = option(False, "Keep the nodes' data in the run directory after the run.")
+    failed_data_mb: float = option(
+        10.0,
+        "How many megabytes of each node's compressed data a run keeps if it is not valid "
+        "(0: none).",
+    )
+    log_files: str = option(
+        "",
+        "Log files that the server writes in its data directory, as comma-separated patterns "
+        "such as log/*.log. They are copied to the run's logs. Requires --on local or netns.",
+    )
+
+    @property
+    def log_patterns(self) -> Sequence[str]:
+        return split_list(self.log_files)
 
     @classmethod
     def from_spec(cls, spec: TestSpec) -> Self:
@@ -77,8 +104,25 @@ class RealOptions(Options, owner="local, netns, docker, ssh"):
             if name in declarations:
                 declarations[name].check(name, value)
         options = cls.of(spec)
+        options._validate_log_files(spec)
         options.validate(spec)
         return options
+
+    def _validate_log_files(self, spec: TestSpec) -> None:
+        if self.log_files and (spec.has_endpoints or not spec.uses_local_programs):
+            raise RequestError(
+                "the option log-files requires nodes that splitbrain starts with --on local or "
+                "netns. Remove it, and configure the server to log to its standard error",
+                option="log-files",
+            )
+        for pattern in self.log_patterns:
+            parts = PurePosixPath(pattern).parts
+            if not parts or parts[0].startswith("/") or ".." in parts or "**" in pattern:
+                raise RequestError(
+                    f"invalid pattern {pattern!r} in the option log-files: expected a path "
+                    "relative to the data directory, without .. and **, such as log/*.log",
+                    option="log-files",
+                )
 
     def validate(self, spec: TestSpec) -> None:
         """Reject values that are valid individually, but conflict with each other or the test."""
@@ -189,10 +233,13 @@ class RunFiles:
             control_file=self.control(node),
         )
 
+    def remove_data(self) -> None:
+        remove_directory(f"{self.directory}/data", ignore_errors=True)
+
     def remove(self, *, keep_data: bool) -> None:
         """Remove the run's private directories and, unless ``keep_data`` is set, the nodes' data."""
         if not keep_data:
-            remove_directory(f"{self.directory}/data", ignore_errors=True)
+            self.remove_data()
         while self._created:
             act, path = self._created.pop()
             if not remove_private(path, self._run.label):
@@ -282,12 +329,18 @@ class RealTestbed(
     net: Net
 
     def __init__(self, run: RunInfo, *, keep_data: bool) -> None:
+        options = RealOptions.of(run.spec)
         self.run = run
         self.files: RunFiles = RunFiles(run)
         self.random = run.random.child("substrate")
         self.nodes: dict[str, RealNode[H]] = {}
         self.clock = RealClocks(self.nodes, run)
         self._keep_data = keep_data
+        limit_bytes = round(options.failed_data_mb * 1e6) if run.postmortem else 0
+        self._node_files = NodeFiles(self.files.directory, limit_bytes)
+        self._log_patterns = options.log_patterns
+        self._log_times: list[LogTimes] = []
+        self._log_task: asyncio.Task[None] | None = None
         self._start_ns = time.monotonic_ns()
         self._crashes: list[NodeCrash] = []
         self._event_task: asyncio.Task[None] | None = None
@@ -327,6 +380,10 @@ class RealTestbed(
         self.nodes[host.name] = RealNode(
             host, self.run, time_ns=self.time_ns, on_crash=self._crashes.append
         )
+        if not host.is_borrowed:
+            self._log_times.append(LogTimes(host.paths.log))
+        if self._log_patterns:
+            host.log_files = LogFiles(host.paths.data_dir, self._log_patterns, host.paths.log)
 
     def start_event_reader(self) -> None:
         """Start reading the nodes' events.
@@ -338,6 +395,17 @@ class RealTestbed(
             {"kind": "test-start", "time_ns": self.time_ns(), "wall_ns": time.time_ns()}
         )
         self._event_task = asyncio.create_task(self._read_events())
+        if self.run.postmortem is not None:
+            self._log_task = asyncio.create_task(self._time_logs())
+
+    async def _time_logs(self) -> None:
+        while True:
+            self._sample_logs()
+            await asyncio.sleep(SAMPLE_S)
+
+    def _sample_logs(self) -> None:
+        for times in self._log_times:
+            times.sample()
 
     async def _read_events(self) -> None:
         while True:
@@ -425,11 +493,13 @@ class RealTestbed(
         for step in (
             self._stop_unix_watch,
             self._end_nodes,
+            self._end_log_files,
             self._end_assertions,
             self._end_clock_agents,
             self._end_links,
             self._clean_hosts,
             self._stop_event_reader,
+            self._stop_log_times,
             self._disconnect,
             self._remove_files,
         ):
@@ -449,6 +519,10 @@ class RealTestbed(
     async def _end_nodes(self) -> None:
         await gather_all(node.kill() for node in self.nodes.values())
 
+    async def _end_log_files(self) -> None:
+        followers = (node.host.log_files for node in self.nodes.values())
+        await gather_all(files.close() for files in followers if files is not None)
+
     async def _end_assertions(self) -> None:
         await gather_all(node.host.assertion_file.close() for node in self.nodes.values())
 
@@ -463,6 +537,49 @@ class RealTestbed(
     async def _clean_hosts(self) -> None:
         """Copy the nodes' data if it is to be kept, and clean up the hosts."""
 
+    async def _unmount_disks(self) -> None:
+        """Unmount the lossy disks. Data that may be kept includes what was not synced."""
+
+        async def unmount(host: H) -> None:
+            try:
+                if host.disk is not None and self._node_files.limit_bytes:
+                    await host.disk.sync_all()
+            except HostError as error:
+                self._node_files.fetched[host.name] = {REST: str(error)}
+            finally:
+                await host.unmount_disk(keep=self._keep_data)
+
+        await gather_all(unmount(node.host) for node in self.nodes.values())
+
+    async def _fetch_failed_data(self, packers: Mapping[str, Packer]) -> None:
+        """Pack the data of nodes in containers or on other hosts, unless the run is valid."""
+        files, postmortem = self._node_files, self.run.postmortem
+        if self._keep_data or postmortem is None or not (packers and files.limit_bytes):
+            return
+        task = asyncio.current_task()
+        is_aborted = task is not None and task.cancelling()
+        if is_aborted or not await asyncio.to_thread(postmortem.may_fail):
+            reason = "the run appeared to be valid when the nodes were removed"
+            files.fetched |= {node: {REST: reason} for node in packers}
+            return
+
+        async def fetch(node: str) -> None:
+            try:
+                files.fetched[node] = await packers[node](
+                    files.archive(node), files.limit_bytes
+                )
+            except (OSError, HostError) as error:  # the run must still get its verdict
+                files.fetched[node] = {REST: f"cannot be copied: {error}"}
+                Path(files.archive(node)).unlink(missing_ok=True)  # noqa: ASYNC240 - quick
+
+        await gather_all(map(fetch, packers))
+
+    async def _stop_log_times(self) -> None:
+        if self._log_task is not None:
+            self._log_task.cancel()
+            await asyncio.wait([self._log_task])
+            self._sample_logs()
+
     async def _stop_event_reader(self) -> None:
         if self._event_task is not None:
             self._event_task.cancel()
@@ -474,7 +591,24 @@ class RealTestbed(
         """Release ports and connections."""
 
     async def _remove_files(self) -> None:
-        self.files.remove(keep_data=self._keep_data)
+        if self.run.postmortem is not None:
+            self.run.postmortem.finish = self._finish_postmortem
+        self.files.remove(keep_data=self._keep_data or self.run.postmortem is not None)
+
+    def _finish_postmortem(self, failed_run: Path | None) -> None:
+        programs = {
+            name: node.programs
+            for name, node in self.nodes.items()
+            if node.programs and not node.host.is_borrowed
+        }
+        try:
+            if failed_run is not None:
+                self._node_files.save(failed_run, programs)
+        except (OSError, HostError) as error:  # the verdict must still be reported
+            _logger.warning("splitbrain: warning: cannot keep the nodes' files: %s", error)
+        finally:
+            if not self._keep_data:
+                self.files.remove_data()
 
 
 async def gather_all(awaitables: Iterable[Awaitable[T]]) -> list[T]:

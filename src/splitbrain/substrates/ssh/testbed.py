@@ -19,6 +19,7 @@ import base64
 import contextlib
 import hashlib
 import ipaddress
+import json
 import os
 import shlex
 import time
@@ -51,6 +52,7 @@ from splitbrain.substrates.ssh.install import Installer
 from splitbrain.substrates.ssh.supervisor import Supervisor, append
 from splitbrain.substrates.tools.agent import Agent
 from splitbrain.substrates.tools.child import Refused
+from splitbrain.substrates.tools.data_archive import TIME_LIMIT_S
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT
 
 _MOUNT_S = 30.0
@@ -387,6 +389,19 @@ class SshHost(PacketHost):
             )
         unpack_tar(await self.access.connection.get(archive), local_directory)
 
+    async def pack_data(self, path: str, limit_bytes: int) -> Mapping[str, str]:
+        """Pack the node's data on the host, and download it. See ``real.testbed.Packer``."""
+        archive = f"{self.directory}/data.tar.gz"
+        arguments = ("pack", self.directory, archive, str(limit_bytes))
+        command = await self.access.command("supervisor", arguments, label=self._run.label)
+        result = await self.access.shells.run(command, timeout_s=3 * TIME_LIMIT_S)
+        if result.code:
+            problem = result.err.decode(errors="replace").strip().rpartition("\n")[2]
+            raise HostError(f"host {self.entry.destination}: {problem}")
+        await asyncio.to_thread(append, path, await self.access.connection.get(archive))
+        omitted: Mapping[str, str] = json.loads(result.out)
+        return omitted
+
     async def launch(self, program: Program, environment: Mapping[str, str]) -> _RemoteInstance:
         """Run the program under a keeper, first installing splitbrain if it is needed."""
         mounts = self.disk is None and needs_disk(self._run, program)
@@ -581,6 +596,9 @@ class SshTestbed(PacketTestbed[SshHost]):
                     host.fetch_data(self.files.data(host.name)) for host in self._hosts
                 )
             if self._event_task is not None:
+                await self._fetch_failed_data(
+                    {host.name: host.pack_data for host in self._hosts}
+                )
                 # The change in the offset during the run shows how precise the event times are.
                 await gather_all(host.supervisor.compare_clocks() for host in self._hosts)
                 self._report_clocks()

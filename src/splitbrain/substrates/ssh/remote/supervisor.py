@@ -27,6 +27,8 @@ the label, and prints the result as one JSON object.
 ``supervisor.pyz free DIRECTORY LABEL LOCK_DIRECTORY`` prints which other run is using the host, and
 any missing prerequisite for lossy disks.
 
+``supervisor.pyz pack DIRECTORY ARCHIVE BYTES`` packs the node's data, and prints what it has omitted.
+
 A lock in LOCK_DIRECTORY limits each user to one supervisor per host. Link faults affect the whole
 host, so two concurrent runs would heal each other's faults.
 """
@@ -51,6 +53,7 @@ from typing import IO, Any
 from splitbrain.env.removal import remove_directory
 from splitbrain.substrates.tools import procfs
 from splitbrain.substrates.tools.cgroups import writable_cgroups
+from splitbrain.substrates.tools.data_archive import pack_directory
 from splitbrain.substrates.tools.keeper import KEEPER_CGROUP
 from splitbrain.substrates.tools.mounts import SERVED_MOUNT, unmount_below, why_impossible
 from splitbrain.substrates.tools.pieces import Piece
@@ -505,6 +508,10 @@ def free(directory: str, label: str, lock_directory: str) -> None:
     send({"busy": release(lock_directory), "no_mounts": why_impossible()})
 
 
+def pack(directory: str, archive: str, limit_bytes: str) -> None:
+    send(pack_directory(Paths(directory).data, directory, archive, int(limit_bytes)))
+
+
 def has_label(directory: str, label: str) -> bool:
     status = os.lstat(directory)
     if not stat.S_ISDIR(status.st_mode):
@@ -517,5 +524,5 @@ def has_label(directory: str, label: str) -> bool:
 
 
 def main() -> None:
-    """Run ``COMMAND DIRECTORY LABEL LOCK_DIRECTORY`` from the command line."""
-    {"serve": serve, "sweep": sweep, "free": free}[sys.argv[1]](*sys.argv[2:5])
+    """Run a command, with its three arguments from the command line."""
+    {"serve": serve, "sweep": sweep, "free": free, "pack": pack}[sys.argv[1]](*sys.argv[2:5])

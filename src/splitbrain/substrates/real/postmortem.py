@@ -1,0 +1,125 @@
+"""Saves the commands, the configuration and the data of a failed run's nodes.
+
+``contracts.postmortem`` describes the files.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import shutil
+from collections.abc import Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from splitbrain.contracts.postmortem import (
+    NODE_RECORDS,
+    Command,
+    NodeRecord,
+    data_archive,
+    node_directory,
+)
+from splitbrain.contracts.testbed import Program
+from splitbrain.substrates.real.disk import synced_directory
+from splitbrain.substrates.real.node import write_files
+from splitbrain.substrates.tools.data_archive import REST, pack_directory
+
+_SECRET_NAME: Final = re.compile(r"PASSWORD|SECRET|(TOKEN|PASSWD|(^|_)(PASS|KEY|AUTH)|_PWD)$")
+_SECRET_MIN: Final = 6
+"""A shorter value, such as ``true``, would also match unrelated text."""
+
+
+class NodeFiles:
+    """The files of a testbed's nodes.
+
+    Args:
+        directory: the directory that contains ``data``.
+        limit_bytes: the largest size of each node's compressed data.
+
+    Attributes:
+        fetched: what was omitted from the data of each node that is already in its ``archive``.
+    """
+
+    def __init__(self, directory: str, limit_bytes: int) -> None:
+        self._directory = directory
+        self.limit_bytes = limit_bytes
+        self.fetched: dict[str, Mapping[str, str]] = {}
+
+    def archive(self, node: str) -> str:
+        """Return the path at which data from a container or a host waits for the verdict."""
+        return f"{self._directory}/data/{node}.tar.gz"
+
+    def save(self, run: Path, programs: Mapping[str, Sequence[Program]]) -> None:
+        """Save the files of the nodes that have run these programs.
+
+        Raises:
+            OSError, HostError: a file cannot be written.
+        """
+        if not programs:
+            return
+        with ThreadPoolExecutor(len(programs)) as pool:
+            records = {
+                node: pool.submit(self._save_node, run, node, programs[node])
+                for node in programs
+            }
+        content = msgspec.json.encode({node: each.result() for node, each in records.items()})
+        (run / NODE_RECORDS).write_bytes(msgspec.json.format(content) + b"\n")
+
+    def _save_node(self, run: Path, node: str, programs: Sequence[Program]) -> NodeRecord:
+        directory = node_directory(run, node)
+        directory.mkdir(parents=True, exist_ok=True)
+        secrets = sorted(set(_secrets(programs)), key=len, reverse=True)
+        files = {
+            name: _masked(content, secrets)
+            for program in programs
+            for name, content in program.files.items()
+        }
+        write_files(node, str(directory / "config"), files)
+        commands = (
+            Command(
+                argv=tuple(_masked_text(word, secrets) for word in program.argv),
+                variables=tuple(program.environment),
+                image=program.image,
+            )
+            for program in programs
+        )
+        omitted = self._save_data(node, data_archive(run, node)).items()
+        return NodeRecord(
+            commands=tuple(dict.fromkeys(commands)),
+            omitted={_masked_text(name, ()): reason for name, reason in omitted},
+        )
+
+    def _save_data(self, node: str, path: Path) -> Mapping[str, str]:
+        if not self.limit_bytes:
+            return {REST: "the option failed-data-mb is 0"}
+        if node in self.fetched:
+            with contextlib.suppress(FileNotFoundError):  # ``fetched`` has the reason
+                shutil.move(self.archive(node), path)
+            return self.fetched[node]
+        data = f"{self._directory}/data/{node}"
+        if os.path.lexists(synced_directory(data)):  # a lossy disk has been unmounted
+            data = synced_directory(data)
+        return pack_directory(data, self._directory, str(path), self.limit_bytes)
+
+
+def _secrets(programs: Sequence[Program]) -> Iterator[bytes]:
+    """Yield the values of the environment variables whose names suggest a secret."""
+    for environment in (os.environ, *(program.environment for program in programs)):
+        for name, value in environment.items():
+            if len(value) >= _SECRET_MIN and _SECRET_NAME.search(name.upper()):
+                yield os.fsencode(value)
+
+
+def _masked(content: bytes, secrets: Sequence[bytes]) -> bytes:
+    for secret in secrets:
+        content = content.replace(secret, b"***")
+    return content
+
+
+def _masked_text(text: str, secrets: Sequence[bytes]) -> str:
+    """Also replace bytes that are not valid UTF-8, which JSON cannot hold."""
+    return _masked(os.fsencode(text), secrets).decode(errors="replace")
