@@ -1,4 +1,4 @@
-"""Tests of the merged log of a simulated run, and of the traceback of a crash."""
+"""Tests of the merged log of a run, and of the traceback of a crash."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_logs_and_faults_are_merged_by_time_and_keep_their_order(tmp_path: Path)
         ScheduledFault(time_ns=time_ns, f=f, targets=("n2",), id="1")
         for time_ns, f in ((500_000_000, "start-pause"), (2_000_000_000, "stop-pause"))
     )
-    spec = TestSpec(workload="register", nodes=("n1", "n2"))
+    spec = TestSpec(workload="register", substrate="sim", nodes=("n1", "n2"))
     run = StoredRun(path=tmp_path, spec=spec, history=History(()), faults=pause, log_tails=logs)
     write_merged_log(run)
     path = merged_log_of(tmp_path)

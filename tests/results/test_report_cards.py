@@ -280,7 +280,7 @@ def test_each_log_timestamp_format_is_converted_to_test_time(tmp_path: Path) -> 
         "n1": [(9_250_000_000, "  at"), (9_250_000_000, "  more")],
         "n2": [(9_500_000_000, "error"), (9_500_000_000, "Traceback:"),
                (9_500_000_000, "  deep")],
-        "n3": [(11 * SECOND, "hi")],
+        "n3": [(10_250_000_000, '{"ts":"2026-11-25T05:14:51.25Z"}'), (11 * SECOND, "hi")],
     }  # fmt: skip
     assert "n2" not in log_lines_around(tmp_path, [10 * SECOND])
     assert log_lines_around(tmp_path / "absent", [0]) == {}

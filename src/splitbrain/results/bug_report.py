@@ -28,8 +28,8 @@ _STEPS_MAX: Final = 40
 _OMITTED_MAX: Final = 3
 _LINE_MAX: Final = 1000
 _NOT_KEPT: Final = (
-    "The run did not keep the configuration and data of its nodes. Only a failed run does, and only for "
-    "servers that splitbrain has started."
+    "The run did not keep the configuration and data of its nodes. Only a failed run does, and only "
+    "for servers that splitbrain has started."
 )
 _CONTENTS: Final = {
     MERGED_LOG: "the logs of all nodes and the faults, in order of time",
@@ -37,7 +37,7 @@ _CONTENTS: Final = {
     "report.html": "the report, with a timeline and the operations of each anomaly",
     "history.jsonl": "every operation of the clients, and its result",
     NODE_RECORDS: "the command line of each node, and the names of its environment variables",
-    f"{POSTMORTEM}/nodes/": "the configuration files of each node, and its data at the end of the run",
+    f"{POSTMORTEM}/nodes/": "the configuration files of each node, and its final data",
     f"{POSTMORTEM}/plugins/": "the system file or the plugins, without any files that they use",
 }
 
