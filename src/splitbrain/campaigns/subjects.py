@@ -12,7 +12,8 @@ from splitbrain.checkers.verdict import Result
 from splitbrain.errors import RequestError
 from splitbrain.results.findings.damage import Damage, damages_of
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.findings.record import FindingRecord, record_of
+from splitbrain.results.findings.lookup import hunt_finding, run_directory
+from splitbrain.results.findings.record import FindingRecord, read_records, record_of
 from splitbrain.results.runs import StoredRun
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.checking.evaluation import stored_verdict
@@ -38,10 +39,20 @@ def locate(finding: str, store: Path, kind: str = "") -> tuple[Path, str]:
     """Return the directory that ``finding`` names, and the kind of its anomaly or "".
 
     Args:
-        finding: a directory, or the ID of a finding of the hunt in the results directory ``store``.
+        finding: a directory, or a hunt's finding. See ``hunt_finding``.
         kind: the kind that the user has chosen.
     """
-    return Path(finding), kind
+    located = hunt_finding(finding, store)
+    if located is None:
+        return Path(finding), kind
+    hunt, found = located
+    directory = run_directory(found.directory, hunt)
+    if directory is None:
+        raise RequestError(
+            f"the finding {found.name} has no run in {hunt / 'runs'}. To create one, run: "
+            f"{found.command}"
+        )
+    return directory, kind or found.symptom
 
 
 def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Subject:
@@ -60,6 +71,9 @@ def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Sub
             "run that is invalid, or whose cluster did not recover"
         )
     damage = next((each for each in damages if not kind or kind in _names(each)), None)
+    for record in read_records(directory):  # a shrunk run may have another of its symptoms
+        if damage is None and kind in record.identity.symptoms:
+            damage = record.identity.find(damages)
     if damage is None:
         names = dict.fromkeys(name.partition(":")[0] for d in damages for name in d.symptoms)
         raise RequestError(

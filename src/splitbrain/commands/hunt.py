@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import secrets
-import shlex
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -25,12 +24,7 @@ from splitbrain.commands.flags import (
 )
 from splitbrain.commands.help import VERDICT_EXIT_CODES, Command
 from splitbrain.commands.kubernetes_context import confirmed_context
-from splitbrain.commands.output import (
-    LiveScreen,
-    exit_with,
-    print_default_system_note,
-    shrunk_text,
-)
+from splitbrain.commands.output import LiveScreen, exit_with, print_default_system_note
 from splitbrain.contracts.settings import SETTINGS, duration_text
 from splitbrain.env.platforms import LINUX_AND_MACOS
 from splitbrain.errors import RequestError
@@ -39,7 +33,6 @@ from splitbrain.results.text import plural
 if TYPE_CHECKING:
     from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
     from splitbrain.campaigns.hunt.request import HuntFigures, HuntRequest, HuntResult
-    from splitbrain.contracts.spec import TestSpec
     from splitbrain.results.hunts import Finding, HuntOutput
 
 _EXCLUDED_SETTINGS = ("workload", "seed", "faults", "skip_unsupported", "operations", "load")
@@ -50,6 +43,8 @@ _DEFAULTS = {
     **dict.fromkeys(_DRAWN_SETTINGS, "chosen at random for each run"),
 }
 """For the help, the defaults that differ from those of ``splitbrain run``."""
+_PROGRESS_S = 60.0
+"""How often the progress is printed, unless a terminal can redraw it."""
 _TEST_SETTINGS = tuple(
     setting for name, setting in SETTINGS.items() if name not in _EXCLUDED_SETTINGS
 )
@@ -71,7 +66,7 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
     short_help="Search for bugs with many short, randomized tests.",
     platforms=LINUX_AND_MACOS,
     groups={
-        "Search": ("--minutes", "--seed", "--first", "--shrink", "--jobs", "--dask"),
+        "Search": ("--minutes", "--seed", "--first", "--shrink", "--known", "--jobs", "--dask"),
         "System under test": ("--system", "--on", "--bug", "--option", "--load"),
         "Test settings for programs": (
             "--nodes", "--topology", "--time-limit", "--concurrency", "--rate", "--nemesis",
@@ -81,12 +76,12 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
         "Output": ("--directory", "--results-dir", "--json"),
     },
     exit_codes={
-        0: "No failure was found.",
-        1: "A run failed.",
+        0: "No failure was found, apart from known findings.",
+        1: "A run failed with a finding that is not known.",
         2: VERDICT_EXIT_CODES[2],
         3: "Clients still failed after the faults were healed, every run was "
             "inconclusive, no completed run had an effective fault, a client crashed, "
-            "or a failure could not be confirmed.",
+            "a failure could not be confirmed, or an earlier finding is neither present nor gone.",
         4: "Runs ended with errors, or the hunt could not run on this system or substrate.",
     },
     examples=(
@@ -123,6 +118,13 @@ def _test_settings(command: Callable[..., Any]) -> Callable[..., Any]:
 )
 @SHRINK
 @click.option(
+    "--known",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="File of the findings that do not make the hunt fail. 'splitbrain known' writes it. "
+    "Default: splitbrain-known.toml, if it exists.",
+)
+@click.option(
     "--dask",
     metavar="tls://HOST:PORT",
     help="Run the tests on the cluster of this Dask scheduler. Default: on this machine.",
@@ -141,6 +143,7 @@ def command(
     seed: int | None,
     first: bool,
     shrink: bool,
+    known: Path | None,
     directory: Path | None,
     store: Path,
     **arguments: Any,
@@ -149,7 +152,7 @@ def command(
 
     Each run gets a random workload, cluster configuration and set of faults, within what the system
     promises to withstand. To use only certain workloads, name them as arguments. When a run fails,
-    the hunt reduces it to a smaller test that still fails, and writes a report.
+    the hunt writes a report, and searches for the cause and for a smaller test that still fails.
 
     Any setting or option that you specify stays fixed, except that the first run of each workload
     may be shorter than --time-limit. On real nodes, several clusters run at once
@@ -161,9 +164,10 @@ def command(
     from splitbrain.campaigns.hunt.planning.chooser import ConfigurationChoice
     from splitbrain.campaigns.hunt.planning.configurations import Target
     from splitbrain.campaigns.hunt.request import HuntRequest
-    from splitbrain.campaigns.hunt.workers.tasks import command_of, why_slow
+    from splitbrain.campaigns.hunt.workers.tasks import why_slow
     from splitbrain.contracts.settings import DEFAULTS
     from splitbrain.contracts.spec import TestSpec
+    from splitbrain.results.findings.known import DEFAULT_FILE, read_known
     from splitbrain.runner.catalog import make_system, reject_foreign_options, with_variant
     from splitbrain.runner.checking.evaluation import worst_exit
     from splitbrain.runner.specify import options_of, with_numeric_durations
@@ -199,6 +203,7 @@ def command(
         first=first,
         shrink=shrink,
         stop_on_anomaly=arguments["stop_on_anomaly"],
+        known=read_known(known or DEFAULT_FILE) if known or DEFAULT_FILE.exists() else (),
     )
     if dask and target.real is not None and target.real.has_existing_nodes:
         raise RequestError(
@@ -209,7 +214,7 @@ def command(
         raise RequestError("--dask cannot be used with a Compose file. Remove --dask")
     system = target.configuration(ConfigurationChoice(0)).system
     print_default_system_note(catalog, system, err=True)
-    screen = Screen(as_json=as_json, command_of=lambda spec: command_of(spec, catalogs))
+    screen = Screen(as_json=as_json, shows_verdict=first)
     if target.simulated:
         for reason in why_slow():
             click.echo(f"note: {reason}", err=True)
@@ -236,45 +241,46 @@ def command(
 
 
 class Screen(LiveScreen):
-    """Prints the progress and the findings of a hunt."""
+    """Prints the progress and the findings of a hunt.
 
-    def __init__(
-        self, *, as_json: bool, command_of: Callable[[TestSpec], str] = lambda _: ""
-    ) -> None:
-        super().__init__(as_json=as_json)
-        self._command_of = command_of
-        self._groups: set[Hashable] = set()
-        self._announced: dict[str, Finding] = {}
+    Args:
+        shows_verdict: whether to print the whole verdict of a finding after its follow-up, instead
+            of its first lines at once.
+    """
+
+    def __init__(self, *, as_json: bool, shows_verdict: bool = False) -> None:
+        super().__init__(as_json=as_json, interval_s=_PROGRESS_S)
+        self._shows_verdict = shows_verdict
+        self._announced: set[str] = set()
 
     def progress(self, figures: HuntFigures) -> None:
         for finding in figures.followed:
             if finding.key not in self._announced:
-                self._announced[finding.key] = finding
+                self._announced.add(finding.key)
                 self.announce(finding)
         self.live.show(figures_text(figures), figures.seconds)
 
     def announce(self, finding: Finding) -> None:
         """Print a finding before it is reproduced and shrunk."""
-        from splitbrain.campaigns.hunt.outcomes.findings import group_of
+        from splitbrain.results.hunt_entries import damage_text
 
-        self._groups.add(group_of(finding))
-        lines = (f"\n{finding.title}", finding.sentence, *finding.details, *_evidence(finding))
-        self._print("\n".join((*lines, "the hunt will try to reproduce this failure ...")))
+        lines = [f"found      {finding.name}: {damage_text(finding)}"]
+        if not self._shows_verdict:
+            lines += finding.steps
+        if finding.directory:
+            lines.append(f"  report   {finding.directory}/report.html")
+        self._print("\n".join(lines))
 
     def finding(self, finding: Finding) -> None:
-        """Print a finding. On real nodes, a known anomaly in another workload gets two lines."""
-        from splitbrain.campaigns.hunt.outcomes.findings import group_of
-
-        is_known = not finding.spec.is_simulated and group_of(finding) in self._groups
-        if announced := self._announced.get(finding.key):
-            self._print(finding_text(finding, announced))
-        elif is_known and finding.directory and not (finding.gone or finding.test):
-            self._print(f"\n{finding.title}: the same kind of failure as an earlier finding")
-            self._print(f"report  {finding.directory}/report.html")
-        else:
-            self._print(finding_text(finding))
-        if not finding.gone:
-            self._groups.add(group_of(finding))
+        if finding.gone:
+            self._print(f"gone       {finding.name} no longer reproduces")
+        elif finding.key not in self._announced:
+            return
+        elif finding.merged_into:
+            self._print(f"merged     {finding.name} belongs to {finding.merged_into}")
+        elif self._shows_verdict:
+            self._shows_verdict = False  # runs in progress may add further findings
+            self._print("\n".join(("", finding.sentence, *finding.details)))
 
     def end(
         self,
@@ -284,34 +290,39 @@ class Screen(LiveScreen):
         program: str = "",
     ) -> None:
         """Print the summary of the whole hunt. ``program`` is the name of the system."""
-        from splitbrain.campaigns.hunt.outcomes.findings import by_cause
+        from splitbrain.results.hunt_entries import entry_of
         from splitbrain.results.hunt_text import (
             client_crash_lines,
-            finding_lines,
+            entry_lines,
+            known_lines,
             tried_lines,
             undecided_lines,
             unmet_lines,
             unreached_lines,
+            unsettled_lines,
             untested_lines,
         )
         from splitbrain.results.json_encoding import encode_json
 
         knowledge = outcome.own
-        groups = by_cause(outcome.findings)
+        entries = [entry_of(finding, request.directory) for finding in outcome.findings]
+        unsettled = [entry_of(finding, request.directory) for finding in outcome.unsettled]
         output = hunt_output(request, outcome, coverage_points, program)
         if knowledge.findings:
             self._print("")
-        self._print(f"{_effort_text(knowledge)}: {plural(len(groups), 'finding')}")
+        noun = "new finding" if outcome.known_findings else "finding"
+        self._print(f"{_effort_text(knowledge)}: {plural(len(entries), noun)}")
         for line in (
-            *finding_lines(groups),
+            *(line for entry in entries for line in entry_lines(entry)),
+            *known_lines(outcome.known_findings),
+            *unsettled_lines(unsettled),
             *untested_lines(output),
             *unreached_lines(output),
             *client_crash_lines(output),
         ):
             self._print(line)
         for reason, tally in knowledge.undecided.items():
-            example = "".join(map(self._command_of, tally.configurations[-1:]))
-            self._print("\n".join(undecided_lines(reason, tally.runs, example)))
+            self._print("\n".join(undecided_lines(reason, tally.runs)))
         if runs := _coverage(outcome.total, coverage_points, program):
             reached = sum(map(bool, runs.values()))
             self._print(f"coverage   {reached} of {len(runs)} coverage points reached so far")
@@ -356,6 +367,11 @@ def hunt_output(
     from splitbrain.results.provenance import current_build
 
     knowledge = outcome.own
+    findings = [
+        msgspec.structs.replace(finding, known=finding.is_open and key in outcome.known)
+        for key, finding in knowledge.findings.items()
+        if not finding.merged_into
+    ]
     return HuntOutput(
         exit=outcome.exit_code,
         seed=request.seed,
@@ -372,7 +388,7 @@ def hunt_output(
             for name, runs in _coverage(outcome.total, coverage_points, program).items()
             if not runs
         ),
-        findings=tuple(sorted(knowledge.findings.values(), key=harm_of)),
+        findings=tuple(sorted(findings, key=harm_of)),
         directory=str(request.directory),
         substrate=outcome.substrate,
         faults=knowledge.faults,
@@ -385,6 +401,7 @@ def hunt_output(
         recorded_by=current_build(),
         client_crashes=outcome.client_crashes,
         no_faults=outcome.no_faults,
+        unsettled=tuple(finding.name for finding in outcome.unsettled),
     )
 
 
@@ -404,49 +421,3 @@ def figures_text(figures: HuntFigures) -> str:
         f"{', ' if figures.step else effort}{plural(figures.findings, 'finding')}"
         f"{f'; {figures.step}' if figures.step else ''}"
     )
-
-
-def finding_text(finding: Finding, announced: Finding | None = None) -> str:
-    """Format a finding as its verdict, unless that was ``announced``, and how to reproduce it."""
-    if finding.gone:
-        return f"\n{finding.title}: no longer reproduces"
-    lines = [f"\n{finding.title}{' (continued)' if announced else ''}"]
-    verdict = (finding.sentence, *finding.details)
-    if announced is None or verdict != (announced.sentence, *announced.details):
-        lines += verdict
-    if finding.small is not None:
-        lines.append(f"shrunk  to {shrunk_text(finding.small)}")
-    if finding.confirmation:
-        lines.append(f"note    {finding.confirmation}")
-    if finding.failed < finding.tried or (not finding.spec.is_simulated and finding.tried > 1):
-        lines.append(f"fails   in {finding.failed} of {plural(finding.tried, 'run')}")
-    elif not finding.identical and finding.tried > 1:
-        lines.append(
-            "note    the rerun failed with a different history, so the test is not "
-            "deterministic"
-        )
-    lines += _evidence(finding)
-    if (
-        not finding.spec.is_simulated
-        and finding.kinds
-        and finding.directory
-        and not finding.test
-    ):
-        words = ["splitbrain", "shrink", finding.directory]
-        if finding.kind_id and finding.kinds != (finding.kind,):
-            words += ["--kind", finding.kind]
-        lines.append(f"shrink  {shlex.join(words)}")
-    return "\n".join(lines)
-
-
-def _evidence(finding: Finding) -> list[str]:
-    """List the files of a finding, and the command that repeats it."""
-    from splitbrain.results.merged_log import merged_log_of
-
-    rows = {
-        "report": finding.directory and f"{finding.directory}/report.html",
-        "logs": merged_log_of(finding.directory),
-        "test": finding.test,
-        "repeat": finding.short_command,
-    }
-    return [f"{label:8}{value}" for label, value in rows.items() if value]

@@ -302,6 +302,7 @@ class LiveLine:
     Args:
         is_shared: whether other processes write to the same terminal, which prevents redrawing.
         first_s: when the first line is printed, if lines are not redrawn.
+        interval_s: the time between later lines.
     """
 
     def __init__(
@@ -310,13 +311,15 @@ class LiveLine:
         *,
         is_shared: bool = False,
         first_s: float = _LOG_INTERVAL_S,
+        interval_s: float = _LOG_INTERVAL_S,
     ) -> None:
         self._stream = stream
         self._is_terminal = stream.isatty() and not is_shared
         self._last_rate_s = 0.0
         self._last_completed = 0
         self._rate = 0.0
-        self._last_logged_s = first_s - _LOG_INTERVAL_S
+        self._interval_s = interval_s
+        self._last_logged_s = first_s - interval_s
         self._width = 0
 
     def __call__(self, state: Progress) -> None:
@@ -332,7 +335,7 @@ class LiveLine:
             text = text[: shutil.get_terminal_size().columns - 1]
             self._write("\r" + text.ljust(self._width))
             self._width = len(text)
-        elif time_s - self._last_logged_s >= _LOG_INTERVAL_S:
+        elif time_s - self._last_logged_s >= self._interval_s:
             self._last_logged_s = time_s
             self._write(text + "\n")
 
@@ -343,7 +346,7 @@ class LiveLine:
 
     def restart(self) -> None:
         """Reset the line for the next test, whose clock starts at 0."""
-        self.__init__(self._stream)  # type: ignore[misc]
+        self.__init__(self._stream, interval_s=self._interval_s)  # type: ignore[misc]
 
     def clear(self) -> None:
         """Erase the line before something else is printed."""
@@ -366,9 +369,9 @@ class LiveLine:
 class LiveScreen:
     """Prints lines above a live progress line. With ``--json``, they go to stderr."""
 
-    def __init__(self, *, as_json: bool) -> None:
+    def __init__(self, *, as_json: bool, interval_s: float = _LOG_INTERVAL_S) -> None:
         self._json = as_json
-        self.live = LiveLine(sys.stderr)
+        self.live = LiveLine(sys.stderr, interval_s=interval_s)
 
     def complain(self, text: str) -> None:
         """Print an error that does not end the command."""

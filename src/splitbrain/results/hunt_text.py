@@ -3,20 +3,19 @@
 from __future__ import annotations
 
 import textwrap
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from splitbrain.checkers.kind_descriptions import UNKNOWN_REASONS, UnknownReason
 from splitbrain.checkers.runs import outside_files, served_elsewhere
-from splitbrain.checkers.verdict import INVALID
 from splitbrain.contracts.substrate_traits import traits_of
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
-from splitbrain.results.hunts import NOT_REACHED, FailedRun, Finding, HuntOutput
-from splitbrain.results.text import and_list, plural, without_verdict
+from splitbrain.results.hunt_entries import Entry
+from splitbrain.results.hunts import NOT_REACHED, Finding, HuntOutput
+from splitbrain.results.text import and_list, plural
 
 _WIDTH = 100
 _LABEL_WIDTH = 11
-_CRASH_POINTS_MAX = 12
+_NAMES_MAX = 3
 
 # These identify the reasons in stored hunts and in JSON output. To reword one, add it to _LABELS.
 OVERLOADED = "failed on an overloaded machine"
@@ -33,7 +32,7 @@ _LABELS = {
     # Such a run is counted before its repetition, which may fail again or never take place.
     BROKE_ONCE: "an error that overload may have caused",
 }
-_UNMET_MAX = 10
+_UNMET_MAX = 3
 _REASONS = {
     **UNKNOWN_REASONS,
     "no-effect": UnknownReason(
@@ -74,13 +73,9 @@ def undecided_text(reason: str) -> tuple[str, str]:
     return text, known.advice.replace("`", "")
 
 
-def undecided_lines(reason: str, runs: int, command: str) -> Iterator[str]:
-    """Yield the lines for one reason. ``command`` repeats one of its runs, or is empty."""
+def undecided_lines(reason: str, runs: int) -> Iterator[str]:
     text, advice = undecided_text(reason)
-    yield from _rows("undecided", [f"{plural(runs, 'run')}: {text}"])
-    yield from _rows("  advice", [advice])
-    if command:
-        yield f"{'  example':{_LABEL_WIDTH}}{command}"
+    yield from _rows("undecided", [f"{plural(runs, 'run')}: {text}; {advice}"])
 
 
 def unmet_lines(assertions: Sequence[str]) -> Iterator[str]:
@@ -91,42 +86,46 @@ def unmet_lines(assertions: Sequence[str]) -> Iterator[str]:
     yield from _rows("never met", texts)
 
 
-def finding_lines(groups: Sequence[Sequence[Finding]]) -> Iterator[str]:
-    """Yield the headline and the report of each group of findings, in the given order."""
-    for number, (finding, *others) in enumerate(groups, 1):
-        workloads = dict.fromkeys(other.cause.workload for other in others)
-        also = f" (also in {', '.join(workloads)})" if workloads else ""
-        headline = without_verdict(finding.sentence, INVALID).partition("\n")[0]
-        yield from _rows(f"finding {number}", [f"{finding.title}{also}: {headline}"])
-        if finding.suspect:
-            yield from _rows("  suspect", [str(finding.suspect)])
-        if finding.directory:
-            yield f"{'  report':{_LABEL_WIDTH}}{finding.directory}/report.html"
-        yield from _example_lines([run for each in (finding, *others) for run in each.examples])
+def entry_lines(entry: Entry) -> Iterator[str]:
+    """Yield the lines of one finding. Paths and commands are not wrapped."""
+    yield from _rows("finding", [f"{entry.name}: {entry.damage}"])
+    yield from _rows("  also", [entry.also])
+    yield from _rows("  cause", [entry.cause])
+    yield from _rows("  fails", [entry.rate])
+    rows = {"report": entry.report, "test": entry.test, "next": entry.next_command}
+    yield from (f"{'  ' + label:{_LABEL_WIDTH}}{text}" for label, text in rows.items() if text)
 
 
-def _example_lines(runs: Sequence[FailedRun]) -> Iterator[str]:
-    """List the runs of a finding, if it has several. The long commands are only on the page."""
-    for run in runs if len(runs) > 1 else ():
-        if run.directory:
-            yield from _rows("  run", [run.title])
-            yield f"{'':{_LABEL_WIDTH + 2}}{run.directory}/report.html"
-        else:
-            yield from _rows("  run", [f"{run.title} (seed {run.seed})"])
+def known_lines(findings: Sequence[Finding]) -> Iterator[str]:
+    texts = (f"{finding.name} ({plural(finding.runs, 'run')})" for finding in findings)
+    yield from _rows("known", [", ".join(texts)])
+
+
+def unsettled_lines(entries: Sequence[Entry]) -> Iterator[str]:
+    for entry in entries:
+        text = f"{entry.name} did not occur, but its test has not passed often enough"
+        yield from _rows("unsettled", [text])
+        if entry.verify_command:
+            yield f"{'  next':{_LABEL_WIDTH}}{entry.verify_command}"
 
 
 def unreached_lines(hunt: HuntOutput) -> Iterator[str]:
     """Yield what applies to the system but was not tested, and may therefore hide a bug."""
     unreached = []
+    combinations = 0
     for kind, reasons in hunt.left_out.items():
-        if names := [name for name, reason in reasons.items() if reason == NOT_REACHED]:
+        names = [name for name, reason in reasons.items() if reason == NOT_REACHED]
+        if kind not in ("workloads", "faults", "sequences"):
+            combinations += len(names)
+        elif len(names) > _NAMES_MAX:
+            unreached.append(f"{len(names):,} {kind}")
+        elif names:
             noun = kind if len(names) > 1 else kind.removesuffix("s")
-            if kind not in ("workloads", "faults", "sequences"):
-                noun = f"{kind}:"
-            unreached.append(f"{noun} {', '.join(names)}")
+            unreached.append(f"the {noun} {and_list(names)}")
+    if combinations:
+        unreached.append(f"{plural(combinations, 'combination')} of a fault and a workload")
     if unreached:
-        yield from _rows("untried", unreached)
-        yield from _rows("  advice", [f"these were {NOT_REACHED}; raise --minutes"])
+        yield from _rows("untried", [f"{', '.join(unreached)}; raise --minutes"])
     skipped = _skipped_workloads(hunt).items()
     yield from _rows("skipped", (f"workload {name}: {reason}" for name, reason in skipped))
 
@@ -151,35 +150,23 @@ def client_crash_lines(hunt: HuntOutput) -> Iterator[str]:
 
 
 def tried_lines(hunt: HuntOutput) -> Iterator[str]:
-    """Yield the lines. The page and the JSON have all crash points, and the reasons for omissions."""
-    yield from _rows("workloads", [_counts(hunt.tried.get("workloads", {}), "run")])
-    faults = [_counts(hunt.tried.get("faults", {}), "run")]
-    if hunt.faults:
-        faults.append(
-            f"{hunt.faults:,} injected, {60 * hunt.faults / hunt.seconds:.0f} per minute"
-        )
+    """Yield the counts. The page and the JSON have the names, and the reasons for omissions."""
+    counts = [plural(len(hunt.tried.get("workloads", {})), "workload")]
+    if kinds := hunt.tried.get("faults", {}).keys() - {"none"}:
+        faults = plural(hunt.faults, "fault") if hunt.faults else "faults"
+        counts.append(f"{faults} of {plural(len(kinds), 'kind')}")
+    else:
+        counts.append("no faults")
+    if played := sum(tally.counted > 0 for tally in hunt.sequences.values()):
+        counts.append(plural(played, "fault sequence"))
     if hunt.failovers:
-        faults.append(plural(hunt.failovers, "failover"))
+        counts.append(plural(hunt.failovers, "failover"))
     elif traits_of(hunt.substrate).restarts_nodes:  # a killed leader may return in time
-        faults.append("no failover was observed")
-    yield from _rows("faults", faults)
-    counted = {name: tally.counted for name, tally in hunt.sequences.items() if tally.counted}
-    problems = (
-        f"{name}: {plural(plays, 'play')} did not count, because {reason}"
-        for name, tally in hunt.sequences.items()
-        for reason, plays in tally.problems.items()
-    )
-    yield from _rows("sequences", [_counts(counted, "play"), *problems])
-    points = list(
-        dict.fromkeys(
-            point for tally in hunt.sequences.values() for point in tally.distinct_crash_points
-        )
-    )
-    if points:
-        names = ", ".join(points[:_CRASH_POINTS_MAX])
-        if len(points) > _CRASH_POINTS_MAX:
-            names += ", ..."
-        yield from _rows("crashes", [f"{plural(len(points), 'crash point')}: {names}"])
+        counts.append("but no failover was observed")
+    yield from _rows("tried", [", ".join(counts)])
+    if void := [name for name, tally in hunt.sequences.items() if not tally.counted]:
+        names = and_list(void) if len(void) <= _NAMES_MAX else plural(len(void), "sequence")
+        yield from _rows("skipped", [f"no play of {names} counted; the page has the reasons"])
     if omitted := _inapplicable_counts(hunt):
         yield f"{'left out':{_LABEL_WIDTH}}{and_list(omitted)} (not applicable; see the page)"
 
@@ -192,19 +179,6 @@ def _inapplicable_counts(hunt: HuntOutput) -> list[str]:
     if skipped := _skipped_workloads(hunt):
         counts["workloads"] -= len(skipped)
     return [plural(count, kind.removesuffix("s")) for kind, count in counts.items() if count]
-
-
-def _counts(counts: Mapping[str, int], unit: str) -> str:
-    """List names with their counts, the most frequent first.
-
-    >>> _counts({"kv": 1, "set": 3}, "run")
-    'set (3 runs), kv (1)'
-    """
-    texts = []
-    for index, (name, count) in enumerate(Counter(counts).most_common()):
-        amount = plural(count, unit) if index == 0 else f"{count:,}"
-        texts.append(f"{name} ({amount})")
-    return ", ".join(texts)
 
 
 def _rows(label: str, texts: Iterable[str]) -> Iterator[str]:

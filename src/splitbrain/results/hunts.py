@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import hashlib
+import re
 import shlex
 from collections import Counter
 from collections.abc import Mapping
@@ -12,6 +14,9 @@ import msgspec
 from splitbrain.checkers import kinds as anomaly_kinds
 from splitbrain.checkers.runs.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.diagnosis import Diagnosis
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.provenance import Build
 from splitbrain.results.stored_result import Suspect
 
@@ -39,7 +44,7 @@ class Shrunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Cause(msgspec.Struct, frozen=True, omit_defaults=True, order=True):
-    """The properties by which failures are grouped.
+    """The kind of a failure, and where it was found.
 
     Attributes:
         detail: for a crash, its message with the numbers removed.
@@ -88,16 +93,16 @@ class FailedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A group of failures with the same cause.
+    """The failures that show one bug.
 
     Attributes:
-        cause: what the failures have in common.
+        cause: the kind of the first of them.
         spec: the spec that reproduces the failure.
         kinds: the kinds of all anomalies in that run. The others may be separate findings.
         sentence: the first line of the verdict, for this finding's kind of anomaly.
         details: the remaining lines of the verdict: the evidence and the totals.
         digest: the SHA-256 of the run's history.
-        runs: the number of runs that failed with this cause.
+        runs: the number of runs that showed the finding, apart from repetitions.
         after_s: the total CPU time that hunts had used when it was found.
         failed: the number of runs of `spec` that failed.
         tried: the total number of runs of `spec`.
@@ -112,10 +117,23 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         gone: the date on which its run stopped failing, or empty if it still fails.
         kind_id: the kind of anomaly, which is the same for all names that checkers have for it. It
             is empty for other failures, and for the findings of earlier versions.
-        confirmation: whether repeating only some plays of the failed run reproduced the failure.
+        confirmation: in the findings of earlier versions, whether repeating only some plays of the
+            failed run reproduced the failure.
         suspect: the node and the faults that most likely led to the failure in `details`.
         examples: one run for each fault sequence or set of faults that led to such a failure, up
-            to 12. They may show different bugs.
+            to 12.
+        id: the name by which `verify`, `shrink`, `known` and `export` accept the finding. It is
+            empty in the findings of earlier versions.
+        signature: the symptoms by which other runs are recognized as this finding.
+        workloads: the workloads in which it occurred.
+        steps: the first lines of the evidence.
+        rate: how often its test failed again. Unlike `failed` and `tried`, this omits the first
+            failure, and the runs that had no verdict or only another finding.
+        diagnosis: what the experiments of shrinking have shown about the cause.
+        passes: how many runs of its test have passed in later hunts since it last failed.
+        recurrences: how often it occurred again after its test had stopped failing.
+        merged_into: the ID of the finding that this one has turned out to belong to.
+        known: whether the file of known findings covers all of this hunt's failures in it.
     """
 
     cause: Cause
@@ -140,6 +158,52 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     confirmation: str = ""
     suspect: Suspect | None = None
     examples: tuple[FailedRun, ...] = ()
+    id: str = ""
+    signature: Identity | None = None
+    workloads: tuple[str, ...] = ()
+    steps: tuple[str, ...] = ()
+    rate: Counts | None = None
+    diagnosis: Diagnosis | None = None
+    passes: int = 0
+    recurrences: int = 0
+    merged_into: str = ""
+    known: bool = False
+
+    @property
+    def is_open(self) -> bool:
+        """Whether it still fails, and has not become part of another finding."""
+        return not (self.gone or self.merged_into)
+
+    @property
+    def symptom(self) -> str:
+        """The symptom of its first failure."""
+        return f"{self.identity}: {self.cause.detail}" if self.cause.detail else self.identity
+
+    @property
+    def pattern(self) -> Identity:
+        """``signature``, or else the one that the cause implies."""
+        return self.signature or Identity(symptoms=(self.symptom,))
+
+    @property
+    def repetitions(self) -> Counts:
+        """``rate``, or else the counts of an earlier version without the first failure."""
+        return self.rate or Counts(max(0, self.failed - 1), max(0, self.tried - 1))
+
+    @property
+    def name(self) -> str:
+        """``id``, or else one that distinguishes the findings of an earlier version."""
+        return self.id or self.default_id(with_workload=True)
+
+    def default_id(self, *, with_workload: bool) -> str:
+        """Return an ID such as ``etcd-lost-write``. A message becomes a short hash."""
+        words = [*(self.spec.bugs or (self.spec.system,))]
+        if with_workload:
+            words.append(self.cause.workload)
+        words.append(self.identity)
+        if self.cause.detail:
+            message = self.cause.detail.encode(errors="replace")
+            words.append(hashlib.sha256(message).hexdigest()[:4])
+        return re.sub(r"[\W_]+", "-", " ".join(words).lower()).strip("-")
 
     @property
     def identity(self) -> str:
@@ -161,7 +225,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """Identifies the finding in the hunt directory."""
         spec, cause = self.spec, self.cause
         parts = (spec.system, *spec.bugs, cause.workload, self.identity, cause.detail)
-        return "/".join(filter(None, parts))
+        return self.id or "/".join(filter(None, parts))
 
     @property
     def short_command(self) -> str:
@@ -170,15 +234,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return self.command
         return shlex.join(("splitbrain", "run", self.directory))
 
-    @property
-    def faults(self) -> tuple[str, ...]:
-        """The names of the faults that the shrunk run still needs."""
-        scheduled = () if self.small is None else self.small.spec.schedule
-        starts = (fault.f for fault in scheduled if fault.f.startswith("start-"))
-        random_faults = () if self.small is None else self.small.spec.nemesis
-        return tuple(
-            sorted({*(name.removeprefix("start-") for name in starts), *random_faults})
-        )
 
 
 class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
@@ -279,7 +334,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             counts each error that needed confirmation, whatever the outcome.
         places: the number of runs that reached each coverage point.
         never_reached: the coverage points that no hunt in this directory has reached.
-        findings: failures grouped by cause, starting with the most harmful. They include those of
+        findings: one entry for each bug, starting with the most harmful. They include those of
             earlier hunts that were rerun.
         directory: the directory in which hunts store their state.
         substrate: where the nodes ran.
@@ -301,6 +356,8 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
             only on real nodes, and not for minitikv, stacks or sharded systems.
         no_faults: if the hunt should have injected faults, but completed no run in which one took
             effect, the reason and the remedy; usually empty.
+        unsettled: the IDs of earlier findings that did not occur, but whose tests have not passed
+            often enough to count as gone.
     """
 
     exit: int
@@ -327,6 +384,7 @@ class HuntOutput(msgspec.Struct, frozen=True, kw_only=True):
     client_crashes: Mapping[str, int] = {}
     failovers: int = 0
     no_faults: str = ""
+    unsettled: tuple[str, ...] = ()
 
 
 class SelftestOutput(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,6 +1,6 @@
 """The main loop of a hunt: assigns runs to workers and follows up on failures.
 
-The first failure with a given cause is confirmed and shrunk, in tasks that ``follow_ups``
+The first failure of each finding is confirmed and shrunk, in tasks that ``follow_ups``
 schedules. After the time limit no new run starts, and follow-ups and runs on real nodes get a short
 grace period. Findings from earlier hunts are retried first. ``policies`` holds what depends on the
 kind of target.
@@ -21,8 +21,8 @@ from splitbrain.campaigns.hunt.dask.workers import DaskWorkers
 from splitbrain.campaigns.hunt.outcomes.findings import (
     HARNESS,
     Failure,
-    by_cause,
     failures_of,
+    open_findings,
 )
 from splitbrain.campaigns.hunt.planning.chooser import Chooser, ConfigurationChoice, RandomRuns
 from splitbrain.campaigns.hunt.planning.configurations import Target
@@ -55,6 +55,7 @@ from splitbrain.contracts.substrate_capabilities import InspectsLastingNodes, La
 from splitbrain.env.native_crash import CLIENT_PROGRAM_ADVICE
 from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, SplitbrainError
+from splitbrain.results.hunts import Finding
 from splitbrain.runner.bundled_substrates import substrate_with
 from splitbrain.runner.pool import jobs_here
 from splitbrain.runner.result import RunResult
@@ -131,7 +132,15 @@ def run_hunt(
     except SplitbrainError as error:  # for example, from a plugin's workload that was not used
         reporter.complain(f"cannot list what the hunt left out: {error}")
     try:
-        write_page(records, result.total, catalog, catalogs, result.left_out, result.no_faults)
+        write_page(
+            records,
+            result.total,
+            catalog,
+            catalogs,
+            result.left_out,
+            result.no_faults,
+            known=result.known,
+        )
     except HostError as error:  # the result is still valid without the page
         reporter.complain(str(error))
         return result
@@ -248,11 +257,13 @@ class Hunt:
             nondeterminism=self._policy.nondeterminism,
             client_crashes=dict(self._state.client_crashes),
             unconfirmed=tuple(self._policy.unconfirmed()),
+            unsettled=self._triage.unsettled,
+            known=frozenset(self._state.own.findings.keys() - self._triage.new),
         )
 
     def _finish(self) -> None:
         self._state.save()  # an impatient user may kill the hunt while its runs stop
-        has_findings = any(not each.gone for each in self._state.own.findings.values())
+        has_findings = bool(self._new_findings())
         is_undecided = not (has_findings or self._policy.unsupported or self._is_stopped())
         if is_undecided and isinstance(self._workers, ClusterWorkers | DaskClusters):
             replies = self._workers.give_up(awaits_recovery=True)
@@ -267,7 +278,11 @@ class Hunt:
                 f"the hunt ended before it could confirm this failure: {failure.sentence}{report}"
             )
         self._state.save()
+        self._state.save_records()
         self._policy.finish(self._is_stopped)
+
+    def _new_findings(self) -> list[Finding]:
+        return [each for each in open_findings(self._state.own) if each.key in self._triage.new]
 
     # --- scheduling -------------------------------------------------------------------------------
 
@@ -283,8 +298,8 @@ class Hunt:
         if self._follow_ups.cases or any(isinstance(task, RunTwice) for task in tasks):
             return is_grace_over
         if self._request.first and any(
-            finding.key in self._triage.reported and not finding.gone
-            for finding in self._state.own.findings.values()
+            finding.key in self._triage.reported
+            for finding in self._new_findings()
             if not (self._request.past_errors and finding.cause.checker == HARNESS)
         ):
             return True
@@ -302,9 +317,12 @@ class Hunt:
             return None
         if self._state.queue:
             return self._state.queue.popleft()
-        is_ending = self._is_time_over() or bool(self._request.first and self._follow_ups.cases)
+        followed = (case.finding.key for case in self._follow_ups.cases)
+        has_first = self._request.first and not self._triage.new.isdisjoint(followed)
+        is_ending = self._is_time_over() or has_first
         follow_up = self._follow_ups.start_next(
-            is_first_pass=not is_ending and self._chooser.is_first_pass,
+            is_searching=not is_ending,
+            is_first_pass=self._chooser.is_first_pass,
             running_tasks=len(self._running_tasks),
         )
         return follow_up if follow_up or is_ending else self._new_run()
@@ -350,7 +368,7 @@ class Hunt:
         self._policy.note_failures(task.spec, failures)
         self._count_run(task.spec, reply, failures, doubt)
         if finding := self._state.retries.pop(task.number, None):
-            failures = self._triage.handle_retry(finding, task.spec, failures)
+            failures = self._triage.handle_retry(finding, task, reply, failures)
         self._triage.record_failures(task, reply, failures)
 
     def _count_run(
@@ -377,15 +395,19 @@ class Hunt:
         self._reporter.progress(self._figures())
 
     def _figures(self) -> HuntFigures:
-        findings = [each for each in self._state.own.findings.values() if not each.gone]
+        findings = open_findings(self._state.own)
         return HuntFigures(
             seconds=self._state.seconds,
             runs=self._state.own.runs,
             simulated_s=self._state.own.simulated_s,
             places=self._policy.coverage_points(self._example.system),
-            findings=len(by_cause(findings)),
+            findings=len(findings),
             kinds=tuple(finding.cause.kind for finding in findings),
-            followed=tuple(case.finding for case in self._follow_ups.cases),
+            followed=tuple(
+                case.finding
+                for case in self._follow_ups.cases
+                if case.finding.key in self._triage.new
+            ),
             step=self._current_step(),
             faults=self._state.own.faults,
         )

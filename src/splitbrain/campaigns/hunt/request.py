@@ -8,7 +8,9 @@ from typing import Protocol
 
 import msgspec
 
-from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, STUCK, HuntTotals, harm_of
+from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals, open_findings
+from splitbrain.results.findings.damage import STUCK
+from splitbrain.results.findings.known import KnownFinding
 from splitbrain.results.hunt_text import BYPASSED, NODES_UNUSED, PREFIXED
 from splitbrain.results.hunts import Finding
 from splitbrain.runner.checking.evaluation import worst_exit
@@ -23,7 +25,8 @@ class HuntRequest(msgspec.Struct, frozen=True, kw_only=True):
         seed: determines which configurations are chosen. Each run has its own seed.
         first: stop at the first finding.
         past_errors: with ``first``, continue after a run that fails with a harness error.
-        stop_on_anomaly: end each run on real nodes at its first violation, even a known one.
+        stop_on_anomaly: end each run on real nodes at its first violation, even a repeated one.
+        known: the findings that do not make the hunt fail.
     """
 
     directory: Path
@@ -34,6 +37,7 @@ class HuntRequest(msgspec.Struct, frozen=True, kw_only=True):
     past_errors: bool = False
     shrink: bool = True
     stop_on_anomaly: bool = False
+    known: tuple[KnownFinding, ...] = ()
 
 
 class HuntFigures(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,7 +69,7 @@ class HuntReporter(Protocol):
         """Called several times per second, and before the follow-up of a finding starts."""
 
     def finding(self, finding: Finding) -> None:
-        """Called once for each cause, after its follow-up tasks have finished."""
+        """Called when a finding's follow-up has finished, or it is gone or has been merged."""
 
     def complain(self, text: str) -> None:
         """Called with a problem that does not end the hunt, such as a skipped workload."""
@@ -89,6 +93,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         client_crashes: the number of runs in which a client crashed, by its description.
         unconfirmed: the doubtful failures that the hunt had no time to repeat.
         expects_faults: whether the hunt should have injected faults.
+        unsettled: the earlier findings that did not occur, but have not passed often enough.
+        known: the keys of the findings that the file of known findings covers.
     """
 
     own: HuntTotals
@@ -105,6 +111,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
     client_crashes: Mapping[str, int] = {}
     unconfirmed: tuple[Finding, ...] = ()
     expects_faults: bool = False
+    unsettled: tuple[Finding, ...] = ()
+    known: frozenset[str] = frozenset()
 
     @property
     def no_faults(self) -> str:
@@ -121,9 +129,12 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def findings(self) -> tuple[Finding, ...]:
-        """The findings that still reproduce, starting with the most harmful."""
-        failing = (finding for finding in self.own.findings.values() if not finding.gone)
-        return tuple(sorted(failing, key=harm_of))
+        """The findings that still fail and are not known, starting with the most harmful."""
+        return tuple(each for each in open_findings(self.own) if each.key not in self.known)
+
+    @property
+    def known_findings(self) -> tuple[Finding, ...]:
+        return tuple(each for each in open_findings(self.own) if each.key in self.known)
 
     @property
     def exit_code(self) -> int:
@@ -137,7 +148,8 @@ class HuntResult(msgspec.Struct, frozen=True, kw_only=True):
         codes = [valid]
         if not self.saved or self.unsupported:
             codes.append(error)
-        may_hide_bug = self.client_crashes or self.unconfirmed or PREFIXED in self.own.undecided
+        doubts = self.client_crashes or self.unconfirmed or self.unsettled
+        may_hide_bug = doubts or PREFIXED in self.own.undecided
         never_failed_over = "no-failover" in self.own.undecided and not self.own.failovers
         has_void_faults = never_failed_over or self.own.undecided.keys() & {
             BYPASSED,

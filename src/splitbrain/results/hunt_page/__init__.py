@@ -10,6 +10,7 @@ from collections.abc import Mapping, Sequence
 import msgspec
 
 from splitbrain.contracts.settings import duration_text
+from splitbrain.results.hunt_entries import Entry
 from splitbrain.results.hunt_text import undecided_text
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage, SequenceTally, by_reason
 from splitbrain.results.report.template import page_assets, resource, templates_of
@@ -21,6 +22,7 @@ class ListedFinding(msgspec.Struct, frozen=True):
     """A finding, and the relative URL of its report, which is empty if there is no report."""
 
     finding: Finding
+    entry: Entry
     report: str
     examples: Sequence[tuple[FailedRun, str]] = ()
 
@@ -70,7 +72,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         undecided: the number of undecided runs, by reason.
-        causes: the findings that still fail, grouped by cause.
+        undecided_commands: the command of one such run, by reason.
+        findings: the findings that still fail.
         has_violation: whether any finding is an invalid run, as opposed to an error or a hang.
         gone: the findings that no longer fail.
         commands: for each rarely reached coverage point, the command of a run that reached it.
@@ -85,7 +88,8 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
     simulated_s: float
     processor_s: float
     undecided: Mapping[str, int]
-    causes: Sequence[Sequence[ListedFinding]]
+    undecided_commands: Mapping[str, str]
+    findings: Sequence[ListedFinding]
     has_violation: bool
     gone: Sequence[ListedFinding]
     places: Sequence[PlaceCoverage]
@@ -101,7 +105,7 @@ class Campaign(msgspec.Struct, frozen=True, kw_only=True):
 def hunt_page(campaign: Campaign) -> str:
     """Render the page."""
     has_verdicts = campaign.runs > sum(campaign.undecided.values())
-    is_clean = has_verdicts and not (campaign.causes or campaign.no_faults)
+    is_clean = has_verdicts and not (campaign.findings or campaign.no_faults)
     places = campaign.places
     context = {
         "campaign": campaign,
@@ -111,7 +115,8 @@ def hunt_page(campaign: Campaign) -> str:
             kind: by_reason(reasons) for kind, reasons in campaign.left_out.items() if reasons
         },
         "undecided": [
-            (runs, *undecided_text(reason)) for reason, runs in campaign.undecided.items()
+            (runs, *undecided_text(reason), campaign.undecided_commands.get(reason))
+            for reason, runs in campaign.undecided.items()
         ],
         "never_reached": [place for place in places if place.is_missed],
         "prevented": [place for place in places if not place.runs and place.prevented],

@@ -342,7 +342,7 @@ class _Hunts(msgspec.Struct):
 
 def _hunt_fields(files: _Files) -> dict[str, Any]:
     hunts = _decode(files.path("hunt.json"), _Hunts)
-    findings = [finding for finding in hunts.findings.values() if not finding.gone]
+    findings = [finding for finding in hunts.findings.values() if finding.is_open]
     latest = max(findings, key=lambda finding: finding.last_seen, default=None)
     sentence = f"{plural(len(findings), 'finding')} in {plural(hunts.runs, 'run')}"
     systems = [*hunts.tried.get("systems", ()), *(finding.spec.system for finding in findings)]

@@ -1,52 +1,40 @@
 """Findings and coverage statistics, as plain data that can be merged across hunts.
 
-A failed run has one failure for each kind of anomaly. Two failures have the same cause if they have
-the same kind and workload. For crashes, the message must also match. Two causes are later grouped
-together if their shrunk runs have the same kind, checker and remaining faults. On real nodes, the
-same kind is enough, except in a plugin's workload, which may test another part of the system.
+A failed run has one failure for each group of anomalies that show the same damage. ``matching``
+decides which finding a failure belongs to.
 """
 
 from __future__ import annotations
 
 import operator
-import re
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from functools import cache
 from typing import Any
 
 import msgspec
 
 from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage
 from splitbrain.campaigns.hunt.outcomes.evidence import AnomalyEvidence
-from splitbrain.campaigns.shrink.plays import RepeatRun
-from splitbrain.checkers.kinds import NODE_CRASH, NODE_INVARIANTS, NOT_RECOVERED, REPLICAS, rank
+from splitbrain.checkers.kinds import NODE_INVARIANTS, rank
 from splitbrain.checkers.runs.plays import PlayRecord, without_particulars
-from splitbrain.checkers.verdict import INVALID, Result
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.results.anomaly_kinds import AnomalyKind, kinds_of
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.damage import (
+    STUCK,
+    Damage,
+    crash_message,
+    damages_of,
+    without_numbers,
+)
+from splitbrain.results.findings.identity import Identity
 from splitbrain.results.hunts import Cause, FailedRun, Finding, SequenceTally
 from splitbrain.results.stored_result import stored_suspect
-from splitbrain.runner.catalog import builtin
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
 
 HARNESS = "harness"
 """Used in place of a checker name if the run itself failed with an error."""
-STUCK: Mapping[str, str] = {
-    "no-progress": "earned",
-    "no-answer": "earned",
-    NOT_RECOVERED: REPLICAS,
-    "pod-stuck": "pods",
-    "pod-leaders": "pods",
-}
-"""The failure kinds of a cluster that did not recover, mapped to their checkers.
-
-In these runs, clients were not served again, or replicas or pods did not recover, after all faults
-were healed.
-"""
 _BROKEN = ("checker-crashed", "broken-contract")
 """Reasons for an unknown verdict that indicate a bug in splitbrain or a plugin."""
-_DETAIL_MAX = 120
 CONFIGURATIONS_MAX = 4
 _EXAMPLES_MAX = 12
 
@@ -70,20 +58,18 @@ class Failure(msgspec.Struct, frozen=True):
 
     Attributes:
         finding: the entry for hunt.json.
-        ids: its kind of anomaly, and the kinds that were merged into it as symptoms.
-        repeats: the shorter runs that may reproduce it, in the order in which to try them.
+        faults: the kinds of faults in the run.
     """
 
     finding: Finding
-    ids: frozenset[str] = frozenset()
-    repeats: tuple[RepeatRun, ...] = ()
+    faults: tuple[str, ...] = ()
 
     def shows(self, finding: Finding) -> bool:
-        """Whether this is the same kind of failure as a finding."""
-        if finding.cause.checker == HARNESS:
-            return self.finding.cause.checker == HARNESS
-        has_same_name = self.finding.cause.kind == finding.cause.kind
-        return finding.identity in self.ids or (has_same_name and not finding.kind_id)
+        """Whether this failure has a symptom of a finding."""
+        is_early_version = finding.signature is None and not finding.kind_id
+        if is_early_version and self.finding.cause == finding.cause:
+            return True  # some names stand for several kinds, and it does not record which
+        return finding.pattern.overlaps(self.finding.pattern)
 
 
 def failures_of(
@@ -105,7 +91,9 @@ def failures_of(
     earned = run.result.checkers.get("earned")
     faults = tuple(sorted(earned.stats.get("faults", ()) if earned else spec.fault_names))
 
-    def finding(cause: Cause, text: AnomalyEvidence, kind_id: str = "") -> Finding:
+    def failure(
+        cause: Cause, text: AnomalyEvidence, kind_id: str = "", signature: Identity | None = None
+    ) -> Failure:
         example = FailedRun(
             seed=spec.seed,
             sequence=text.sequence,
@@ -114,9 +102,13 @@ def failures_of(
             directory=str(run.directory or ""),
             command=run.again,
         )
-        return Finding(
+        finding = Finding(
             cause=cause,
             kind_id=kind_id,
+            signature=signature,
+            workloads=(spec.workload,),
+            steps=text.steps,
+            rate=Counts(),
             spec=spec,
             kinds=run.kinds_in_order,
             sentence=text.sentence,
@@ -127,22 +119,25 @@ def failures_of(
             suspect=text.suspect,
             examples=(example,),
         )
+        return Failure(finding, faults)
 
     failures = []
-    kinds = kinds_of(run.result) if run.invalid else ()
-    for kind in kinds:
-        text = evidence.get(kind.id, verdict)
-        found = finding(_cause_of_kind(kind, spec.workload), text, kind.id)
-        failures.append(Failure(found, kind.ids, text.repeats))
+    damages = damages_of(run.result)
+    for damage in damages:
+        text = evidence.get(damage.symptoms[0], verdict)
+        kind_id = damage.kinds[0].id if damage.kinds else ""
+        cause = _cause_of(damage, spec.workload)
+        failures.append(failure(cause, text, kind_id, Identity.of(damage, damages)))
     if failures:
         return tuple(failures)
-    if cause := _cause_without_anomaly(run.result, spec.workload):
-        return (Failure(finding(cause, verdict)),)
+    if run.reason is not None and run.reason in _BROKEN:
+        cause = Cause(run.reason, HARNESS, spec.workload, without_numbers(run.result.summary))
+        return (failure(cause, verdict),)
     if run.exceptions and spec.is_simulated:
         sentence = run.exceptions[0]
         name = sentence.split()[0].removesuffix(":")
         cause = Cause(name, HARNESS, spec.workload, without_numbers(sentence))
-        return (Failure(finding(cause, AnomalyEvidence(sentence, ()))),)
+        return (failure(cause, AnomalyEvidence(sentence, ())),)
     return ()
 
 
@@ -151,63 +146,18 @@ def finding_of(run: RunResult | BrokenRun, spec: TestSpec) -> Finding | None:
     return next((failure.finding for failure in failures_of(run, spec)), None)
 
 
-def _cause_of_kind(kind: AnomalyKind, workload: str) -> Cause:
-    reason = ""
-    if kind.name == NODE_CRASH:
-        reason = kind.example.crash_signature or kind.example.explanation
-    return Cause(kind.name, kind.checker, workload, without_numbers(reason))
+def _cause_of(damage: Damage, workload: str) -> Cause:
+    if not damage.kinds:
+        (reason,) = damage.symptoms
+        return Cause(reason, STUCK.get(reason, ""), workload)
+    kind = damage.kinds[0]
+    return Cause(kind.name, kind.checker, workload, crash_message(kind.example))
 
 
-def _cause_without_anomaly(result: Result, workload: str) -> Cause | None:
-    """Return the cause of a stuck cluster, a checker failure or an unexplained invalid verdict."""
-    if result.verdict == INVALID:
-        return Cause(INVALID, "", workload)
-    reasons = {result.reason, *(part.reason for part in result.checkers.values())}
-    for kind, checker in STUCK.items():
-        if kind in reasons:
-            return Cause(kind, checker, workload)
-    if result.reason in _BROKEN:
-        return Cause(result.reason, HARNESS, workload, without_numbers(result.summary))
-    return None
-
-
-def without_numbers(text: str) -> str:
-    """Normalize a message by masking the numbers that vary from run to run.
-
-    >>> without_numbers("AssertionError: term 17 of n2 is below 0x3f")
-    'AssertionError: term # of n# is below #'
-    """
-    return re.sub(r"0x[0-9a-f]+|\d+", "#", " ".join(text.split()))[:_DETAIL_MAX]
-
-
-def group_of(finding: Finding) -> Hashable:
-    """Return a value that is equal for findings that probably have the same cause."""
-    cause, spec = finding.cause, finding.spec
-    anomaly = (spec.system, spec.bugs, finding.identity, cause.detail)
-    if not spec.is_simulated:
-        is_plugin_workload = bool(spec.load) and not _is_bundled(cause.workload)
-        is_separate = is_plugin_workload and is_violation(cause) and cause.kind != NODE_CRASH
-        return (*anomaly, cause.workload) if is_separate else anomaly
-    return finding.key if finding.small is None else (*anomaly, cause.checker, finding.faults)
-
-
-@cache
-def _is_bundled(workload: str) -> bool:
-    return workload in builtin().workloads
-
-
-def by_cause(findings: Iterable[Finding]) -> Sequence[Sequence[Finding]]:
-    """Group findings by ``group_of``, starting with the most harmful group.
-
-    Each group starts with a shrunk finding if it has one.
-    """
-    groups: dict[Hashable, list[Finding]] = {}
-    for finding in sorted(findings, key=harm_of):
-        groups.setdefault(group_of(finding), []).append(finding)
-    return tuple(
-        tuple(sorted(group, key=lambda finding: finding.small is None))
-        for group in groups.values()
-    )
+def open_findings(totals: HuntTotals) -> tuple[Finding, ...]:
+    """Return the findings that still fail, starting with the most harmful one."""
+    findings = (finding for finding in totals.findings.values() if finding.is_open)
+    return tuple(sorted(findings, key=harm_of))
 
 
 class Tally(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -317,34 +267,26 @@ def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dic
 
 
 def _by_key(findings: Sequence[Finding]) -> dict[str, Finding]:
-    """Merge the findings that have the same key.
-
-    Earlier versions recorded no ``kind_id``, and some names stand for several kinds. Such a finding
-    takes the kind of a newer one with the same cause.
-    """
-    kind_ids = {
-        (finding.spec.system, finding.spec.bugs, finding.cause): finding.kind_id
-        for finding in findings
-        if finding.kind_id
-    }
+    """Merge the findings that have the same key."""
     merged: dict[str, Finding] = {}
     for finding in findings:
-        kind_id = kind_ids.get((finding.spec.system, finding.spec.bugs, finding.cause))
-        if kind_id and not (finding.kind_id or finding.gone):
-            finding = msgspec.structs.replace(finding, kind_id=kind_id)
         key = finding.key
         merged[key] = _merge_findings(merged[key], finding) if key in merged else finding
     return merged
 
 
-def _follow_up_depth(finding: Finding) -> tuple[bool, bool, int]:
-    return bool(finding.test), finding.small is not None, finding.tried
+def _follow_up_depth(finding: Finding) -> tuple[int, bool, bool, int]:
+    """A test that has stopped failing is of no use for a finding that occurred again."""
+    return finding.recurrences, bool(finding.test), finding.small is not None, finding.tried
 
 
 def _merge_findings(older: Finding, newer: Finding) -> Finding:
     """Keep the finding with the more complete follow-up, and combine the counts of both."""
     best = max(newer, older, key=_follow_up_depth)
     latest = max(newer, older, key=lambda finding: finding.last_seen)
+    signature = older.signature or newer.signature
+    if older.signature and newer.signature:
+        signature = older.signature + newer.signature
     return msgspec.structs.replace(
         best,
         runs=older.runs + newer.runs,
@@ -352,7 +294,11 @@ def _merge_findings(older: Finding, newer: Finding) -> Finding:
         first_seen=min(older.first_seen, newer.first_seen),
         last_seen=latest.last_seen,
         gone=latest.gone,
+        passes=latest.passes,
         examples=() if latest.gone else _distinct_runs((*older.examples, *newer.examples)),
+        signature=signature,
+        workloads=tuple(dict.fromkeys((*older.workloads, *newer.workloads))),
+        merged_into=newer.merged_into or older.merged_into,
     )
 
 

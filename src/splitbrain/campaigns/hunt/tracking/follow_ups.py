@@ -3,11 +3,15 @@
 They take priority over new runs, except during the first pass of the plan, which may reveal other
 bugs. They then get only a small share of the hunt's time. Confirmations use that share at once, and
 shrinking gets the rest of it at the end of the hunt, unless the first pass finishes earlier.
+
+At least half of a hunt remains for new runs: half of its workers, or half of its time if it has
+only one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 
 import msgspec
 
@@ -23,12 +27,13 @@ _PARALLEL_RUNS = 2
 
 
 class _Started(msgspec.Struct, frozen=True):
-    """A running task, with the cases that wait for it. Several kinds can share a rerun."""
+    """A running task, with the cases that wait for it. Several findings can share a rerun."""
 
     follow_up: FollowUp
     cases: Sequence[OpenCase]
     began_s: float
     is_counted: bool
+    stops_search: bool
 
 
 class FollowUps:
@@ -41,6 +46,8 @@ class FollowUps:
         self._started: dict[int, _Started] = {}
         self._spent_s = 0.0
         """The time that finished tasks have taken from the first pass."""
+        self._stopped_s = 0.0
+        """The time in which they were the hunt's only task."""
 
     def __contains__(self, number: int) -> bool:
         """Whether the task with this number is a follow-up."""
@@ -52,15 +59,22 @@ class FollowUps:
 
     def take_finished(self) -> list[OpenCase]:
         """Remove and return the cases that need no further task, or have no time for one."""
-        finished = [case for case in self._waiting() if self._policy.follow_up(case) is None]
+        finished = [
+            case
+            for case in self._waiting()
+            if case.is_dropped or self._policy.follow_up(case) is None
+        ]
         self.cases = [case for case in self.cases if case not in finished]
         return finished
 
-    def start_next(self, *, is_first_pass: bool, running_tasks: int) -> Task | None:
+    def start_next(
+        self, *, is_searching: bool, is_first_pass: bool, running_tasks: int
+    ) -> Task | None:
         """Return the most urgent task that may start now, and record it as running."""
+        allowed_s = self._allowed_s(running_tasks) if is_searching else inf
         proposals = []
         for case in self._waiting():
-            follow_up = self._policy.follow_up(case)
+            follow_up = None if case.is_dropped else self._policy.follow_up(case, allowed_s)
             if follow_up is not None:
                 proposals.append((follow_up, case))
         # Confirmations come first, and within each group, the most harmful finding.
@@ -68,16 +82,24 @@ class FollowUps:
             key=lambda pair: (pair[0].purpose != "confirming", harm_of(pair[1].finding))
         )
         has_spare_worker = running_tasks >= _PARALLEL_RUNS and not self._started
-        is_counted = is_first_pass and not has_spare_worker
+        is_counted = is_searching and is_first_pass and not has_spare_worker
         for follow_up, _ in proposals:
             if is_counted and not self._fits_first_pass(follow_up):
                 continue
             task = follow_up.task
             cases = [case for other, case in proposals if _is_same(other.task, task)]
             began_s = self._state.seconds
-            self._started[task.number] = _Started(follow_up, cases, began_s, is_counted)
+            self._started[task.number] = _Started(
+                follow_up, cases, began_s, is_counted, stops_search=not running_tasks
+            )
             return task
         return None
+
+    def _allowed_s(self, running_tasks: int) -> float:
+        if not running_tasks:
+            return self._state.follow_up_limit_s - self._stopped_s
+        searching = running_tasks - len(self._started)
+        return inf if len(self._started) < searching else 0.0
 
     def _fits_first_pass(self, follow_up: FollowUp) -> bool:
         limit_s = self._state.request.seconds
@@ -90,19 +112,22 @@ class FollowUps:
     def end(self, number: int) -> Sequence[OpenCase]:
         """Record that a task has ended, and return its cases."""
         started = self._started.pop(number)
+        seconds = self._state.seconds - started.began_s
         if started.is_counted:
-            self._spent_s += self._state.seconds - started.began_s
+            self._spent_s += seconds
+        if started.stops_search:
+            self._stopped_s += seconds
         return started.cases
 
     def descriptions(self) -> dict[int, str]:
         """Describe the running tasks, by number."""
         descriptions = {}
         for number, started in self._started.items():
-            kinds = " and ".join(case.finding.kind for case in started.cases)
-            descriptions[number] = f"{started.follow_up.purpose} {kinds}"
+            names = " and ".join(case.finding.name for case in started.cases)
+            descriptions[number] = f"{started.follow_up.purpose} {names}"
             task = started.follow_up.task
             if isinstance(task, Run) and not task.spec.is_simulated:
-                descriptions[number] += f", run {len(started.cases[0].reruns) + 1}"
+                descriptions[number] += f", run {started.cases[0].reruns + 1}"
         return descriptions
 
 

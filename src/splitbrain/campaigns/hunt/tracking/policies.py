@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from math import inf
 
 from msgspec.structs import replace
 
@@ -15,10 +16,10 @@ from splitbrain.campaigns.hunt.outcomes.findings import (
     Failure,
     HuntTotals,
     Tally,
-    group_of,
     is_violation,
     tried_in,
 )
+from splitbrain.campaigns.hunt.outcomes.matching import matching
 from splitbrain.campaigns.hunt.tracking.cases import FollowUp, OpenCase, Purpose
 from splitbrain.campaigns.hunt.tracking.counting import unknown_reason
 from splitbrain.campaigns.hunt.tracking.state import HuntState
@@ -32,10 +33,8 @@ from splitbrain.campaigns.hunt.workers.tasks import (
     Task,
     command_of,
 )
-from splitbrain.campaigns.shrink.plays import RepeatRun
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.spec import Scalar, TestSpec
-from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.results.hunt_text import (
     BROKE_ONCE,
     CLIENT_CRASHED,
@@ -53,6 +52,8 @@ from splitbrain.substrates.sim.python.overload import Overloaded
 _SHRINK_S = 300.0
 _SHRINK_RUNS_MIN = 4
 """On real nodes, shrinking is skipped if there is time for fewer runs than this."""
+_RATE_RUNS = 4
+"""How often a finding that is not shrunk is repeated, to measure its failure rate."""
 _UNSHARED_FACTOR = 6
 """A shared run is repeated this much longer, in case its failure needs the cluster's whole uptime."""
 _CONFIRMATIONS_MAX = 3
@@ -67,23 +68,20 @@ class HuntPolicy(ABC):
     """The decisions that a hunt's loop leaves to the kind of its target.
 
     Attributes:
-        attempts: how many runs of an earlier finding must pass before it is gone.
         unsupported, nondeterminism: see ``HuntResult``.
     """
 
-    attempts = 1
     unsupported = nondeterminism = ""
 
     def __init__(self, state: HuntState) -> None:
         self._state = state
 
     @abstractmethod
-    def follow_up(self, case: OpenCase) -> FollowUp | None:
-        """Return the next task for a finding, if any. The hunt may postpone it, and call again."""
+    def follow_up(self, case: OpenCase, allowed_s: float = inf) -> FollowUp | None:
+        """Return the next task for a finding, if any. The hunt may postpone it, and call again.
 
-    def begin(self, case: OpenCase) -> None:
-        """Adjust the case of a new finding before its first task."""
-        case.repeats = ()
+        Any task but a confirmation must fit into ``allowed_s``.
+        """
 
     def ends_early(self, spec: TestSpec) -> bool:
         """Whether a new run should end soon after its first violation."""
@@ -150,7 +148,7 @@ class HuntPolicy(ABC):
 class SimulationPolicy(HuntPolicy):
     """A simulated failure is rerun with a report, shrunk, and then reported again."""
 
-    def follow_up(self, case: OpenCase) -> FollowUp | None:
+    def follow_up(self, case: OpenCase, allowed_s: float = inf) -> FollowUp | None:
         state, finding = self._state, case.finding
         if finding.tried < 2:
             return FollowUp(state.make_run(finding.spec, report=True), "confirming")
@@ -161,7 +159,7 @@ class SimulationPolicy(HuntPolicy):
         if case.needs_only_report or finding.small is not None:
             return None
         is_shrinkable = is_violation(finding.cause) and finding.failed >= finding.tried
-        limit_s = self._shrink_s
+        limit_s = min(self._shrink_s, allowed_s)
         if is_shrinkable and limit_s > 0:
             shrink = Shrink(state.next_number(), finding.spec, finding.kind, limit_s)
             return FollowUp(shrink, "shrinking")
@@ -275,8 +273,6 @@ class RealPolicy(HuntPolicy):
         fixed: the options that shrinking must keep.
     """
 
-    attempts = 5
-
     def __init__(self, state: HuntState, fixed: frozenset[str]) -> None:
         super().__init__(state)
         self._fixed = fixed
@@ -284,7 +280,6 @@ class RealPolicy(HuntPolicy):
         """The number of doubtful failures that were rerun, by finding key."""
         self._unconfirmed: dict[int, Finding] = {}
         """Doubtful failures, by the number of the task that reruns them."""
-        self._followed_groups: set[Hashable] = set()
         self._unwatched_workloads: set[str] = set()
         """The workloads whose runs would end at a known bug, before they could find another."""
 
@@ -303,55 +298,42 @@ class RealPolicy(HuntPolicy):
 
     def note_failures(self, spec: TestSpec, failures: Sequence[Failure]) -> None:
         """A violation is expected to recur if it is already known, or needed no fault."""
-        groups = {
-            group_of(failure.finding)
-            for failure in failures
-            if is_violation(failure.finding.cause)
-        }
-        known = {group_of(finding) for finding in self._state.total.findings.values()}
-        if groups and (groups <= known or not spec.nemesis):
+        violations = [each for each in failures if is_violation(each.finding.cause)]
+        findings = self._state.total.findings.values()
+        are_repeated = all(matching(failure, findings) for failure in violations)
+        if violations and (are_repeated or not spec.nemesis):
             self._unwatched_workloads.add(spec.workload)
 
     def unconfirmed(self) -> Iterable[Finding]:
         return self._unconfirmed.values()
 
-    def begin(self, case: OpenCase) -> None:
-        """One bug often shows in several workloads, so each kind of anomaly is followed up once."""
-        finding = case.finding
-        if group_of(finding) in self._followed_groups:
-            case.needs_only_report = True
-        self._followed_groups.add(group_of(finding))
-        if case.run is None or finding.tried > 1:
-            case.repeats = ()
-        elif not (case.repeats and self._fixed.isdisjoint(SequenceOptions.declarations())):
-            case.repeats = (RepeatRun(finding.spec, case.run.seconds),)
-
-    def follow_up(self, case: OpenCase) -> FollowUp | None:
+    def follow_up(self, case: OpenCase, allowed_s: float = inf) -> FollowUp | None:
         """Confirm a violation. Then shrink it, or else repeat it to measure how often it fails."""
         state, finding, run = self._state, case.finding, case.run
-        if finding.test or case.needs_only_report or not is_violation(finding.cause):
+        if run is None or finding.test or case.needs_only_report:
             return None
-        if case.repeats:
-            return self._rerun(case, case.repeats[0], "confirming")
-        limit_s = self._shrink_s
-        if run is not None and limit_s > _SHRINK_RUNS_MIN * run.seconds:
+        if not is_violation(finding.cause):
+            return None
+        if finding.tried == 1:
+            return self._rerun(case, "confirming", inf)
+        limit_s = min(self._shrink_s, allowed_s)
+        if limit_s > _SHRINK_RUNS_MIN * run.seconds:
             number = state.next_number()
             store = str(state.records.runs)
             shrink = ShrinkConfiguration(number, run, finding, limit_s, store, self._fixed)
             return FollowUp(shrink, "shrinking")
-        if max(finding.tried, 1 + len(case.reruns)) >= self.attempts:
+        if finding.tried > _RATE_RUNS:
             return None
-        return self._rerun(
-            case, RepeatRun(finding.spec, run.seconds if run else 0), "repeating"
-        )
+        return self._rerun(case, "repeating", allowed_s)
 
-    def _rerun(self, case: OpenCase, repeat: RepeatRun, purpose: Purpose) -> FollowUp | None:
+    def _rerun(self, case: OpenCase, purpose: Purpose, allowed_s: float) -> FollowUp | None:
         """Return None unless at least half of the run fits into the hunt's time limit."""
-        if self._state.seconds + repeat.seconds / 2 >= self._state.request.seconds:
+        state = self._state
+        seconds = case.run.seconds if case.run else 0.0
+        if seconds >= allowed_s or state.seconds + seconds / 2 >= state.request.seconds:
             return None
-        ends_early = case.ends_early and not repeat.part
-        task = self._state.make_run(repeat.spec, ends_early=ends_early)
-        return FollowUp(task, purpose, repeat.seconds)
+        task = state.make_run(case.finding.spec, ends_early=case.ends_early)
+        return FollowUp(task, purpose, seconds)
 
     def review(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> str:
         self._unconfirmed.pop(task.number, None)
@@ -372,21 +354,19 @@ class RealPolicy(HuntPolicy):
             return CLIENT_CRASHED
         if not isinstance(task, Run):
             return ""
-        if doubt := self._doubt(task, reply, findings[0]):
-            new = [
-                finding for finding in findings if finding.key not in self._state.own.findings
-            ]
-            if new:
-                self._confirm(new[0])
+        if doubt := self._doubt(task, reply, failures[0]):
+            own = self._state.own.findings.values()
+            if new := [failure for failure in failures if not matching(failure, own)]:
+                self._confirm(new[0].finding)
         return doubt
 
-    def _doubt(self, task: Run, reply: Reply, failure: Finding) -> str:
+    def _doubt(self, task: Run, reply: Reply, failure: Failure) -> str:
         if reply.is_unrecovered:
             return UNRECOVERED
         if reply.observation is not None and reply.observation.overloaded:
             return OVERLOADED
-        is_new = failure.key not in self._state.total.findings
-        if failure.cause.checker == HARNESS and is_new and not task.alone:
+        is_new = not matching(failure, self._state.total.findings.values())
+        if failure.finding.cause.checker == HARNESS and is_new and not task.alone:
             return BROKE_ONCE
         return ""
 

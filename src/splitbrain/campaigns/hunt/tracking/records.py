@@ -11,8 +11,8 @@ replaces the file atomically.
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping, Sequence
-from pathlib import Path, PurePath
+from collections.abc import Collection, Mapping, Sequence
+from pathlib import Path
 from typing import Any
 from urllib.parse import quote
 
@@ -23,14 +23,15 @@ from splitbrain.campaigns.hunt.outcomes.code_coverage import CodeCoverage, locat
 from splitbrain.campaigns.hunt.outcomes.findings import (
     HuntTotals,
     Tally,
-    by_cause,
     is_violation,
+    open_findings,
 )
 from splitbrain.campaigns.hunt.workers.tasks import command_of
 from splitbrain.contracts.instrumented import instruments_of
 from splitbrain.env.nesting import decode_record
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError, MalformedFile, NewerStore
+from splitbrain.results.findings.lookup import HUNT_FILE, run_directory
 from splitbrain.results.hunt_page import (
     Campaign,
     ListedCode,
@@ -39,6 +40,7 @@ from splitbrain.results.hunt_page import (
     ListedPoint,
     hunt_page,
 )
+from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import current_build
@@ -60,7 +62,7 @@ class Records:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self.file = directory / "hunt.json"
+        self.file = directory / HUNT_FILE
         self.page = directory / "index.html"
         self.runs = directory / "runs"
 
@@ -148,8 +150,9 @@ def write_page(
     catalogs: Catalogs,
     left_out: Mapping[str, Mapping[str, str]] | None = None,
     no_faults: str = "",
+    known: Collection[str] = (),
 ) -> None:
-    """Write the directory's HTML page. ``left_out`` and ``no_faults`` are the latest hunt's.
+    """Write the directory's HTML page. The last three arguments are the latest hunt's.
 
     Raises:
         HostError: the page cannot be written, or would overwrite a file that splitbrain did not
@@ -169,6 +172,7 @@ def write_page(
         return [
             ListedFinding(
                 finding,
+                entry_of(finding, records.directory, is_known=finding.key in known),
                 _report_url(finding, records),
                 [(run, _report_url(run, records)) for run in finding.examples],
             )
@@ -176,15 +180,20 @@ def write_page(
         ]
 
     findings = knowledge.findings.values()
-    failing = [finding for finding in findings if not finding.gone]
+    failing = sorted(open_findings(knowledge), key=lambda finding: finding.key in known)
     rarest = sorted(knowledge.places.items(), key=lambda item: item[1].runs)[:_COMMANDS_MAX]
     campaign = Campaign(
         runs=knowledge.runs,
         simulated_s=knowledge.simulated_s,
         processor_s=knowledge.processor_s,
         undecided={reason: tally.runs for reason, tally in knowledge.undecided.items()},
-        causes=[listed(cause) for cause in by_cause(failing)],
-        has_violation=any(is_violation(finding.cause) for finding in failing),
+        findings=listed(failing),
+        has_violation=any(is_violation(it.cause) for it in failing if it.key not in known),
+        undecided_commands={
+            reason: command_of(tally.configurations[-1], catalogs)
+            for reason, tally in knowledge.undecided.items()
+            if tally.configurations
+        },
         gone=listed([finding for finding in findings if finding.gone]),
         places=coverage(knowledge, catalog),
         faults=knowledge.faults,
@@ -234,9 +243,7 @@ def _listed_code(system: str, code: CodeCoverage, catalogs: Catalogs) -> ListedC
 
 def _report_url(run: Finding | FailedRun, records: Records) -> str:
     """Return the report's URL relative to the page, even if the directory has been moved."""
-    parts = PurePath(run.directory).parts
-    for start in reversed(range(len(parts))):
-        report = Path(*parts[start:], "report.html")
-        if parts[start] == records.runs.name and (records.directory / report).is_file():
-            return quote(report.as_posix())
-    return ""
+    directory = run_directory(run.directory, records.directory)
+    if directory is None or not (report := directory / "report.html").is_file():
+        return ""
+    return quote(report.relative_to(records.directory).as_posix())

@@ -6,12 +6,14 @@ from collections import Counter, deque
 from collections.abc import Callable
 from itertools import count
 
-from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals, without_numbers
+from splitbrain.campaigns.hunt.outcomes.findings import HuntTotals
 from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.campaigns.hunt.workers.tasks import Run, Task
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import SplitbrainError
+from splitbrain.results.findings.damage import without_numbers
+from splitbrain.results.findings.lookup import store_record
 from splitbrain.results.hunts import Finding
 
 
@@ -49,6 +51,11 @@ class HuntState:
     def seconds(self) -> float:
         return self._clock() - self._begin_s
 
+    @property
+    def follow_up_limit_s(self) -> float:
+        """How long findings may keep the hunt from searching."""
+        return self.request.seconds if self.request.first else self.request.seconds / 2
+
     def next_number(self) -> int:
         return next(self._numbers)
 
@@ -76,6 +83,21 @@ class HuntState:
         self.own += totals
         self._unsaved += totals
         self.total += totals
+
+    def add_earlier(self, finding: Finding) -> None:
+        """Update an earlier hunt's finding, which has not occurred in this one."""
+        totals = HuntTotals(findings={finding.key: finding})
+        self._unsaved += totals
+        self.total += totals
+
+    def save_records(self) -> None:
+        for key in self.own.findings:
+            finding = self.total.findings[key]
+            try:
+                if finding.is_open:
+                    store_record(finding, self.records.directory)
+            except (SplitbrainError, OSError) as error:
+                self.complain_once(f"cannot store the failure rate of {finding.name}: {error}")
 
     def save(self) -> None:
         try:

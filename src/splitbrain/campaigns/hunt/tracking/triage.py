@@ -1,37 +1,42 @@
 """Turns the failures of a hunt's runs into findings, and reports each finding once.
 
-A finding from an earlier hunt is gone only after ``HuntPolicy.attempts`` retries have not shown it,
-because an intermittent failure may pass by chance. A stuck cluster becomes a finding only with the
-full recovery limit, since it may just have been slow.
+A stuck cluster becomes a finding only with the full recovery limit, since it may just have been
+slow.
 """
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 
-import msgspec
+from msgspec.structs import replace
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.drawing.distributions import RECOVERY_LIMIT_S
 from splitbrain.campaigns.hunt.outcomes.findings import (
-    STUCK,
     Failure,
     HuntTotals,
     harm_of,
     is_violation,
 )
+from splitbrain.campaigns.hunt.outcomes.matching import (
+    have_different_causes,
+    have_same_cause,
+    matching,
+    new_id,
+)
 from splitbrain.campaigns.hunt.request import HuntReporter
-from splitbrain.campaigns.hunt.tracking.cases import OpenCase
+from splitbrain.campaigns.hunt.tracking.cases import OpenCase, outcome_of
 from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
 from splitbrain.campaigns.hunt.tracking.policies import HuntPolicy
+from splitbrain.campaigns.hunt.tracking.rechecks import Rechecks
 from splitbrain.campaigns.hunt.tracking.state import HuntState
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, Task, command_of
 from splitbrain.campaigns.shrink.execution import SmallRun
-from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
-from splitbrain.contracts.substrate_traits import node_settings
+from splitbrain.results.findings.damage import STUCK
+from splitbrain.results.findings.known import KnownFinding, covers, related
 from splitbrain.results.hunts import Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun
@@ -42,6 +47,7 @@ class Triage:
 
     Attributes:
         reported: the keys of the findings that the reporter has received.
+        new: the keys of the findings with a failure that the file of known findings does not cover.
     """
 
     def __init__(
@@ -57,124 +63,205 @@ class Triage:
     ) -> None:
         self._state = state
         self._policy = policy
-        self._example = example
         self._follow_ups = follow_ups
         self._reporter = reporter
         self._catalogs = catalogs
         self._show_progress = show_progress
-        self._pass_counts: Counter[str] = Counter()
-        """The number of retries that passed, by finding key."""
+        self._rechecks = Rechecks(state, policy, example)
+        self._postponed: dict[str, OpenCase] = {}
+        """New failures of earlier findings, which are needed only if the earlier test passes."""
         self.reported: set[str] = set()
+        self.new: set[str] = set()
+
+    # --- earlier findings -------------------------------------------------------------------------
 
     def retry_earlier_findings(self) -> None:
-        """Queue a retry of each earlier finding that has the same target."""
-        target = _target_of(self._example)
         for finding in self._state.total.findings.values():
-            has_same_target = _target_of(finding.spec) == target
-            if has_same_target and not finding.gone and self._may_repeat(finding.spec):
-                small = finding.small
-                self._state.retry(finding, finding.spec if small is None else small.spec)
-
-    def _may_repeat(self, spec: TestSpec) -> bool:
-        """A hunt must not touch servers that only an earlier hunt was given."""
-        has_same_servers = _servers_of(spec) == _servers_of(self._example)
-        return has_same_servers and self._policy.may_repeat(spec)
-
-    def handle_follow_up(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
-        """Update the cases of a task. A rerun may also reveal new findings."""
-        self._state.add(HuntTotals(processor_s=reply.processor_s))
-        cases = self._follow_ups.end(task.number)
-        for case in cases:
-            if isinstance(task, Run) or isinstance(reply.value, Shrunk | SmallRun):
-                case.update(task, reply, failures)
-                continue
-            if isinstance(reply.value, BrokenRun):
-                self._reporter.complain(f"{case.finding.title}: {reply.value.sentence}")
-            self._follow_ups.cases.remove(case)
-            self._report_finding(case.finding)
-        if isinstance(task, Run):
-            unknown = [
-                failure
-                for failure in failures
-                if failure.finding.key not in self._state.own.findings
-                and (not task.spec.is_simulated or is_violation(failure.finding.cause))
-            ]
-            self.record_failures(task, reply, unknown)
+            entries = [it for it in self._state.request.known if it.system == finding.spec.system]
+            if not covers(entries, finding.pattern):
+                self._rechecks.start(finding)
 
     def handle_retry(
-        self, finding: Finding, spec: TestSpec, failures: Sequence[Failure]
+        self, finding: Finding, task: Task, reply: Reply, failures: Sequence[Failure]
     ) -> Sequence[Failure]:
         """Update the finding of an earlier hunt, and return the run's other failures."""
-        # An error or a stuck cluster does not show that the finding is gone.
-        same = None
-        for failure in failures:
-            if failure.shows(finding) or not is_violation(failure.finding.cause):
-                same = failure
-                break
-        if same is None:
-            self._pass_counts[finding.key] += 1
-            if self._pass_counts[finding.key] < self._policy.attempts:
-                self._state.retry(finding, spec)
-                return failures
-        if same is not None and is_violation(finding.cause) and not finding.kind_id:
-            has_same_name = same.finding.cause.kind == finding.cause.kind
-            kind_id = same.finding.kind_id if has_same_name else finding.identity
-            finding = msgspec.structs.replace(finding, kind_id=kind_id)
-        finding = msgspec.structs.replace(
-            finding, runs=1, last_seen=_today(), gone=_today() if same is None else ""
-        )
-        self._state.add(HuntTotals(findings={finding.key: finding}))
-        if finding.gone:
-            self._report_finding(finding)
-        elif not self._is_handled(finding):
+        if finding.key not in self._rechecks:  # it has been merged into another one
+            return failures
+        outcome = outcome_of(finding, task, reply, failures)
+        answer = self._rechecks.add(finding, task.spec, outcome)
+        if answer == "unknown":
+            passes = self._rechecks.passes(finding.key)
+            self._state.add_earlier(replace(finding, runs=0, last_seen=_today(), passes=passes))
+            return failures
+        self._rechecks.end(finding.key)
+        postponed = self._postponed.pop(finding.key, None)
+        finding = replace(finding, runs=1, last_seen=_today(), passes=0)
+        if answer == "gone" and postponed is not None:
+            self._reopen(postponed, finding)
+        elif answer == "gone":
+            self._record(replace(finding, gone=_today()))
+            self._report_finding(replace(finding, gone=_today()))
+        else:
+            same = next(failure for failure in failures if failure.shows(finding))
+            self._record(replace(finding, signature=same.finding.signature))
+            self._note_if_new(finding.key, same)
             self._begin_case(OpenCase(finding=finding))
-        return [failure for failure in failures if failure is not same]
+            return [failure for failure in failures if failure is not same]
+        return failures
 
-    def record_failures(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
-        """Record the failures of a run, and follow up on each that is the first with its cause."""
+    @property
+    def unsettled(self) -> tuple[Finding, ...]:
+        """The earlier findings that have not occurred in this hunt, but are not gone either."""
+        own = self._state.own.findings
+        return tuple(each for each in self._rechecks.undecided if each.key not in own)
+
+    def _reopen(self, case: OpenCase, earlier: Finding) -> None:
+        """Replace the test of an earlier finding, which no longer fails, with a new failure."""
+        case.finding = replace(case.finding, recurrences=earlier.recurrences + 1)
+        self._record(replace(case.finding, runs=0))
+        self._begin_case(case)
+
+    # --- new failures -----------------------------------------------------------------------------
+
+    def record_failures(
+        self, task: Task, reply: Reply, failures: Sequence[Failure], *, is_rerun: bool = False
+    ) -> None:
+        """Record the failures of a run, and follow up on each that is the first of its finding."""
         spec = task.spec
         options = {**spec.options, **RunOptions.named(recovery_seconds=RECOVERY_LIMIT_S)}
         for position, failure in enumerate(failures):
+            matches = matching(failure, self._state.total.findings.values())
+            is_own = bool(matches) and matches[0].key in self._state.own.findings
             if failure.finding.cause.kind in STUCK and spec.options != options:
-                patient_spec = msgspec.structs.replace(spec, options=options)
-                self._state.queue.append(self._state.make_run(patient_spec))
+                if not (is_rerun and is_own):
+                    patient_spec = replace(spec, options=options)
+                    self._state.queue.append(self._state.make_run(patient_spec))
                 continue
-            # A finding keeps the run that the user has already been shown.
-            earlier = self._state.own.findings.get(failure.finding.key)
-            finding = msgspec.structs.replace(
-                failure.finding if earlier is None or earlier.gone else earlier,
-                runs=1,
-                examples=failure.finding.examples,
+            finding = replace(
+                failure.finding,
                 after_s=self._state.total.processor_s,
                 first_seen=_today(),
                 last_seen=_today(),
             )
-            self._state.add(HuntTotals(findings={finding.key: finding}))
-            if self._is_handled(finding):
-                continue
-            known = self._state.total.findings[finding.key]
-            if known.spec.substrate == spec.substrate and self._may_repeat(known.spec):
-                finding = known
+            if is_rerun and is_own:
+                finding = replace(finding, runs=0, examples=())
             case = OpenCase(
                 finding=finding,
                 run=reply.value if isinstance(reply.value, RunResult) else None,
-                repeats=failure.repeats,
                 needs_only_report=self._state.request.first and position > 0,
                 ends_early=isinstance(task, Run) and task.stop_on_anomaly,
             )
+            self._record_failure(failure, case, matches)
+
+    def _record_failure(
+        self, failure: Failure, case: OpenCase, matches: Sequence[Finding]
+    ) -> None:
+        # A finding of an earlier version has no ID, so it cannot take a run of another workload.
+        earlier = next((it for it in matches if it.id or it.key == case.finding.key), None)
+        if earlier is None:
+            findings = self._state.total.findings
+            name = new_id(case.finding, findings, self._known_entries(failure))
+            case.finding = replace(case.finding, id=name)
+            self._record(case.finding)
+        else:
+            case.finding = replace(case.finding, id=earlier.id)
+            self._add_failure(earlier, case.finding)
+        key = case.finding.key
+        self._note_if_new(key, failure)
+        for other in matches:
+            if earlier is not None and not have_different_causes(earlier, other):
+                self._merge(other, into=earlier)
+        if key in self._rechecks:
+            self._postponed.setdefault(key, case)
+        elif key not in self.new and not case.finding.spec.is_simulated:
+            return  # a known finding needs no follow-up
+        elif earlier is not None and earlier.gone:
+            self._reopen(case, earlier)
+        elif not self._is_handled(key):
+            case.needs_only_report |= key not in self.new
+            known = self._state.total.findings[key]
+            is_same_substrate = known.spec.substrate == case.finding.spec.substrate
+            if known.test and is_same_substrate and self._rechecks.may_repeat(known.spec):
+                case.finding = known
             self._begin_case(case)
 
-    def _is_handled(self, finding: Finding) -> bool:
-        """Whether a finding has been reported, or is being followed up or retried."""
-        followed = (case.finding for case in self._follow_ups.cases)
-        open_keys = {other.key for other in (*followed, *self._state.retries.values())}
-        return finding.key in self.reported or finding.key in open_keys
+    def _add_failure(self, earlier: Finding, new: Finding) -> None:
+        """A finding keeps the run that the user has already been shown."""
+        shown = self._state.own.findings.get(earlier.key)
+        if shown is None or shown.gone:
+            self._record(new)
+            return
+        self._record(
+            replace(
+                shown,
+                runs=new.runs,
+                examples=new.examples,
+                signature=new.signature,
+                workloads=new.workloads,
+                last_seen=new.last_seen,
+            )
+        )
+
+    def _known_entries(self, failure: Failure) -> list[KnownFinding]:
+        finding = failure.finding
+        entries = self._state.request.known
+        return related(entries, finding.spec.system, finding.pattern, failure.faults)
+
+    def _note_if_new(self, key: str, failure: Failure) -> None:
+        if not covers(self._known_entries(failure), failure.finding.pattern):
+            self.new.add(key)
+
+    def _merge(self, finding: Finding, *, into: Finding) -> None:
+        """Make one finding a part of another. The better of their tests remains."""
+        if finding.key == into.key or finding.gone or not (finding.id and into.id):
+            return
+        own = self._state.own.findings.get(finding.key)
+        self._record(replace(finding, id=into.id, runs=own.runs if own else 0, last_seen=""))
+        merged = replace(finding, runs=0, merged_into=into.id)
+        self._record(merged)
+        if finding.key in self.new:
+            self.new.add(into.key)
+        if finding.key in self._rechecks:
+            self._rechecks.end(finding.key)
+            self._postponed.pop(finding.key, None)
+        for case in self._follow_ups.cases:
+            if case.finding.key == finding.key:
+                case.is_dropped = True
+        if own is not None:
+            self._reporter.finding(merged)
+
+    def _record(self, finding: Finding) -> None:
+        self._state.add(HuntTotals(findings={finding.key: finding}))
+
+    # --- follow-ups -------------------------------------------------------------------------------
+
+    def handle_follow_up(self, task: Task, reply: Reply, failures: Sequence[Failure]) -> None:
+        """Update the cases of a task. A rerun may also reveal new findings."""
+        self._state.add(HuntTotals(processor_s=reply.processor_s))
+        for case in self._follow_ups.end(task.number):
+            if isinstance(task, Run) or isinstance(reply.value, Shrunk | SmallRun):
+                signature = self._state.total.findings[case.finding.key].signature
+                case.finding = replace(case.finding, signature=signature)
+                case.update(task, reply, failures)
+                continue
+            if isinstance(reply.value, BrokenRun):
+                self._reporter.complain(f"{case.finding.name}: {reply.value.sentence}")
+            self._follow_ups.cases.remove(case)
+            self._report_finding(case.finding)
+        if isinstance(task, Run):
+            if task.spec.is_simulated:
+                failures = [each for each in failures if is_violation(each.finding.cause)]
+            self.record_failures(task, reply, failures, is_rerun=True)
+
+    def _is_handled(self, key: str) -> bool:
+        """Whether a finding has been reported, or is being followed up."""
+        followed = (case.finding.key for case in self._follow_ups.cases)
+        return key in self.reported or key in followed
 
     def _begin_case(self, case: OpenCase) -> None:
-        self._policy.begin(case)
         self._follow_ups.cases.append(case)
+        self._show_progress()  # this announces it before any less harmful finding
         self.report_finished_cases()
-        self._show_progress()  # this announces it before any less harmful finding is reported
 
     def report_finished_cases(self) -> None:
         for case in self._follow_ups.take_finished():
@@ -182,27 +269,25 @@ class Triage:
 
     def report_open_cases(self) -> None:
         """Report the findings whose follow-up the end of the hunt has cut off."""
-        for finding in sorted((case.finding for case in self._follow_ups.cases), key=harm_of):
+        cases = (*self._follow_ups.cases, *self._postponed.values())
+        for finding in sorted((case.finding for case in cases), key=harm_of):
             self._report_finding(finding)
 
     def _report_finding(self, finding: Finding) -> None:
-        """Record a finding and pass it to the reporter."""
+        """Record a finding, merge it with any that has the same cause, and report it."""
         if not finding.command:
-            command = command_of(finding.spec, self._catalogs)
-            finding = msgspec.structs.replace(finding, command=command)
+            finding = replace(finding, command=command_of(finding.spec, self._catalogs))
         self.reported.add(finding.key)
-        self._state.add(
-            HuntTotals(findings={finding.key: msgspec.structs.replace(finding, runs=0)})
-        )
-        self._reporter.finding(self._state.own.findings[finding.key])
-
-
-def _target_of(spec: TestSpec) -> tuple[object, ...]:
-    return spec.system, spec.substrate, spec.bugs, spec.load, OutsideOptions.of(spec).outside
-
-
-def _servers_of(spec: TestSpec) -> list[object]:
-    return [spec.builtin_options.get(name) for name in ("endpoints", *node_settings())]
+        self._record(replace(finding, runs=0))
+        finding = self._state.own.findings[finding.key]
+        if finding.merged_into:
+            return
+        self._reporter.finding(finding)
+        for other in tuple(self._state.own.findings.values()):
+            is_candidate = other.is_open and other.key in self.new and other.key != finding.key
+            if is_candidate and have_same_cause(finding, other):
+                self._merge(finding, into=other)
+                break
 
 
 def _today() -> str:

@@ -29,7 +29,7 @@ from typing import Self
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.campaigns.hunt.outcomes.findings import STUCK
+from splitbrain.results.findings.damage import STUCK
 from splitbrain.campaigns.hunt.workers.heartbeat import (
     Heartbeat,
     ReportingObserver,

@@ -1,0 +1,70 @@
+"""``splitbrain known``: adds a hunt's finding to the file of known findings."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from splitbrain.commands.flags import STORE
+from splitbrain.commands.help import Command
+from splitbrain.env.platforms import LINUX_AND_MACOS
+from splitbrain.errors import RequestError
+
+
+@click.command(
+    "known",
+    cls=Command,
+    short_help="Mark a finding as known, so that hunts fail only for new ones.",
+    platforms=LINUX_AND_MACOS,
+    examples=('splitbrain known etcd-stale-progress --reason "reported upstream"',),
+)
+@click.argument("finding")
+@click.option("--reason", default="", help="Comment to store, such as a link to the bug report.")
+@click.option(
+    "--known",
+    "file",
+    type=click.Path(path_type=Path, dir_okay=False),
+    metavar="FILE",
+    help="File of known findings. Default: splitbrain-known.toml.",
+)
+@STORE
+def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
+    """Add a hunt's FINDING to the file of known findings, which you can commit.
+
+    FINDING is the ID that the hunt printed. Later hunts still list it, but exit with 0 unless they
+    also have a new finding. To stop accepting a finding, delete its entry from the file.
+    """
+    from splitbrain.results.findings.known import (
+        DEFAULT_FILE,
+        KnownFinding,
+        append_known,
+        covers,
+        read_known,
+    )
+    from splitbrain.results.findings.lookup import hunt_finding, with_record
+
+    located = hunt_finding(finding, store)
+    if located is None:
+        raise RequestError(
+            f"{finding!r} is not a finding of a hunt in {store}. Pass the ID that a hunt "
+            "printed, or HUNT_DIRECTORY/ID"
+        )
+    found = with_record(located[1], located[0])
+    path = file or DEFAULT_FILE
+    entries = read_known(path) if path.exists() else ()
+    needs = found.diagnosis.needs if found.diagnosis else ()
+    same = [each for each in entries if each.id == found.name and each.needs in ((), needs)]
+    if covers(same, found.pattern):
+        click.echo(f"{found.name} is already in {path}")
+        return
+    entry = KnownFinding(
+        id=found.name,
+        system=found.spec.system,
+        symptoms=found.pattern.symptoms,
+        needs=needs,
+        reason=reason,
+    )
+    append_known(path, entry)
+    click.echo(f"added {found.name} to {path}")
+    click.echo(f"note    this also hides any new bug whose only symptoms are {', '.join(entry.symptoms)}")

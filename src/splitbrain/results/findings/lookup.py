@@ -1,0 +1,102 @@
+"""Finds a hunt's finding by its ID, and the directory of its run."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path, PurePath
+from typing import Final
+
+import msgspec
+
+from splitbrain.env.nesting import decode_record
+from splitbrain.errors import HostError, MalformedFile, RequestError
+from splitbrain.results.findings.record import record_of, write_record
+from splitbrain.results.hunts import Finding
+
+HUNT_FILE: Final = "hunt.json"
+_DEFAULT_DIRECTORY: Final = Path("store/hunt")
+
+
+class _Findings(msgspec.Struct):
+    findings: Mapping[str, Finding] = {}
+
+
+def argument_of(finding: Finding, hunt: Path) -> str:
+    """Return the argument that names a finding on the command line."""
+    is_default = hunt.resolve() == _DEFAULT_DIRECTORY.resolve()
+    return finding.name if is_default else str(hunt / finding.name)
+
+
+def hunt_finding(argument: str, store: Path) -> tuple[Path, Finding] | None:
+    """Return the hunt directory and the finding that an argument names, or None if it is a path.
+
+    The argument is an ID of the hunt in the results directory ``store``, or ``HUNT_DIRECTORY/ID``.
+
+    Raises:
+        RequestError: the hunt has no such finding, or the argument is a hunt's directory.
+    """
+    path = Path(argument)
+    if (path / HUNT_FILE).is_file():
+        raise RequestError(f"{path} is a hunt, not a finding. {_choices(path)}")
+    hunt = store / "hunt" if argument == path.name else path.parent
+    if path.exists() or not (hunt / HUNT_FILE).is_file():
+        return None
+    by_name = {finding.name: finding for finding in _findings(hunt)}
+    finding = by_name.get(path.name)
+    if finding is None:
+        raise RequestError(
+            f"{argument!r} is neither a directory nor a finding of {hunt}. {_choices(hunt)}"
+        )
+    while finding.merged_into in by_name:
+        finding = by_name.pop(finding.merged_into)
+    return hunt, finding
+
+
+def run_directory(directory: str, hunt: Path) -> Path | None:
+    """Return where a run of a hunt is now, even if the hunt's directory has been moved."""
+    parts = PurePath(directory).parts
+    for start in reversed(range(len(parts))):
+        if parts[start] == "runs" and (run := hunt.joinpath(*parts[start:])).is_dir():
+            return run
+    return None
+
+
+def with_record(finding: Finding, hunt: Path) -> Finding:
+    """Add what ``shrink`` and ``verify`` have stored in the directory of a finding's run."""
+    directory = run_directory(finding.directory, hunt)
+    if directory is None:
+        return finding
+    record = record_of(directory, finding.pattern)
+    is_better = not finding.spec.is_simulated and record.rate.tried > finding.repetitions.tried
+    return msgspec.structs.replace(
+        finding,
+        signature=finding.signature and record.identity,
+        rate=record.rate if is_better else finding.rate,
+        diagnosis=record.diagnosis or finding.diagnosis,
+    )
+
+
+def store_record(finding: Finding, hunt: Path) -> None:
+    """Store what a hunt has learned in the directory of a finding's run, for other commands."""
+    directory = run_directory(finding.directory, hunt)
+    if directory is None:
+        return
+    record = record_of(directory, finding.pattern)
+    if not finding.spec.is_simulated and finding.repetitions.tried > record.rate.tried:
+        record = msgspec.structs.replace(record, rate=finding.repetitions)
+    write_record(directory, record)
+
+
+def _findings(hunt: Path) -> list[Finding]:
+    path = hunt / HUNT_FILE
+    try:
+        return list(decode_record(path.read_bytes(), _Findings).findings.values())
+    except OSError as error:
+        raise HostError(f"cannot read {path}: {error.strerror}") from error
+    except msgspec.MsgspecError as error:
+        raise MalformedFile(path, None, f"not a valid hunt record: {error}") from error
+
+
+def _choices(hunt: Path) -> str:
+    names = [argument_of(each, hunt) for each in _findings(hunt) if not each.merged_into]
+    return f"Choose from {', '.join(names)}" if names else "That hunt has no findings"

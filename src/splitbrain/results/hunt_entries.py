@@ -1,0 +1,92 @@
+"""The summary of one finding, which a hunt prints and its page shows as a row of a table."""
+
+from __future__ import annotations
+
+import shlex
+from pathlib import Path
+
+import msgspec
+
+from splitbrain.checkers.kind_descriptions import title_of
+from splitbrain.checkers.verdict import INVALID
+from splitbrain.results.findings.damage import STUCK
+from splitbrain.results.findings.lookup import argument_of
+from splitbrain.results.hunts import Finding
+from splitbrain.results.text import plural, shorten, visible, without_verdict
+
+_DAMAGE_MAX = 200
+
+
+class Entry(msgspec.Struct, frozen=True, kw_only=True):
+    """The texts of a finding's entry. Those that do not apply are empty.
+
+    Attributes:
+        damage: the headline of its verdict.
+        also: its other symptoms.
+    """
+
+    name: str
+    damage: str
+    also: str
+    cause: str
+    rate: str
+    report: str
+    test: str
+    next_command: str
+    verify_command: str
+    is_known: bool
+
+
+def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
+    """Summarize a finding of the hunt directory ``hunt``."""
+    # The other findings are errors, which ``shrink`` and ``verify`` do not accept.
+    is_anomaly = bool(finding.kinds) and bool(finding.directory)
+    is_stuck = finding.cause.kind in STUCK and bool(finding.directory)
+    argument = argument_of(finding, hunt)
+    verify_command = cause = ""
+    next_command = finding.short_command
+    if is_anomaly or is_stuck:
+        next_command = verify_command = shlex.join(("splitbrain", "verify", argument))
+        cause = "not established, because the finding was not shrunk"
+        if finding.diagnosis is not None:
+            cause = finding.diagnosis.statement
+        elif finding.test:
+            cause = "not established"
+        else:
+            next_command = shlex.join(("splitbrain", "shrink", argument))
+    others = (name for name in finding.pattern.symptoms if name != finding.symptom)
+    return Entry(
+        name=finding.name,
+        damage=damage_text(finding),
+        also=", ".join(map(_symptom_text, others)),
+        cause=cause,
+        rate=_rate_text(finding),
+        report=finding.directory and f"{finding.directory}/report.html",
+        test=finding.test,
+        next_command=next_command,
+        verify_command=verify_command,
+        is_known=is_known,
+    )
+
+
+def damage_text(finding: Finding) -> str:
+    headline = without_verdict(finding.sentence, INVALID).partition("\n")[0]
+    if finding.kinds and finding.cause.detail:  # the headline of a crash only names its node
+        headline += f" ({finding.cause.detail})"
+    return visible(shorten(headline, _DAMAGE_MAX))
+
+
+def _symptom_text(symptom: str) -> str:
+    kind, _, message = symptom.partition(": ")
+    return visible(f"{title_of(kind)} ({message})" if message else title_of(kind))
+
+
+def _rate_text(finding: Finding) -> str:
+    counts = finding.repetitions
+    seen = f"seen in {plural(finding.runs, 'run')}"
+    if not counts.tried:
+        return f"not measured; {seen}"
+    if finding.spec.is_simulated and finding.identical:
+        return f"every time with its seed; {seen}"
+    text = f"in {counts.failed} of {plural(counts.tried, 'repetition')}; {seen}"
+    return f"{text}; the simulation is not deterministic" if finding.spec.is_simulated else text
