@@ -72,7 +72,7 @@ def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Sub
         )
     damage = next((each for each in damages if not kind or kind in _names(each)), None)
     for record in read_records(directory):  # a shrunk run may have another of its symptoms
-        if damage is None and kind in record.identity.symptoms:
+        if damage is None and kind in (*record.identity.symptoms, *record.identity.effects):
             damage = record.identity.find(damages)
     if damage is None:
         names = dict.fromkeys(name.partition(":")[0] for d in damages for name in d.symptoms)

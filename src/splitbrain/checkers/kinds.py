@@ -166,6 +166,13 @@ _CHANGE_THE_TOTAL: Final = frozenset({
 })  # fmt: skip
 SYMPTOMS_OF_A_KEY: Final = frozenset({"not-linearizable", "incompatible-order"})
 """Symptoms that are reported once per key, so any anomaly on that key can be their cause."""
+_CONTRADICTIONS: Final = frozenset({"version-order", "wrong-previous-value"})
+"""In these kinds, two results disagree, and either the data or one of the results may be wrong."""
+DELIVERY_KINDS: Final = frozenset({
+    "lost-event", "duplicate-event", "event-order", "false-progress", "stale-progress",
+    "split-revision",
+})  # fmt: skip
+"""Kinds that concern how a watch delivers its events, and not what the system has stored."""
 
 _IMPLIED_OUTCOMES: Final = {
     **dict.fromkeys((LOST_WRITE, "lost-witness", "half-transaction"), "acknowledged"),
@@ -221,6 +228,17 @@ def can_explain(cause_id: str, kind: str) -> bool:
     if cause_id in _CAUSES.get(kind, ()):
         return True
     return _base_kind(kind) in _SYMPTOMS and rank(cause_id) < rank(kind)
+
+
+def is_unspecific(id_: str) -> bool:
+    """Return whether a kind shows that something is wrong, but not what."""
+    return _base_kind(id_) in _SYMPTOMS or id_ in _CONTRADICTIONS
+
+
+def concerns_stored_data(id_: str) -> bool:
+    """Return whether a kind shows that the data is wrong, and not just one response."""
+    is_lasting = rank(id_) <= rank("divergence") or id_ == VANISHED_WRITE
+    return is_lasting and id_ not in DELIVERY_KINDS
 
 
 def can_outlast(cause_id: str, kind: str) -> bool:

@@ -20,7 +20,9 @@ from splitbrain.errors import RequestError
     examples=('splitbrain known etcd-stale-progress --reason "reported upstream"',),
 )
 @click.argument("finding")
-@click.option("--reason", default="", help="Comment to store, such as a link to the bug report.")
+@click.option(
+    "--reason", default="", help="Comment to store, such as a link to the bug report."
+)
 @click.option(
     "--known",
     "file",
@@ -61,10 +63,12 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
     entry = KnownFinding(
         id=found.name,
         system=found.spec.system,
-        symptoms=found.pattern.symptoms,
+        symptoms=(*found.pattern.symptoms, *found.pattern.effects),
         needs=needs,
         reason=reason,
     )
     append_known(path, entry)
     click.echo(f"added {found.name} to {path}")
-    click.echo(f"note    this also hides any new bug whose only symptoms are {', '.join(entry.symptoms)}")
+    click.echo(
+        f"note    this also hides any new bug whose only symptoms are {', '.join(entry.symptoms)}"
+    )

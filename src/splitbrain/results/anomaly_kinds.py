@@ -145,7 +145,7 @@ def kinds_of(result: Result, history: Sequence[Op] = ()) -> tuple[AnomalyKind, .
     for id_, examples in by_id.items():
         own_examples = [example for example in examples if _source_of(example).id == id_]
         outcomes = {write_outcome_of(anomaly) for _, anomaly in own_examples}
-        times_ns = (_visible_ns(anomaly, ops) for _, anomaly in examples)
+        times_ns = (visible_ns(anomaly, ops) for _, anomaly in examples)
         kinds.append(
             AnomalyKind(
                 id=id_,
@@ -280,7 +280,7 @@ def _count(examples: Sequence[ReportedAnomaly]) -> int:
     return represented(counted)
 
 
-def _visible_ns(anomaly: Anomaly, ops: Mapping[int, Op]) -> int:
+def visible_ns(anomaly: Anomaly, ops: Mapping[int, Op]) -> int:
     """Return when an anomaly became visible, or a negative number if that is unknown."""
     if operation := failing_operation(anomaly, ops):
         _, completion = operation

@@ -54,7 +54,8 @@ def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
             cause = "not established"
         else:
             next_command = shlex.join(("splitbrain", "shrink", argument))
-    others = (name for name in finding.pattern.symptoms if name != finding.symptom)
+    names = (*finding.pattern.symptoms, *finding.pattern.effects)
+    others = (name for name in names if name != finding.symptom)
     return Entry(
         name=finding.name,
         damage=damage_text(finding),

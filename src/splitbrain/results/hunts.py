@@ -235,7 +235,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return shlex.join(("splitbrain", "run", self.directory))
 
 
-
 class PlaceCoverage(msgspec.Struct, frozen=True, kw_only=True):
     """A coverage point (a rare state of the system), and how many runs have reached it.
 

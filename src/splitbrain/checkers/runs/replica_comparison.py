@@ -140,10 +140,10 @@ def _anomaly(record: ComparisonRecord, names: list[str], end: Op) -> Anomaly:
     if last.differing > len(steps):
         reason += f"; {last.differing:,} of {last.entries:,} entries differ"
     dissent = [(node, name) for name in names for node in _dissenters(last.differences[name])]
-    picture: dict[str, Any] = {}
+    picture: dict[str, Any] = {"differing": names}
     if dissent:
         ((node, _),) = Counter(node for node, _ in dissent).most_common(1)
-        picture = {"node": node, "entries": [name for each, name in dissent if each == node]}
+        picture |= {"node": node, "entries": [name for each, name in dissent if each == node]}
     return anomaly_from_steps(DIVERGENCE, [*steps, because(reason)], end, **picture)
 
 

@@ -50,11 +50,14 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return next((each for each in damages if self.overlaps(Identity.of(each))), None)
 
     def __add__(self, other: Identity) -> Identity:
-        symptoms = _distinct((*self.symptoms, *other.symptoms))
+        """Combine two identities. A symptom that another one explains becomes an effect."""
+        effects = _distinct((*self.effects, *other.effects))
+        names = (*self.symptoms, *other.symptoms)
+        symptoms = _distinct(names, without=effects) or _distinct(names)
         return Identity(
             symptoms=symptoms,
-            effects=_distinct((*self.effects, *other.effects), without=symptoms),
-            beside=_distinct((*self.beside, *other.beside), without=symptoms),
+            effects=_distinct(effects, without=symptoms),
+            beside=_distinct((*self.beside, *other.beside), without=(*symptoms, *effects)),
         )
 
     def outcome(self, result: Result, damages: Sequence[Damage]) -> Outcome:
@@ -67,7 +70,10 @@ class Identity(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             return "failed"
         if not damages:
             return "passed" if result.verdict == VALID else "unknown"
-        is_harmless = all(set(each.symptoms) <= set(self.beside) for each in damages)
+        is_harmless = all(
+            set(each.symptoms) <= set(self.beside) and each.ids.isdisjoint(self.symptoms)
+            for each in damages
+        )
         is_decided = all(part.verdict in (VALID, INVALID) for part in result.checkers.values())
         return "passed" if is_harmless and is_decided else "other"
 

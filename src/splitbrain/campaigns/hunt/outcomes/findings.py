@@ -92,7 +92,10 @@ def failures_of(
     faults = tuple(sorted(earned.stats.get("faults", ()) if earned else spec.fault_names))
 
     def failure(
-        cause: Cause, text: AnomalyEvidence, kind_id: str = "", signature: Identity | None = None
+        cause: Cause,
+        text: AnomalyEvidence,
+        kind_id: str = "",
+        signature: Identity | None = None,
     ) -> Failure:
         example = FailedRun(
             seed=spec.seed,

@@ -15,8 +15,11 @@ from splitbrain.runner.catalog import builtin
 
 
 def matching(failure: Failure, findings: Iterable[Finding]) -> list[Finding]:
-    """Return the findings that share a symptom with a failure, and whose cause its run had."""
-    return [
+    """Return the findings that share a symptom with a failure, and whose cause its run had.
+
+    Those that only share an unspecific effect with it come last.
+    """
+    matches = [
         finding
         for finding in findings
         if not finding.merged_into
@@ -24,6 +27,8 @@ def matching(failure: Failure, findings: Iterable[Finding]) -> list[Finding]:
         and failure.shows(finding)
         and could_meet(finding.diagnosis.needs if finding.diagnosis else (), failure.faults)
     ]
+    symptoms = set(failure.finding.pattern.symptoms)
+    return sorted(matches, key=lambda finding: symptoms.isdisjoint(finding.pattern.symptoms))
 
 
 def have_same_cause(finding: Finding, other: Finding) -> bool:

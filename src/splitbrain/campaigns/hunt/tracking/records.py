@@ -32,6 +32,7 @@ from splitbrain.env.nesting import decode_record
 from splitbrain.env.removal import remove_directory
 from splitbrain.errors import HostError, MalformedFile, NewerStore
 from splitbrain.results.findings.lookup import HUNT_FILE, run_directory
+from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunt_page import (
     Campaign,
     ListedCode,
@@ -40,7 +41,6 @@ from splitbrain.results.hunt_page import (
     ListedPoint,
     hunt_page,
 )
-from splitbrain.results.hunt_entries import entry_of
 from splitbrain.results.hunts import FailedRun, Finding, PlaceCoverage
 from splitbrain.results.json_encoding import encode_json
 from splitbrain.results.provenance import current_build

@@ -77,7 +77,9 @@ class Triage:
 
     def retry_earlier_findings(self) -> None:
         for finding in self._state.total.findings.values():
-            entries = [it for it in self._state.request.known if it.system == finding.spec.system]
+            entries = [
+                it for it in self._state.request.known if it.system == finding.spec.system
+            ]
             if not covers(entries, finding.pattern):
                 self._rechecks.start(finding)
 
@@ -169,8 +171,10 @@ class Triage:
         key = case.finding.key
         self._note_if_new(key, failure)
         for other in matches:
-            if earlier is not None and not have_different_causes(earlier, other):
-                self._merge(other, into=earlier)
+            finding = self._state.total.findings[key]
+            is_linked = finding.pattern.overlaps(other.pattern)
+            if is_linked and not have_different_causes(finding, other):
+                self._merge(other, into=finding)
         if key in self._rechecks:
             self._postponed.setdefault(key, case)
         elif key not in self.new and not case.finding.spec.is_simulated:

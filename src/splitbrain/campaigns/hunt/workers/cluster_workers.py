@@ -29,7 +29,6 @@ from typing import Self
 import msgspec
 
 from splitbrain.campaigns.drill.matrix import Catalogs
-from splitbrain.results.findings.damage import STUCK
 from splitbrain.campaigns.hunt.workers.heartbeat import (
     Heartbeat,
     ReportingObserver,
@@ -47,6 +46,7 @@ from splitbrain.campaigns.hunt.workers.tasks import (
 )
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.env.native_crash import ClientCrash
+from splitbrain.results.findings.damage import STUCK
 from splitbrain.runner.pool import cpu_usage, jobs_here, report_status, worker_signals
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import Abandoned, BrokenRun
