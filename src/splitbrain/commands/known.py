@@ -69,6 +69,5 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
     )
     append_known(path, entry)
     click.echo(f"added {found.name} to {path}")
-    click.echo(
-        f"note    this also hides any new bug whose only symptoms are {', '.join(entry.symptoms)}"
-    )
+    symptoms = ", ".join(entry.symptoms)
+    click.echo(f"note    this also hides any new bug whose only symptoms are {symptoms}")

@@ -72,6 +72,8 @@ def print_finished(finished: RunResult) -> None:
     if finished.cause:
         click.echo(f"cause   {finished.cause}")
         click.echo("        this cause is likely, but others are possible")
+    if finished.similar:
+        click.echo(f"similar {finished.similar}")
     earned = finished.result.checkers.get("earned")
     stats = earned.stats if earned is not None else {}
     if finished.overlap >= _OVERLAP_MIN and not finished.spec.sequences:

@@ -65,9 +65,9 @@ class FailedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     Attributes:
         seed: the seed of the run.
-        sequence: the fault sequence that led to the failure, if there is one.
-        faults: the kinds of faults in the run, if no sequence led to the failure.
-        suspect: the node and the faults that most likely led to the failure.
+        sequence: the fault sequence that was played when the failure became visible, if any.
+        faults: the kinds of faults in the run, if there is no such sequence.
+        suspect: the only node on which the failure was observed, if there is one.
         directory: the directory with the run's report. A simulated run usually has none.
         command: the command that repeats the run, and writes its report.
     """
@@ -78,12 +78,6 @@ class FailedRun(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     suspect: Suspect | None = None
     directory: str = ""
     command: str = ""
-
-    @property
-    def trigger(self) -> str:
-        """The sequence, or else the most likely kind of fault, or ""."""
-        faults = self.suspect.faults if self.suspect else ()
-        return self.sequence or (faults[0].fault if faults else "")
 
     @property
     def title(self) -> str:
@@ -119,7 +113,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
             is empty for other failures, and for the findings of earlier versions.
         confirmation: in the findings of earlier versions, whether repeating only some plays of the
             failed run reproduced the failure.
-        suspect: the node and the faults that most likely led to the failure in `details`.
+        suspect: the only node on which the failure in `details` was observed, if there is one.
         examples: one run for each fault sequence or set of faults that led to such a failure, up
             to 12.
         id: the name by which `verify`, `shrink`, `known` and `export` accept the finding. It is

@@ -1,4 +1,4 @@
-"""Each kind of anomaly is a finding, and following it up does not waste the hunt's time."""
+"""Following up on findings does not waste the hunt's time."""
 
 import json
 from pathlib import Path
@@ -12,15 +12,10 @@ from splitbrain.campaigns.hunt.request import HuntRequest
 from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, Shrink, ShrinkConfiguration
 from splitbrain.campaigns.shrink.execution import SmallRun
-from splitbrain.campaigns.shrink.plays import RepeatRun, repeats_of
-from splitbrain.checkers.runs.plays import plays
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.hunts import Cause, Finding
-from splitbrain.runner.catalog import builtin
-from splitbrain.runner.run import run
-from splitbrain.runner.specify import make_spec
 from tests.campaigns.hunt.test_hunt import SMALL, Scripted, hunt, run_with
 
 VANISHED = Anomaly(kind="lost-element", explanation="a", write_outcome="unknown", ops=(1,))
@@ -31,9 +26,9 @@ LOST = Anomaly(kind="lost-element", explanation="c", write_outcome="acknowledged
 class Failing(Scripted):
     """Fake workers whose runs have the anomalies that ``anomalies_in`` returns for their spec."""
 
-    def __init__(self, anomalies_in, repeats=()):
+    def __init__(self, anomalies_in):
         super().__init__({})
-        self.anomalies_in, self.repeats = anomalies_in, repeats
+        self.anomalies_in = anomalies_in
 
     def start(self, task):
         self.tasks.append(task)
@@ -46,7 +41,7 @@ class Failing(Scripted):
         elif not isinstance(task, Run):
             value = SmallRun(shrunk=SMALL, finished=value, test=Path("t"), failed=1, tried=1)
         kinds = ("lost-write", "stale-read", "vanished-write")
-        evidence = {kind: AnomalyEvidence(f"about {kind}", (), self.repeats) for kind in kinds}
+        evidence = {kind: AnomalyEvidence(f"about {kind}", ()) for kind in kinds}
         self.reply, self.free = Reply(task.number, value, 1, None, evidence), 0
 
 
@@ -66,7 +61,7 @@ class FirstPass(RandomRuns):
         return super().choose(number, knowledge)
 
 
-def test_each_kind_is_a_finding_with_its_own_evidence_and_shrinking(tmp_path, capsys):
+def test_unrelated_anomalies_have_their_own_evidence_and_shrinking(tmp_path, capsys):
     by_seed = {1: (VANISHED,), 2: (VANISHED, STALE, LOST)}
     workers = Failing(lambda spec: by_seed.get(spec.seed, ()))
     result, _ = hunt(tmp_path, workers)
@@ -91,20 +86,15 @@ def test_a_finding_of_an_earlier_version_is_not_duplicated(tmp_path):
     hunt(tmp_path, Failing(lambda _: (VANISHED, STALE)), seconds=2, shrink=False)
     findings = Records(tmp_path).read().findings.values()
     runs = {finding.kind: finding.runs for finding in findings}
-    assert runs == {"vanished-write": 6, "stale-element": 3}
+    assert runs == {"lost-element": 6, "stale-element": 3}
 
 
-def test_a_confirmation_falls_back_to_more_plays_and_shrinking_awaits_the_first_pass(tmp_path):
-    spec = TestSpec(workload="register", substrate="local")
-    single = RepeatRun(replace(spec, seed=-1), 5, "play 3")
-    longer = RepeatRun(replace(spec, seed=-2), 9, "plays 1 to 3")
-    workers = Failing(lambda spec: (STALE,) * (spec.seed in (1, -2)), (single, single, longer))
-    result, _ = hunt(tmp_path, workers, seconds=80, substrate="local", chooser=FirstPass(3))
-    assert [task.spec.seed for task in workers.tasks[:8]] == [1, -1, -1, -2, 2, 3, -2, 4]
-    assert isinstance(workers.tasks[6], ShrinkConfiguration)
-    (finding,) = result.findings
-    assert finding.spec == longer.spec
-    assert finding.confirmation.startswith("reproduced by repeating only plays 1 to 3")
+def test_shrinking_awaits_the_first_pass(tmp_path):
+    workers = Failing(lambda spec: (STALE,) * (spec.seed == 1))
+    hunt(tmp_path, workers, seconds=90, substrate="local", chooser=FirstPass(3))
+    assert [task.spec.seed for task in workers.tasks[:6]] == [1, 1, 2, 3, 1, 4]
+    assert isinstance(workers.tasks[4], ShrinkConfiguration)
+    assert workers.tasks[4].seconds == 45, "half of the hunt remains for new runs"
 
 
 def test_a_long_confirmation_does_not_interrupt_the_first_pass(tmp_path):
@@ -119,20 +109,3 @@ def test_a_known_bug_does_not_end_every_run_early(tmp_path):
     hunt(tmp_path, workers, seconds=9, substrate="local", shrink=False, nemesis=("kill",))
     ends_early = {task.spec.seed: task.stop_on_anomaly for task in workers.tasks}
     assert ends_early == {1: True, 2: True, 3: False, 4: False}
-
-
-def test_a_confirmation_repeats_only_the_play_that_failed():
-    settings = {"workload": "register", "on": "sim", "nodes": 3, "seed": 1}
-    settings |= {
-        "sequences": ("fresh-leader", "deposed-leader"),
-        "options": {"sequence-rounds": 2},
-    }
-    first = run(make_spec(settings, builtin()), builtin(), store=None)
-    third = plays(first.history)[2]
-    last_op = [op for op in first.history if op.type == "ok" and op.time_ns <= third.end_ns][-1]
-    anomaly = Anomaly(kind="stale-read", explanation="", ops=(last_op.index,))
-    single, _, longer = repeats_of(first, anomaly, builtin())
-    (again,) = plays(run(single.spec, builtin(), store=None).history)
-    assert (again.sequence, again.variant) == ("fresh-leader", 1)
-    assert longer.spec.sequences == first.spec.sequences
-    assert single.seconds < longer.seconds

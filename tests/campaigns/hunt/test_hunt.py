@@ -18,7 +18,6 @@ from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.execution import Hunt, HuntRequest
 from splitbrain.campaigns.hunt.outcomes.findings import (
     HARNESS,
-    STUCK,
     HuntTotals,
     Tally,
     finding_of,
@@ -42,6 +41,7 @@ from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.results.findings.damage import STUCK
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import BrokenRun

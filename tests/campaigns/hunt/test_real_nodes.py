@@ -10,18 +10,17 @@ import pytest
 
 from splitbrain.campaigns.drill.matrix import Catalogs
 from splitbrain.campaigns.hunt.drawing.draws import Hints
-from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals, by_cause
+from splitbrain.campaigns.hunt.outcomes.findings import HARNESS, HuntTotals
 from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
 from splitbrain.campaigns.hunt.workers import cluster_workers
 from splitbrain.campaigns.hunt.workers.heartbeat import Heartbeat
 from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run
-from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.harness.driver import Progress
-from splitbrain.results.hunts import Cause, Finding
+from splitbrain.results.hunts import Cause
 from splitbrain.runner.catalog import builtin
 from splitbrain.runner.resolve import resolve
 from splitbrain.runner.run import Abandoned, BrokenRun
@@ -125,29 +124,6 @@ def test_a_workload_is_skipped_if_it_never_succeeds(has_worked):
     assert chooser.choose(6, HuntTotals()).hints.skipped == (
         set() if has_worked else {"register"}
     )
-
-
-def test_one_kind_of_anomaly_in_several_workloads_is_one_finding(capsys):
-    def found(kind, workload):
-        cause = Cause(kind, f"checker of {workload}", workload)
-        return Finding(cause=cause, spec=SPEC, sentence="INVALID", directory=workload)
-
-    findings = [
-        found("stale-read", "kv"),
-        found("lost-write", "kv"),
-        found("stale-read", "set"),
-    ]
-    assert by_cause(findings) == ((findings[1],), (findings[0], findings[2]))
-    in_plugin = msgspec.structs.replace(
-        found("stale-read", "custom"), spec=msgspec.structs.replace(SPEC, load=("plugin.py",))
-    )
-    assert len(by_cause([*findings, in_plugin])) == 3
-    screen = Screen(as_json=False)
-    for finding in findings:
-        screen.finding(finding)
-    out = capsys.readouterr().out
-    assert out.count("INVALID") == 2
-    assert "set/report.html" in out
 
 
 # --- overload -------------------------------------------------------------------------------------

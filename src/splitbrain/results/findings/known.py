@@ -20,7 +20,9 @@ from splitbrain.results.runs import write_bytes
 
 DEFAULT_FILE: Final = Path("splitbrain-known.toml")
 _TABLE: Final = "finding"
-_HEADER: Final = "# The findings that do not make `splitbrain hunt` fail. Delete an entry once it is fixed.\n"
+_HEADER: Final = (
+    "# These findings do not make a hunt fail. Delete an entry once its bug is fixed.\n"
+)
 
 
 class KnownFinding(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import msgspec
 
+from splitbrain.results.anomaly_kinds import kinds_of
 from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.stored_result import Suspect
 from splitbrain.results.verdict_text.evidence import anomaly_lines
 from splitbrain.results.verdict_text.lines import elided, evidence_lines, printable
 from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.report import explanation_of
+from splitbrain.runner.report import explanation_of, similar_to
 from splitbrain.runner.result import RunResult
 
 _STEPS_MAX = 4
@@ -35,18 +36,22 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
     if not run.invalid:
         return {}
     evidence = {}
-    damages = [damage for damage in damages_of(run.result) if damage.kinds]
-    for position, damage in enumerate(damages):
+    parts = parts_of(run.spec, catalog)
+    first_kinds = kinds_of(run.result)[:1]
+    for damage in damages_of(run.result):
+        if not damage.kinds:
+            continue
         kind = damage.kinds[0]
         text = run.text_of(kind)
         # The run's own verdict already describes the first kind.
-        verdict = run if position == 0 else text
+        is_first = kind.example == first_kinds[0].example
+        verdict = run if is_first else text
         details = verdict.details
-        cause = run.cause
-        if position > 0:
-            cause = explanation_of(kind.example, run, run.result, parts_of(run.spec, catalog))
+        cause = run.cause if is_first else explanation_of(kind.example, run, run.result, parts)
         if cause:
             details = (*details, f"cause   {cause} (likely, but not certain)")
+        if similar := similar_to(kind.example, run, parts):
+            details = (*details, f"similar  {similar}")
         lines = elided(anomaly_lines(kind.example, run.history), _STEPS_MAX)
         steps = tuple(evidence_lines(printable(lines)))
         evidence[damage.symptoms[0]] = AnomalyEvidence(

@@ -306,13 +306,8 @@ def _merge_findings(older: Finding, newer: Finding) -> Finding:
 
 
 def _distinct_runs(runs: Iterable[FailedRun]) -> tuple[FailedRun, ...]:
-    """Keep the first run for each sequence or set of faults.
-
-    The first run with each trigger has priority, so that a frequent bug cannot displace a rare one.
-    """
+    """Keep the first run for each sequence or set of faults."""
     by_faults: dict[Hashable, FailedRun] = {}
-    by_trigger: dict[str, FailedRun] = {}
     for run in runs:
-        by_faults.setdefault((run.trigger, run.faults), run)
-        by_trigger.setdefault(run.trigger, run)
-    return tuple(dict.fromkeys((*by_trigger.values(), *by_faults.values())))[:_EXAMPLES_MAX]
+        by_faults.setdefault((run.sequence, run.faults), run)
+    return tuple(by_faults.values())[:_EXAMPLES_MAX]

@@ -1,0 +1,193 @@
+"""One bug is one finding, which keeps its ID, and which a user can mark as known."""
+
+import json
+
+import pytest
+from msgspec.structs import replace
+
+from splitbrain.campaigns.hunt.request import HuntRequest
+from splitbrain.campaigns.hunt.workers.tasks import Report
+from splitbrain.checkers.verdict import Anomaly, Result, Step
+from splitbrain.commands.hunt import Screen
+from splitbrain.errors import MalformedFile
+from splitbrain.results.findings.damage import damages_of
+from splitbrain.results.findings.diagnosis import Diagnosis
+from splitbrain.results.findings.known import KnownFinding, append_known, read_known
+from splitbrain.results.findings.lookup import hunt_finding
+from tests.campaigns.hunt.test_follow_ups import Failing
+from tests.campaigns.hunt.test_hunt import hunt
+
+
+def anomaly(kind, seconds, key=None, **fields):
+    op = int(seconds * 100)
+    steps = (Step(op, int(seconds * 1e9), kind),)
+    return Anomaly(kind=kind, explanation=kind, ops=(op,), key=key, steps=steps, **fields)
+
+
+LOST = anomaly("lost-write", 3, key=1)
+STALE = anomaly("stale-read", 9, key=2)
+UNORDERED = anomaly("not-linearizable", 12, key=5)
+DIVERGED = anomaly("replica-divergence", 20, picture={"differing": ["key 1"]})
+
+
+def crash(message):
+    return anomaly("node-crash", 3.1, crash_signature=message)
+
+
+@pytest.mark.parametrize(
+    ("anomalies", "symptoms"),
+    [
+        ((LOST, DIVERGED, UNORDERED), [("lost-write", "divergence")]),
+        ((LOST, STALE), [("lost-write",), ("stale-read",)]),
+        ((DIVERGED, STALE), [("divergence",), ("stale-read",)]),
+        ((DIVERGED, replace(STALE, key=1)), [("divergence",)]),
+        ((LOST, anomaly("lost-event", 3.5, key=7)), [("lost-write",)]),
+        ((DIVERGED, anomaly("lost-event", 5, key=1)), [("lost-event",), ("divergence",)]),
+        ((LOST, anomaly("garbage-read", 3.5, key=1)), [("lost-write", "garbage-read")]),
+        ((LOST, anomaly("garbage-read", 3.5, key=2)), [("lost-write",), ("garbage-read",)]),
+        (
+            (LOST, crash("index 3"), crash("index 4"), crash("no term")),
+            [("lost-write",), ("node-crash: index #",), ("node-crash: no term",)],
+        ),
+    ],
+)
+def test_anomalies_belong_together_only_if_they_show_the_same_damage(anomalies, symptoms):
+    result = Result(verdict="invalid", summary="", anomalies=anomalies)
+    damages = damages_of(result)
+    assert [damage.symptoms for damage in damages] == symptoms
+    assert sum(kind.count for each in damages for kind in each.kinds) == len(anomalies)
+
+
+def hunt_with(directory, *runs, seconds=None, **settings):
+    """Hunt until each of ``runs``, which are tuples of anomalies, has occurred once."""
+    by_seed = dict(enumerate(runs, 1))
+    workers = Failing(lambda spec: by_seed.get(spec.seed, ()))
+    settings = {"shrink": False, **settings}
+    return hunt(directory, workers, seconds=seconds or len(runs), **settings)[0]
+
+
+def ids(findings):
+    return [finding.id for finding in findings]
+
+
+def test_a_run_with_the_symptoms_of_two_findings_merges_them(tmp_path, capsys):
+    screen = Screen(as_json=False)
+    runs = (DIVERGED,), (LOST,), (STALE,), (LOST, DIVERGED), (DIVERGED,)
+    result = hunt_with(tmp_path, *runs, watcher=screen)
+    merged, stale = result.findings
+    assert (merged.id, stale.id) == ("minitikv-divergence", "minitikv-stale-read")
+    assert (merged.signature.symptoms, merged.runs) == (("divergence", "lost-write"), 4)
+    assert hunt_finding(str(tmp_path / "minitikv-lost-write"), tmp_path)[1].id == merged.id
+    labels = [line.split()[0] for line in capsys.readouterr().out.splitlines()]
+    assert (labels.count("found"), labels.count("merged")) == (3, 1)
+
+
+@pytest.mark.parametrize("position", range(3))
+def test_an_unspecific_anomaly_does_not_merge_two_bugs(tmp_path, position):
+    runs = [(LOST, UNORDERED), (STALE, replace(UNORDERED, ops=STALE.ops))]
+    runs.insert(position, (UNORDERED,))
+    assert len(hunt_with(tmp_path, *runs, (UNORDERED,)).findings) == 2
+
+
+@pytest.mark.parametrize(("other_need", "count"), [("power", 1), ("pause", 2)])
+def test_findings_with_the_same_established_cause_are_merged(tmp_path, other_need, count):
+    class Diagnosing(Failing):
+        def start(self, task):
+            super().start(task)
+            if isinstance(task, Report):
+                need = "power" if task.spec.seed == 1 else other_need
+                diagnosis = Diagnosis(statement=need, established=True, needs=(need,))
+                value = replace(self.reply.value, diagnosis=diagnosis)
+                self.reply = replace(self.reply, value=value)
+
+    workers = Diagnosing(lambda spec: {1: (LOST,), 2: (crash("gap"),)}.get(spec.seed, ()))
+    result, _ = hunt(tmp_path, workers, nemesis=("power", "pause"))
+    assert len(result.findings) == count
+
+
+def test_a_later_hunt_keeps_the_id_even_if_the_first_test_no_longer_fails(tmp_path):
+    (first,) = hunt_with(tmp_path, (LOST, DIVERGED)).findings
+    (later,) = hunt_with(tmp_path, (), (), (DIVERGED,)).findings
+    assert (later.id, later.spec.seed) == (first.id, 3)
+
+
+def test_another_finding_does_not_show_that_an_earlier_one_is_gone(tmp_path):
+    hunt_with(tmp_path, (LOST,))
+    result = hunt_with(tmp_path, (STALE,))
+    assert ids(result.unsettled) == ["minitikv-lost-write"]
+
+
+def test_the_passes_of_short_hunts_add_up_until_a_finding_is_gone(tmp_path):
+    real = {"substrate": "local", "shrink": False}
+    hunt(tmp_path, Failing(lambda _: (LOST,)), seconds=1, **real)  # too short for a repetition
+    unknown = Result(verdict="unknown", summary="", reason="vacuous")
+
+    class Undecided(Failing):
+        def start(self, task):
+            super().start(task)
+            value = self.reply.value
+            if len(self.tasks) > 10:
+                self.reply = replace(self.reply, value=replace(value, result=unknown))
+
+    results = [hunt(tmp_path, Undecided(lambda _: ()), seconds=8, **real)[0] for _ in range(2)]
+    assert [result.exit_code for result in results] == [3, 0]
+    assert results[0].unsettled[0].passes == 10
+    assert results[1].own.findings["minitikv-lost-write"].gone
+
+
+def test_a_later_hunt_repeats_a_finding_on_its_own_binaries(tmp_path):
+    real = {"substrate": "local", "shrink": False, "seconds": 1}
+    hunt(tmp_path, Failing(lambda _: (LOST,)), options={"binaries": "old"}, **real)
+    workers = Failing(lambda _: ())
+    hunt(tmp_path, workers, options={"binaries": "new"}, **real)
+    assert {task.spec.options["binaries"] for task in workers.tasks} == {"new"}
+
+
+def test_a_hunt_fails_only_for_what_is_not_known(tmp_path, invoke, capsys):
+    hunt_with(tmp_path / "hunt", (LOST, DIVERGED))
+    file = tmp_path / "known.toml"
+    for _ in range(2):
+        flags = ["--known", str(file), "--results-dir", str(tmp_path)]
+        invoke("known", "minitikv-lost-write", "--reason", 'a "b"\n\x7f', *flags)
+    known = read_known(file)
+    assert [entry.reason for entry in known] == ['a "b"\n\x7f']
+
+    result = hunt_with(tmp_path / "a", (DIVERGED,), (), (LOST,), known=known, first=True)
+    assert (result.exit_code, result.own.runs) == (0, 3)
+    capsys.readouterr()
+    Screen(as_json=True).end(HuntRequest(directory=tmp_path), result, ())
+    (listed,) = json.loads(capsys.readouterr().out)["findings"]
+    assert (listed["id"], listed["known"]) == ("minitikv-lost-write", True)
+
+    garbage = anomaly("garbage-read", 7, key=3)
+    needs_power = (replace(known[0], needs=("power",)),)
+    for name, anomalies, entries in (
+        ("another bug", (LOST, STALE), known),
+        ("a further symptom", (DIVERGED, garbage), known),
+        ("without the needed fault", (LOST,), needs_power),
+    ):
+        assert hunt_with(tmp_path / name, anomalies, known=entries).exit_code == 1, name
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        '[[findings]]\nid = "a"',
+        '[finding]\nid = "a"',
+        '[[finding]]\nid = "a"\nsystem = "etcd"\nsymptoms = []',
+        '[[finding]]\nid = "a"\nsystem = "etcd"\nsymptoms = ["b"]\nneed = ["kill"]',
+    ],
+)
+def test_a_malformed_file_of_known_findings_is_rejected(tmp_path, text):
+    (tmp_path / "known.toml").write_text(text)
+    with pytest.raises(MalformedFile, match=r"known\.toml.*1"):
+        read_known(tmp_path / "known.toml")
+
+
+def test_a_file_saved_on_windows_can_be_extended(tmp_path):
+    path = tmp_path / "known.toml"
+    path.write_bytes("# ours\r\n".encode("utf-8-sig"))
+    entry = KnownFinding(id="a", system="etcd", symptoms=("node-crash: 'é'",))
+    append_known(path, entry)
+    assert read_known(path) == (entry,)
+    assert "# ours" in path.read_text()
