@@ -8,7 +8,6 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.outcomes.findings import _cause_of_kind
 from splitbrain.checkers.budget import Budget
 from splitbrain.checkers.compose import result_problems
 from splitbrain.checkers.isolation.checker import ListAppendChecker
@@ -19,6 +18,7 @@ from splitbrain.checkers.workloads.read_after_write import ReadAfterWriteChecker
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.anomaly_kinds import kinds_of
+from splitbrain.results.findings.damage import symptom_name
 from splitbrain.results.legacy.anomalies import upgrade_anomaly
 from splitbrain.results.report.advice import advice_on
 from splitbrain.results.verdict_text import anomaly_text, verdict_text
@@ -151,7 +151,7 @@ def test_hunt_groups_crashes_by_their_signature() -> None:
     )
     (crash,) = NodeCrashChecker().check(history, {}, Budget()).anomalies
     (kind,) = kinds_of(invalid(replace(crash, explanation=MISLEADING)))
-    assert _cause_of_kind(kind, "register").detail == "KeyError: #"
+    assert symptom_name(kind) == "node-crash: KeyError: #"
 
 
 def test_fields_of_an_old_anomaly_are_recovered() -> None:

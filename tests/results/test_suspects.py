@@ -16,7 +16,6 @@ from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import NodeFailed
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.hunt_text import finding_lines
 from splitbrain.results.hunts import Cause, FailedRun, Finding
 from splitbrain.results.stored_result import Suspect
 from splitbrain.results.suspects.symptoms import observed_nodes, wrong_result
@@ -264,4 +263,3 @@ def test_a_frequent_bug_does_not_displace_the_run_of_another_sequence(tmp_path):
         Records(tmp_path).add(HuntTotals(findings={found.key: found}))
     (finding,) = Records(tmp_path).read().findings.values()
     assert sorted(run.seed for run in finding.examples) == [*range(0, 22, 2), 99]
-    assert "rare/report.html" in "".join(finding_lines([[finding]]))

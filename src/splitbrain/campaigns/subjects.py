@@ -49,7 +49,7 @@ def locate(finding: str, store: Path, kind: str = "") -> tuple[Path, str]:
     directory = run_directory(found.directory, hunt)
     if directory is None:
         raise RequestError(
-            f"the finding {found.name} has no run in {hunt / 'runs'}. To create one, run: "
+            f"the finding {found.key} has no run in {hunt / 'runs'}. To create one, run: "
             f"{found.command}"
         )
     return directory, kind or found.symptom

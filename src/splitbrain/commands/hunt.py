@@ -264,7 +264,7 @@ class Screen(LiveScreen):
         """Print a finding before it is reproduced and shrunk."""
         from splitbrain.results.hunt_entries import damage_text
 
-        lines = [f"found      {finding.name}: {damage_text(finding)}"]
+        lines = [f"found      {finding.key}: {damage_text(finding)}"]
         if not self._shows_verdict:
             lines += finding.steps
         if finding.directory:
@@ -273,11 +273,11 @@ class Screen(LiveScreen):
 
     def finding(self, finding: Finding) -> None:
         if finding.gone:
-            self._print(f"gone       {finding.name} no longer reproduces")
+            self._print(f"gone       {finding.key} no longer reproduces")
         elif finding.key not in self._announced:
             return
         elif finding.merged_into:
-            self._print(f"merged     {finding.name} belongs to {finding.merged_into}")
+            self._print(f"merged     {finding.key} belongs to {finding.merged_into}")
         elif self._shows_verdict:
             self._shows_verdict = False  # runs in progress may add further findings
             self._print("\n".join(("", finding.sentence, *finding.details)))
@@ -401,7 +401,7 @@ def hunt_output(
         recorded_by=current_build(),
         client_crashes=outcome.client_crashes,
         no_faults=outcome.no_faults,
-        unsettled=tuple(finding.name for finding in outcome.unsettled),
+        unsettled=tuple(finding.key for finding in outcome.unsettled),
     )
 
 

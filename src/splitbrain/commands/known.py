@@ -56,18 +56,18 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
     path = file or DEFAULT_FILE
     entries = read_known(path) if path.exists() else ()
     needs = found.diagnosis.needs if found.diagnosis else ()
-    same = [each for each in entries if each.id == found.name and each.needs in ((), needs)]
+    same = [each for each in entries if each.id == found.key and each.needs in ((), needs)]
     if covers(same, found.pattern):
-        click.echo(f"{found.name} is already in {path}")
+        click.echo(f"{found.key} is already in {path}")
         return
     entry = KnownFinding(
-        id=found.name,
+        id=found.key,
         system=found.spec.system,
         symptoms=(*found.pattern.symptoms, *found.pattern.effects),
         needs=needs,
         reason=reason,
     )
     append_known(path, entry)
-    click.echo(f"added {found.name} to {path}")
+    click.echo(f"added {found.key} to {path}")
     symptoms = ", ".join(entry.symptoms)
     click.echo(f"note    this also hides any new bug whose only symptoms are {symptoms}")

@@ -57,7 +57,7 @@ def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
     names = (*finding.pattern.symptoms, *finding.pattern.effects)
     others = (name for name in names if name != finding.symptom)
     return Entry(
-        name=finding.name,
+        name=finding.key,
         damage=damage_text(finding),
         also=", ".join(map(_symptom_text, others)),
         cause=cause,

@@ -97,7 +97,7 @@ def entry_lines(entry: Entry) -> Iterator[str]:
 
 
 def known_lines(findings: Sequence[Finding]) -> Iterator[str]:
-    texts = (f"{finding.name} ({plural(finding.runs, 'run')})" for finding in findings)
+    texts = (f"{finding.key} ({plural(finding.runs, 'run')})" for finding in findings)
     yield from _rows("known", [", ".join(texts)])
 
 

@@ -116,8 +116,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         suspect: the only node on which the failure in `details` was observed, if there is one.
         examples: one run for each fault sequence or set of faults that led to such a failure, up
             to 12.
-        id: the name by which `verify`, `shrink`, `known` and `export` accept the finding. It is
-            empty in the findings of earlier versions.
+        id: the name by which `verify`, `shrink`, `known` and `export` accept the finding.
         signature: the symptoms by which other runs are recognized as this finding.
         workloads: the workloads in which it occurred.
         steps: the first lines of the evidence.
@@ -184,7 +183,7 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         return self.rate or Counts(max(0, self.failed - 1), max(0, self.tried - 1))
 
     @property
-    def name(self) -> str:
+    def key(self) -> str:
         """``id``, or else one that distinguishes the findings of an earlier version."""
         return self.id or self.default_id(with_workload=True)
 
@@ -209,17 +208,6 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         """The checker's name for the anomaly, unless that name usually means another kind."""
         is_usual = self.identity == anomaly_kinds.kind_id(self.cause.kind)
         return self.cause.kind if is_usual else self.identity
-
-    @property
-    def title(self) -> str:
-        return str(msgspec.structs.replace(self.cause, kind=self.kind))
-
-    @property
-    def key(self) -> str:
-        """Identifies the finding in the hunt directory."""
-        spec, cause = self.spec, self.cause
-        parts = (spec.system, *spec.bugs, cause.workload, self.identity, cause.detail)
-        return self.id or "/".join(filter(None, parts))
 
     @property
     def short_command(self) -> str:

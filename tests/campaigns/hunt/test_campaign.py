@@ -100,7 +100,7 @@ def test_findings_link_to_their_reports_after_the_directory_has_moved(tmp_path):
     page = page_of(tmp_path, HuntTotals(runs=5, findings=findings))
     assert "1 finding in 5 runs" in page
     assert re.findall(r'href="([^"]+)">Report', page) == ["runs/my%20register/1/report.html"]
-    assert "lost-write in set" in page.partition('id="gone"')[2]
+    assert "minitikv-set-lost-write" in page.partition('id="gone"')[2]
     assert "of <script>" not in page
     assert 'id="places"' not in page, "real nodes report no coverage points"
 

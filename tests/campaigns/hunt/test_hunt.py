@@ -41,6 +41,7 @@ from splitbrain.cluster.client.region_client import Background
 from splitbrain.commands.hunt import Screen
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
+from splitbrain.results.findings import damage
 from splitbrain.results.findings.damage import STUCK
 from splitbrain.results.hunts import Cause, Finding, Shrunk
 from splitbrain.runner.result import RunResult
@@ -210,19 +211,16 @@ def test_a_finding_is_printed_before_its_rerun_starts(tmp_path, capsys) -> None:
             print(type(task).__name__)
             super().start(task)
 
-    hunt(tmp_path, Printing({1: STALE}), watcher=Screen(as_json=False), first=True)
-    order = re.findall(
-        r"^(Run|Shrink|Report|seed \d+|repeat.*)$", capsys.readouterr().out, re.MULTILINE
+    hunt(
+        tmp_path,
+        Printing({1: STALE}),
+        watcher=Screen(as_json=False, shows_verdict=True),
+        first=True,
     )
-    assert order == [
-        "Run",
-        "seed 1",
-        "Run",
-        "Shrink",
-        "Report",
-        "seed 77",
-        "repeat  splitbrain run 'of 77'",
-    ]
+    order = re.findall(
+        r"^(Run|Shrink|Report|seed|found)", capsys.readouterr().out, re.MULTILINE
+    )
+    assert order == ["Run", "found", "Run", "Shrink", "Report", "seed"]
 
 
 class Slow(Scripted):
@@ -320,8 +318,8 @@ def test_finding_on_real_nodes_is_gone_after_all_retries_pass(
     (finding,) = watcher.findings
     assert (finding.gone != "", hunt_result.exit_code) == (True, 0)
     tries = [task.spec == finding.spec for task in workers.tasks]
-    assert tries[:5] == [True] * 5
-    assert sum(tries) == 6, "this hunt's first configuration is the same spec"
+    assert tries[:3] == [True] * 3, "enough after 4 failures in 4 repetitions"
+    assert sum(tries) == 4, "this hunt's first configuration is the same spec"
 
 
 @pytest.mark.parametrize("option", ["endpoints", "compose", "containers", "hosts"])
@@ -449,8 +447,9 @@ def failure_of(task: Run) -> Finding | None:
     return finding_of(perform(task, Catalogs()).value, task.spec)
 
 
-def test_each_kind_of_anomaly_in_a_run_has_its_own_explanation(monkeypatch) -> None:
+def test_each_damage_in_a_run_has_its_own_explanation(monkeypatch) -> None:
     monkeypatch.setattr(MinitikvSystem, "explain", lambda self, spec, kind, *_: f"about {kind}")
+    monkeypatch.setattr(damage, "_are_linked", lambda *_: False)
     reply = perform(Run(1, msgspec.structs.replace(FAILING, seed=4)), Catalogs())
     assert list(reply.evidence) == ["lost-write", "stale-read"]
     for kind, evidence in reply.evidence.items():

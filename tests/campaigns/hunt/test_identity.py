@@ -31,7 +31,7 @@ DIVERGED = anomaly("replica-divergence", 20, picture={"differing": ["key 1"]})
 
 
 def crash(message):
-    return anomaly("node-crash", 3.1, crash_signature=message)
+    return replace(anomaly("node-crash", 3.1, crash_signature=message), explanation=message)
 
 
 @pytest.mark.parametrize(

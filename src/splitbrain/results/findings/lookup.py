@@ -24,7 +24,7 @@ class _Findings(msgspec.Struct):
 def argument_of(finding: Finding, hunt: Path) -> str:
     """Return the argument that names a finding on the command line."""
     is_default = hunt.resolve() == _DEFAULT_DIRECTORY.resolve()
-    return finding.name if is_default else str(hunt / finding.name)
+    return finding.key if is_default else str(hunt / finding.key)
 
 
 def hunt_finding(argument: str, store: Path) -> tuple[Path, Finding] | None:
@@ -41,7 +41,7 @@ def hunt_finding(argument: str, store: Path) -> tuple[Path, Finding] | None:
     hunt = store / "hunt" if argument == path.name else path.parent
     if path.exists() or not (hunt / HUNT_FILE).is_file():
         return None
-    by_name = {finding.name: finding for finding in _findings(hunt)}
+    by_name = {finding.key: finding for finding in _findings(hunt)}
     finding = by_name.get(path.name)
     if finding is None:
         raise RequestError(

@@ -187,7 +187,7 @@ class HuntTotals(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         simulated_s, processor_s: the simulated time and the CPU time of those runs.
         undecided: the runs with an unknown verdict, by reason.
         places: the runs that reached each coverage point, by name.
-        findings: the findings, by key.
+        findings: the findings, by ID.
         faults: the number of faults that were injected.
         runs_with_faults: the completed runs in which a fault was proven effective. Earlier
             versions did not count them.
@@ -270,10 +270,11 @@ def _merge(first: Mapping[str, Any], other: Mapping[str, Any], join: Any) -> dic
 
 
 def _by_key(findings: Sequence[Finding]) -> dict[str, Finding]:
-    """Merge the findings that have the same key."""
+    """Merge the findings that have the same ID. Those of earlier versions get one here."""
     merged: dict[str, Finding] = {}
     for finding in findings:
         key = finding.key
+        finding = finding if finding.id else msgspec.structs.replace(finding, id=key)
         merged[key] = _merge_findings(merged[key], finding) if key in merged else finding
     return merged
 
@@ -306,8 +307,8 @@ def _merge_findings(older: Finding, newer: Finding) -> Finding:
 
 
 def _distinct_runs(runs: Iterable[FailedRun]) -> tuple[FailedRun, ...]:
-    """Keep the first run for each sequence or set of faults."""
+    """Keep the first run for each sequence, and then for each set of faults."""
     by_faults: dict[Hashable, FailedRun] = {}
     for run in runs:
         by_faults.setdefault((run.sequence, run.faults), run)
-    return tuple(by_faults.values())[:_EXAMPLES_MAX]
+    return tuple(sorted(by_faults.values(), key=lambda run: not run.sequence))[:_EXAMPLES_MAX]

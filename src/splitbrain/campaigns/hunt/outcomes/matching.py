@@ -42,6 +42,17 @@ def have_different_causes(finding: Finding, other: Finding) -> bool:
     return None not in causes and causes[0] != causes[1]
 
 
+def with_known_id(
+    finding: Finding, findings: Mapping[str, Finding], known: Sequence[KnownFinding]
+) -> Finding | None:
+    """Return the one of ``findings`` that has the ID of an entry which lists this one's symptoms."""
+    for entry in known:
+        other = findings.get(entry.id)
+        if other and not other.merged_into and _scope(other) == _scope(finding):
+            return other
+    return None
+
+
 def new_id(
     finding: Finding, findings: Mapping[str, Finding], known: Sequence[KnownFinding]
 ) -> str:
@@ -49,9 +60,8 @@ def new_id(
     name = finding.default_id(with_workload=_has_plugin_workload(finding))
     if known:
         name = known[0].id
-    taken = {each.name for each in findings.values()}
     names = (name if number == 1 else f"{name}-{number}" for number in count(1))
-    return next(each for each in names if each not in taken)
+    return next(each for each in names if each not in findings)
 
 
 def _cause(finding: Finding) -> tuple[frozenset[str], str] | None:

@@ -123,7 +123,7 @@ class FollowUps:
         """Describe the running tasks, by number."""
         descriptions = {}
         for number, started in self._started.items():
-            names = " and ".join(case.finding.name for case in started.cases)
+            names = " and ".join(case.finding.key for case in started.cases)
             descriptions[number] = f"{started.follow_up.purpose} {names}"
             task = started.follow_up.task
             if isinstance(task, Run) and not task.spec.is_simulated:

@@ -97,7 +97,7 @@ class HuntState:
                 if finding.is_open:
                     store_record(finding, self.records.directory)
             except (SplitbrainError, OSError) as error:
-                self.complain_once(f"cannot store the failure rate of {finding.name}: {error}")
+                self.complain_once(f"cannot store the failure rate of {finding.key}: {error}")
 
     def save(self) -> None:
         try:

@@ -24,6 +24,7 @@ from splitbrain.campaigns.hunt.outcomes.matching import (
     have_same_cause,
     matching,
     new_id,
+    with_known_id,
 )
 from splitbrain.campaigns.hunt.request import HuntReporter
 from splitbrain.campaigns.hunt.tracking.cases import OpenCase, outcome_of
@@ -158,12 +159,10 @@ class Triage:
     def _record_failure(
         self, failure: Failure, case: OpenCase, matches: Sequence[Finding]
     ) -> None:
-        # A finding of an earlier version has no ID, so it cannot take a run of another workload.
-        earlier = next((it for it in matches if it.id or it.key == case.finding.key), None)
+        findings, entries = self._state.total.findings, self._known_entries(failure)
+        earlier = matches[0] if matches else with_known_id(case.finding, findings, entries)
         if earlier is None:
-            findings = self._state.total.findings
-            name = new_id(case.finding, findings, self._known_entries(failure))
-            case.finding = replace(case.finding, id=name)
+            case.finding = replace(case.finding, id=new_id(case.finding, findings, entries))
             self._record(case.finding)
         else:
             case.finding = replace(case.finding, id=earlier.id)
@@ -217,7 +216,7 @@ class Triage:
 
     def _merge(self, finding: Finding, *, into: Finding) -> None:
         """Make one finding a part of another. The better of their tests remains."""
-        if finding.key == into.key or finding.gone or not (finding.id and into.id):
+        if finding.key == into.key or finding.gone:
             return
         own = self._state.own.findings.get(finding.key)
         self._record(replace(finding, id=into.id, runs=own.runs if own else 0, last_seen=""))
@@ -249,7 +248,7 @@ class Triage:
                 case.update(task, reply, failures)
                 continue
             if isinstance(reply.value, BrokenRun):
-                self._reporter.complain(f"{case.finding.name}: {reply.value.sentence}")
+                self._reporter.complain(f"{case.finding.key}: {reply.value.sentence}")
             self._follow_ups.cases.remove(case)
             self._report_finding(case.finding)
         if isinstance(task, Run):
