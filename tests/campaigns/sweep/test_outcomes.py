@@ -132,6 +132,23 @@ def test_replay_repeats_a_failure_from_another_directory(project, tmp_path_facto
 
 
 @pytest.mark.deep
+def test_verify_repeats_the_failed_attempt_until_it_is_fixed(project, tmp_path_factory):
+    execute(project, "pytest", "outcomes.py::TestCase::test_invalid_assertion")
+    sweep, elsewhere = (project / "store/latest").resolve(), tmp_path_factory.mktemp("other")
+    assert execute(elsewhere, "splitbrain", "verify", sweep / "runs/1").returncode == 2
+    assert execute(elsewhere, "splitbrain", "verify", sweep, "-o", "a=b").returncode == 2
+    done = execute(elsewhere, "splitbrain", "verify", sweep, "--json")
+    assert done.returncode == 1
+    assert (elsewhere / json.loads(done.stdout)["build"]["report"]).is_file()
+    source = project / "outcomes.py"
+    source.write_text(source.read_text().replace("assert not goes_wrong(", "goes_wrong("))
+    assert execute(elsewhere, "splitbrain", "verify", sweep).returncode == 0
+    assert len(list(elsewhere.glob("store/sweep/2*"))) == 1
+    source.write_text("def")
+    assert execute(elsewhere, "splitbrain", "verify", sweep, "--bisect").returncode == 125
+
+
+@pytest.mark.deep
 def test_replay_gives_the_exit_code_of_any_attempt(project):
     execute(project, "pytest", "outcomes.py::TestCase::test_unknown_error")
     sweep = (project / "store/latest").resolve()
@@ -158,6 +175,7 @@ def test_replay_repeats_an_attempt_of_the_command(project, tmp_path_factory):
     done = execute(elsewhere, "splitbrain", "replay", sweep / "runs/2", "--results-dir=new")
     assert done.returncode == 0
     assert is_valid(elsewhere / "new/latest/sweep.json")
+    assert execute(elsewhere, "splitbrain", "verify", sweep).returncode == 1
 
 
 @pytest.mark.deep

@@ -1,0 +1,224 @@
+"""``splitbrain verify``, its pytest fixture, and ``run DIR`` on another build."""
+
+import json
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from splitbrain.campaigns.shrink.pytest_file import python_test
+from splitbrain.campaigns.subjects import subject_of
+from splitbrain.campaigns.verify import stored
+from splitbrain.errors import HostError
+from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.record import FindingRecord, read_records, write_record
+from splitbrain.runner.catalog import make_system
+from tests.results.test_schema import strict_validator
+
+PLUGIN = Path(__file__).with_name("forgetful_store.py").read_text()
+TEST = "run register --load store.py --system forgetful --nodes 1 --concurrency 1 -o keys=1"
+SIMULATION = f"{TEST} --on sim --time-limit 1 -o catch-up-seconds=0.1 --seed".split()
+CLIENT = f"{sys.executable} -S {Path(__file__).with_name('stand_in_client.py')}"
+SYSTEM_FILE = f"""
+command = "{sys.executable} -m splitbrain.skeletons.stand_in {{address}} {{data}}"
+client = "./client"
+nodes = 1
+[options]
+"""
+
+
+def build(name="store.py", bug="seed % 2 == 1", other="False"):
+    text = PLUGIN.replace('"False"', repr(other)).replace('"seed % 2 == 1"', repr(bug))
+    Path(name).write_text(text)
+    return name
+
+
+@pytest.fixture
+def finding(invoke, monkeypatch):
+    """A simulation that fails with seed 1. Every second seed fails."""
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)  # the plugin changes within a second
+    monkeypatch.setattr(stored, "_SIMULATED_RUNS", 2)
+    build()
+    result = invoke(*SIMULATION, 1)
+    assert result.exit_code == 1, result.output
+    return Path("store/latest").resolve()
+
+
+@pytest.fixture
+def verify(invoke):
+    def call(*arguments, code):
+        result = invoke("verify", *arguments, "--json")
+        assert result.exit_code == code, result.output
+        output = json.loads(result.stdout)
+        strict_validator("verify").validate(output)
+        return output
+
+    return call
+
+
+def measure(directory, failed, tried, **fields):
+    identity = subject_of(directory).record.identity
+    write_record(directory, FindingRecord(identity=identity, rate=Counts(failed, tried), **fields))
+
+
+def test_a_verification_before_the_fix_measures_the_rate_for_the_one_after_it(
+    invoke, verify, finding
+):
+    files = {path: path.read_bytes() for path in finding.rglob("*") if path.is_file()}
+    before = verify("store/latest", code=1)
+    assert before["build"]["same_seed"] == "failed"
+    assert before["recorded"] == {"failed": 1, "tried": 2}
+    assert Path(before["build"]["report"]).is_file()
+    assert verify("store/latest", "--runs", 2, code=1)["recorded"] == before["recorded"]
+
+    build(bug="False")
+    runs = set(finding.parent.iterdir())
+    after = invoke("verify", "store/latest")
+    assert after.exit_code == 0, after.output
+    assert "did not occur in 9 runs (confidence 95%)" in after.stdout
+    assert "the original seed passed; other seeds: 0 failed, 9 passed" in after.stdout
+    assert set(finding.parent.iterdir()) == runs
+    assert Path("store/latest").resolve() == finding
+    assert [record.rate for record in read_records(finding)] == [Counts(1, 2)]
+    assert all(path.read_bytes() == content for path, content in files.items())
+
+
+def test_a_change_that_only_moves_the_bug_to_other_seeds_is_no_fix(verify, finding):
+    output = verify(finding, "--load", build("moved.py", bug="seed == 4"), code=1)
+    assert (output["build"]["same_seed"], output["build"]["passed"]) == ("passed", 2)
+
+
+def test_the_old_build_supplies_the_rate(verify, finding):
+    new, old = build("new.py", bug="False"), build("old.py", bug="True")
+    output = verify(finding, "--load", new, "--old-load", old, code=0)
+    assert output["rate"] == output["recorded"] == {"failed": 2, "tried": 2}
+    assert output["build"]["passed"] == 3
+    output = verify(finding, "--load", new, "--old-load", new, code=3)
+    assert output["reason"] == "old-build-passes"
+
+
+def test_another_finding_counts_neither_way(verify, finding):
+    measure(finding, 5, 5)
+    build(bug="False", other="seed % 2 == 0")
+    runs = verify(finding, code=0)["build"]
+    assert (runs["passed"], runs["other"]) == (3, 3)
+    assert sum(other["runs"] for other in runs["other_findings"]) >= 3
+    assert all(Path(other["report"]).is_file() for other in runs["other_findings"])
+
+
+def test_the_rate_of_a_changed_test_or_in_a_read_only_run_is_not_saved(
+    verify, finding, monkeypatch
+):
+    assert verify(finding, "-o", "keys=2", code=1)["recorded"] is None
+
+    def fail(*_):
+        raise HostError("read-only")
+
+    monkeypatch.setattr(stored, "write_record", fail)  # permissions do not restrict root
+    assert verify(finding, code=1)["recorded"] is None
+    assert not read_records(finding)
+
+
+def test_a_shrunk_run_is_repeated_if_it_has_a_rate(invoke, verify, finding):
+    invoke(*SIMULATION, 3)
+    shrunk = Path("store/latest").resolve()
+    measure(finding, 1, 2, shrunk=str(shrunk))
+    assert verify(finding, code=1)["test"] == str(finding)
+    measure(shrunk, 2, 2)
+    assert verify(finding, code=1)["test"] == str(shrunk)
+    assert verify(finding, "--original", code=1)["test"] == str(finding)
+
+
+@pytest.mark.parametrize(
+    ("flags", "code", "bisect_code"),
+    [
+        ("--load broken.py", 2, 125),
+        ("--load unstartable.py", 4, 125),
+        ("--load fixed.py --minutes 1ms", 3, 125),
+        ("--load missing.py", 2, 128),
+        ("-o kyes=1", 2, 128),
+        ("--old keys=many", 2, 128),
+        ("--kind none", 2, 128),
+        ("--confidence 95", 2, 128),
+        ("--unknown-flag", 2, 128),
+    ],
+)
+def test_a_bisection_skips_broken_builds_and_ends_at_a_malformed_request(
+    invoke, finding, flags, code, bisect_code
+):
+    build("fixed.py", bug="False")
+    Path("broken.py").write_text("def")
+    Path("unstartable.py").write_text(PLUGIN.replace("Store(self.spec.seed)", "1 / 0"))
+    assert invoke("verify", finding, *flags.split()).exit_code == code
+    assert invoke("verify", finding, *flags.split(), "--bisect").exit_code == bisect_code
+
+
+def test_the_generated_test_fails_only_for_its_finding(finding):
+    subject = subject_of(finding)
+    spec, identity = subject.run.spec, subject.record.identity
+    verdict = 'INVALID: lost write\n  3.070 s  process 6 wrote """a\\n"""'
+    system = make_system(spec, subject.catalog)
+    text = python_test(spec, system, "lost-write", verdict, identity=identity)
+    assert "95% confidence once 19 further seeds have passed" in text
+    text = text.replace("seed=1,", "seed=1, failure_rate=(5, 5),")
+    builds = {
+        "FAILED test_present": build("a.py"),
+        "FAILED test_moved": build("b.py", bug="seed == 2"),
+        "PASSED test_gone": build("c.py", bug="False", other="seed == 2"),
+        "SKIPPED test_hidden": build("d.py", bug="False", other="True"),
+        "FAILED test_unknown": "e.py",
+    }
+    Path("e.py").write_text(PLUGIN.replace("await asyncio.sleep(0.01)", "raise sb.Definite('down')"))
+    Path("conftest.py").write_text(
+        "from splitbrain.results.findings import decision\ndecision.UNDECIDED_MAX = 2"
+    )
+    Path("test_generated.py").write_text(
+        "\n".join(
+            text.replace("test_no_lost_write", name.split()[1]).replace("store.py", file)
+            for name, file in builds.items()
+        )
+    )
+    command = [sys.executable, "-m", "pytest", "-v", "-p", "no:cacheprovider", "test_generated.py"]
+    output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
+    for outcome, name in map(str.split, builds):
+        assert f"::{name} {outcome}" in output, output
+    assert "0 showed another finding and 2 were unknown" in output
+
+
+def write_system(directory, mistake="", options=""):
+    directory.mkdir(exist_ok=True)
+    (directory / "splitbrain.toml").write_text(SYSTEM_FILE + options)
+    (directory / "client").write_text(f"#!/bin/sh\nexec {CLIENT} {mistake}\n")
+    (directory / "client").chmod(0o755)
+
+
+@pytest.mark.processes
+def test_a_changed_system_file_takes_effect_in_any_directory(
+    invoke, verify, tmp_path, monkeypatch
+):
+    old, new = tmp_path / "old", tmp_path / "new"
+    write_system(old, "strings", "keys = 1\ntries = 1\nop-timeout = '5s'")
+    write_system(new)
+    monkeypatch.chdir(old)
+    test = "run register --load splitbrain.toml --time-limit 1 --concurrency 2 --seed 1"
+    assert invoke(*test.split(), "-o", "op-timeout=6", "-o", "catch-up-seconds=0.1").exit_code == 1
+    finding = Path("store/latest").resolve()
+    monkeypatch.chdir(tmp_path)
+
+    def options(*flags):
+        result = invoke("run", finding, *flags, "--dry-run", "--json")
+        output = json.loads(result.stdout)
+        stored_options = output.get("spec", output)["options"]
+        return [stored_options.get(name) for name in ("keys", "tries", "op-timeout")]
+
+    assert options() == [1, 1, 6]
+    write_system(old, "strings", "keys = 2\nop-timeout = '7s'")
+    assert options() == [2, None, 6]
+    assert options("-o", "keys=3", "-o", "op-timeout=500ms") == [3, None, 0.5]
+
+    assert verify(finding, "--runs", 2, code=1)["recorded"] == {"failed": 2, "tried": 2}
+    output = verify(finding, "--load", "new/splitbrain.toml", code=0)
+    assert output["build"]["passed"] == 3
+    (new / "client").unlink()
+    assert invoke("verify", finding, "--load", "new/splitbrain.toml", "--bisect").exit_code == 125
