@@ -62,12 +62,16 @@ class Drawn(Scripted):
 @pytest.fixture(autouse=True)
 def removed(monkeypatch):
     paths = []
-    monkeypatch.setattr(execution, "remove_directory", lambda path, **_: paths.append(path.name))
+    monkeypatch.setattr(
+        execution, "remove_directory", lambda path, **_: paths.append(path.name)
+    )
     return paths
 
 
 def verification(new, old=None, earlier=(3, 3), **arguments):
-    return Verification(Identity.of(BUG), Counts(*earlier), new, old, confidence=0.95, **arguments)
+    return Verification(
+        Identity.of(BUG), Counts(*earlier), new, old, confidence=0.95, **arguments
+    )
 
 
 @pytest.mark.parametrize(
@@ -93,7 +97,11 @@ def verification(new, old=None, earlier=(3, 3), **arguments):
 def test_only_failures_and_passes_decide(new, old, answer, reason, runs):
     build = Scripted(new)
     test = verification(build, old and Scripted(old))
-    assert (test.run(math.inf, lambda: False), test.answer, build.count) == (reason, answer, runs)
+    assert (test.run(math.inf, lambda: False), test.answer, build.count) == (
+        reason,
+        answer,
+        runs,
+    )
 
 
 def test_the_first_run_of_each_finding_is_kept(removed):

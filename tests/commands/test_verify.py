@@ -59,7 +59,9 @@ def verify(invoke):
 
 def measure(directory, failed, tried, **fields):
     identity = subject_of(directory).record.identity
-    write_record(directory, FindingRecord(identity=identity, rate=Counts(failed, tried), **fields))
+    write_record(
+        directory, FindingRecord(identity=identity, rate=Counts(failed, tried), **fields)
+    )
 
 
 def test_a_verification_before_the_fix_measures_the_rate_for_the_one_after_it(
@@ -169,7 +171,9 @@ def test_the_generated_test_fails_only_for_its_finding(finding):
         "SKIPPED test_hidden": build("d.py", bug="False", other="True"),
         "FAILED test_unknown": "e.py",
     }
-    Path("e.py").write_text(PLUGIN.replace("await asyncio.sleep(0.01)", "raise sb.Definite('down')"))
+    Path("e.py").write_text(
+        PLUGIN.replace("await asyncio.sleep(0.01)", "raise sb.Definite('down')")
+    )
     Path("conftest.py").write_text(
         "from splitbrain.results.findings import decision\ndecision.UNDECIDED_MAX = 2"
     )
@@ -179,7 +183,15 @@ def test_the_generated_test_fails_only_for_its_finding(finding):
             for name, file in builds.items()
         )
     )
-    command = [sys.executable, "-m", "pytest", "-v", "-p", "no:cacheprovider", "test_generated.py"]
+    command = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-v",
+        "-p",
+        "no:cacheprovider",
+        "test_generated.py",
+    ]
     output = subprocess.run(command, capture_output=True, text=True, check=False).stdout
     for outcome, name in map(str.split, builds):
         assert f"::{name} {outcome}" in output, output
@@ -202,7 +214,9 @@ def test_a_changed_system_file_takes_effect_in_any_directory(
     write_system(new)
     monkeypatch.chdir(old)
     test = "run register --load splitbrain.toml --time-limit 1 --concurrency 2 --seed 1"
-    assert invoke(*test.split(), "-o", "op-timeout=6", "-o", "catch-up-seconds=0.1").exit_code == 1
+    assert (
+        invoke(*test.split(), "-o", "op-timeout=6", "-o", "catch-up-seconds=0.1").exit_code == 1
+    )
     finding = Path("store/latest").resolve()
     monkeypatch.chdir(tmp_path)
 
@@ -221,4 +235,6 @@ def test_a_changed_system_file_takes_effect_in_any_directory(
     output = verify(finding, "--load", "new/splitbrain.toml", code=0)
     assert output["build"]["passed"] == 3
     (new / "client").unlink()
-    assert invoke("verify", finding, "--load", "new/splitbrain.toml", "--bisect").exit_code == 125
+    assert (
+        invoke("verify", finding, "--load", "new/splitbrain.toml", "--bisect").exit_code == 125
+    )

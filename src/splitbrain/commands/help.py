@@ -15,7 +15,17 @@ from splitbrain.env.platforms import ONLY_LINUX, Platforms, require_platform
 COMMAND_GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
     "Find bugs": ("sweep", "hunt", "run", "check"),
     "More ways to test": ("demo", "drill", "experiment", "mark"),
-    "Analyze": ("report", "serve", "replay", "shrink", "known", "compare", "trends", "export"),
+    "Analyze": (
+        "report",
+        "serve",
+        "replay",
+        "shrink",
+        "verify",
+        "known",
+        "compare",
+        "trends",
+        "export",
+    ),
     "Set up": ("list", "doctor", "new", "check-client", "image", "completion", "heal", "prune"),
     "minitikv": ("up", "edge", "operator", "selftest"),
 }

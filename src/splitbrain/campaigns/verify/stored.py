@@ -302,6 +302,8 @@ def _output(
 
 
 def _headline(identity: Identity, verification: Verification, reason: Reason | None) -> str:
+    if reason == "old-build-passes" and verification.old and verification.old.has_failed:
+        return "CANNOT TELL: the old build fails only with the original seed"
     if reason is not None:
         return f"CANNOT TELL: {_REASONS[reason]}"
     if verification.answer == "present":

@@ -136,7 +136,10 @@ def _evidence(output: VerifyOutput) -> Iterator[tuple[str, str]]:
             f"with the bug, this many passes have a chance of {percent(output.chance)}",
         )
         rare = 1 - (1 - output.confidence) ** (1 / build.passed)
-        yield "limit", f"a failure in less than {rare:.0%} of the runs could have been missed"
+        yield (
+            "limit",
+            f"a remaining rate below {rare:.0%} could be missed; --runs lowers this limit",
+        )
     for label, runs in (("problem", build), ("old", old)):
         if runs and runs.problem:
             yield label, runs.problem
