@@ -8,7 +8,13 @@ from pathlib import Path
 from splitbrain import TestSpec
 from splitbrain.contracts.spec import ScheduledFault
 from splitbrain.history.history import History
-from splitbrain.results.merged_log import merged_lines_until, merged_log_of, write_merged_log
+from splitbrain.results.logs import UntimedLine, log_lines_around
+from splitbrain.results.merged_log import (
+    merged_lines,
+    merged_lines_until,
+    merged_log_of,
+    write_merged_log,
+)
 from splitbrain.results.runs import StoredRun
 from splitbrain.results.tracebacks import crash_traceback
 
@@ -82,3 +88,44 @@ def test_traceback_of_an_exception_group_continues_with_its_cause() -> None:
     assert lines[-3] == "ExceptionGroup: tasks failed (1 sub-exception)"
     assert lines[-2].endswith('raise KeyError("x")')
     assert lines[-1] == "KeyError: 'x'"
+
+
+def test_real_logs_are_merged_by_arrival_and_unknown_times_are_marked(tmp_path: Path) -> None:
+    second, wall_ns = 10**9, 1_800_000_000 * 10**9  # 2027-01-15 08:00:00 UTC
+    logs = {
+        "n1": "1999-01-01 00:00:00 wrong clock\nin two parts\nlate\nafter the last sample\n",
+        # This log has no arrival times, as in a run of an earlier version.
+        "n2": "banner\nraft2027/01/15 08:00:02 elected\n  trace\n2027-01-15T09:00:09+01:00 zone\n",
+        "proxies": "not a node\n",
+    }
+    (tmp_path / "logs").mkdir()
+    for name, text in logs.items():
+        (tmp_path / "logs" / f"{name}.log").write_text(text)
+    arrivals = ((logs["n1"].index("two"), 1), (logs["n1"].index("after"), 8))
+    records = "".join(f"{size} {wall_ns + time_s * second}\n" for size, time_s in arrivals)
+    (tmp_path / "logs" / "n1.times").write_text(records + "999 18")  # cut off by a kill
+    run = StoredRun(
+        path=tmp_path,
+        spec=TestSpec(workload="register", nodes=("n1", "n2")),
+        history=History(()),
+        faults=(ScheduledFault(time_ns=3 * second, f="start-kill", targets=("n2",), id="1"),),
+        events=({"kind": "test-start", "time_ns": 0, "wall_ns": wall_ns},),
+        log_tails=logs,
+    )
+    assert [line.text for line in merged_lines(run)] == [
+        "           ? n2     banner",
+        "    1.000000 n1     1999-01-01 00:00:00 wrong clock",
+        "    1.000000 n1     in two parts",
+        "    2.000000 n2     raft2027/01/15 08:00:02 elected",
+        "           ? n2       trace",
+        "    3.000000 fault  n2 was killed",
+        "    8.000000 n1     late",
+        "           ? n1     after the last sample",
+        "    9.000000 n2     2027-01-15T09:00:09+01:00 zone",
+    ]
+    near = log_lines_around(tmp_path / "logs", [8 * second], wall_ns)
+    assert [(line.text, isinstance(line, UntimedLine)) for line in near["n1"]] == [
+        ("late", False),
+        ("after the last sample", True),
+    ]
+    assert near["n2"] == [(9 * second, "zone")]

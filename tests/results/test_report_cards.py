@@ -20,7 +20,7 @@ from splitbrain.history.history import History
 from splitbrain.history.jsonl import read_history
 from splitbrain.history.op import NEMESIS, Op
 from splitbrain.results.bands import Application
-from splitbrain.results.logs import log_lines_around, started_wall_ns
+from splitbrain.results.logs import UntimedLine, log_lines_around, started_wall_ns
 from splitbrain.results.report import ReportData, build_report
 from splitbrain.results.report import cards as copies
 from splitbrain.results.report.frame import frame_of
@@ -311,6 +311,16 @@ def test_card_shows_node_logs_and_events() -> None:
     assert "too late" not in section
     assert "lease: term 3" in section
     assert "2 lines" in section, "an event that duplicates a log line is omitted"
+
+
+def test_report_invents_neither_times_nor_terms() -> None:
+    lines = {"n7": [UntimedLine(6_543_000_000, "no timestamp")]}
+    event = {"time_ns": 6 * SECOND, "node": "n4", "kind": "leader", "term": 77}
+    assert "term 77" in build_report(data_of(STALE, events=[event]))
+    html = build_report(data_of(STALE, log_lines=lines, events=[{**event, "polled": True}]))
+    assert "no timestamp" in html
+    assert "by polling the nodes" in html
+    assert not any(text in html for text in ("6.54", "term 77", "as reported by the nodes"))
 
 
 # --- copyable text and other cards ----------------------------------------------------------------

@@ -60,10 +60,12 @@ class NodeRecord(msgspec.Struct, frozen=True, kw_only=True):
         commands: each distinct way in which it was started, in order.
         omitted: why a file is not in ``data.tar.gz``, by its path. The path ``.`` stands for all
             files that are neither in the archive nor listed.
+        large_config: the files that are too large for ``config``, such as a copy of a program.
     """
 
     commands: tuple[Command, ...]
     omitted: Mapping[str, str] = {}
+    large_config: tuple[str, ...] = ()
 
 
 def node_directory(run: Path, node: str) -> Path:

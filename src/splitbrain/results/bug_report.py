@@ -199,7 +199,10 @@ def omissions(report: BugReport) -> list[str]:
             if len(names) > _OMITTED_MAX:
                 names[_OMITTED_MAX:] = [plural(len(names) - _OMITTED_MAX, "other file")]
             nodes_by_text.setdefault(f"{and_list(names)} ({reason})", []).append(node)
+        for name in record.large_config:
+            nodes_by_text.setdefault(f"{name} (too large for a configuration file)", []).append(
+                node
+            )
     return [
-        f"Left out of the data of {and_list(nodes)}: {text}."
-        for text, nodes in nodes_by_text.items()
+        f"Not kept from {and_list(nodes)}: {text}." for text, nodes in nodes_by_text.items()
     ]

@@ -95,6 +95,8 @@ def test_a_crash_between_two_runs_is_reported(tmp_path):
     first, second = results_of(specs, catalogs, tmp_path / "runs")
     assert not first.invalid
     assert "n1 crashed" in second.sentence
+    assert (second.directory / "postmortem/nodes/n1/data.tar.gz").exists()
+    assert not (first.directory / "data").exists()
 
 
 @pytest.mark.deep

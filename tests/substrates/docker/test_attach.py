@@ -21,6 +21,7 @@ from splitbrain.contracts.fault import Fault
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.testbed import Program, Testbed
 from splitbrain.errors import HostError, RequestError, SplitbrainError, UnknownName, Unsupported
+from splitbrain.results.logs import real_lines, started_wall_ns
 from splitbrain.substrates.clocks.vdso import find_vdso, mappings, own_vdso
 from splitbrain.substrates.docker.borrowed import make_targets
 from splitbrain.substrates.docker.node import pid_mismatch
@@ -126,6 +127,8 @@ def test_paused_and_stopped_containers_return_to_that_state(
     assert [project.state(node) for node in NODES] == ["running", "paused", "exited"]
     project.assert_as_before("n3")
     assert (case.directory / "logs" / "n3.log").read_text() == "hello\n"
+    (line,) = real_lines(case.directory / "logs" / "n3.log", started_wall_ns(case.events))
+    assert line.time_ns > 0
 
 
 @pytest.mark.processes

@@ -28,6 +28,7 @@ from splitbrain.substrates.real.disk import synced_directory
 from splitbrain.substrates.real.node import write_files
 from splitbrain.substrates.tools.data_archive import REST, pack_directory
 
+_CONFIG_BYTES_MAX: Final = 1_000_000
 _SECRET_NAME: Final = re.compile(r"PASSWORD|SECRET|(TOKEN|PASSWD|(^|_)(PASS|KEY|AUTH)|_PWD)$")
 _SECRET_MIN: Final = 6
 """A shorter value, such as ``true``, would also match unrelated text."""
@@ -74,11 +75,13 @@ class NodeFiles:
         directory.mkdir(parents=True, exist_ok=True)
         secrets = sorted(set(_secrets(programs)), key=len, reverse=True)
         files = {
-            name: _masked(content, secrets)
-            for program in programs
-            for name, content in program.files.items()
+            name: content for program in programs for name, content in program.files.items()
         }
-        write_files(node, str(directory / "config"), files)
+        large = tuple(
+            name for name, content in files.items() if len(content) > _CONFIG_BYTES_MAX
+        )
+        config = {name: _masked(files[name], secrets) for name in files if name not in large}
+        write_files(node, str(directory / "config"), config)
         commands = (
             Command(
                 argv=tuple(_masked_text(word, secrets) for word in program.argv),
@@ -91,6 +94,7 @@ class NodeFiles:
         return NodeRecord(
             commands=tuple(dict.fromkeys(commands)),
             omitted={_masked_text(name, ()): reason for name, reason in omitted},
+            large_config=large,
         )
 
     def _save_data(self, node: str, path: Path) -> Mapping[str, str]:
