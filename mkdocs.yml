@@ -21,6 +21,7 @@ nav:
           - guides/stacks.md
       - Test a database or service:
           - guides/hunting.md
+          - guides/verifying.md
           - guides/running.md
           - guides/faults.md
           - guides/where-nodes-run.md
@@ -76,6 +77,7 @@ nav:
           - reference/runs.md
           - reference/hunts.md
           - reference/shrinking.md
+          - reference/verifying.md
           - reference/simulation.md
           - reference/substrates.md
           - reference/kubernetes.md

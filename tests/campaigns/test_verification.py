@@ -105,7 +105,7 @@ def test_only_failures_and_passes_decide(new, old, answer, reason, runs):
 
 
 def test_the_first_run_of_each_finding_is_kept(removed):
-    test = verification(Scripted("POOUUFFP"), runs_min=4)
+    test = verification(Scripted("POOUUFFP"), is_measured=lambda counts: counts.tried >= 4)
     test.run(math.inf, lambda: False)
     runs = test.new.summary(test.identity)
     assert (runs.failed, runs.passed, runs.other, runs.unknown) == (2, 2, 2, 2)

@@ -168,7 +168,7 @@ class _Screen(LiveScreen):
     type=click.IntRange(min=1),
     metavar="N",
     help="Continue until at least this many runs have failed or passed, to measure the failure "
-    "rate. Default: 1, or 20 for a simulation whose rate is unknown.",
+    "rate. Default: 1, or up to 20 for a simulation whose rate is unknown.",
 )
 @click.option(
     "--bisect", is_flag=True, help="Use the exit codes of 'git bisect run': 0, 1, 125 and 128."

@@ -119,7 +119,8 @@ class Verification:
 
     Args:
         earlier: how often the test failed with the bug. With an old build, its runs are used instead.
-        runs_min: the number of runs that must fail or pass, even if the answer is known earlier.
+        is_measured: whether the new build's counts suffice. Until then, runs continue even if the
+            answer is known.
 
     Attributes:
         identity: the finding, with the other findings that have occurred beside it.
@@ -133,11 +134,11 @@ class Verification:
         old: Build | None = None,
         *,
         confidence: float,
-        runs_min: int = 0,
+        is_measured: Callable[[Counts], bool] = lambda _: True,
     ) -> None:
         self.identity = identity
         self.new, self.old = Arm(new), old and Arm(old)
-        self._earlier, self._confidence, self._runs_min = earlier, confidence, runs_min
+        self._earlier, self._confidence, self._is_measured = earlier, confidence, is_measured
 
     @property
     def decision(self) -> Decision:
@@ -156,7 +157,7 @@ class Verification:
         """Repeat the test. Return None if there is an answer, and otherwise the reason."""
         end_s = time.monotonic() + seconds
         arm, reason = self.new, None
-        while self.answer == "unknown" or self.decision.counts.tried < self._runs_min:
+        while self.answer == "unknown" or not self._is_measured(self.decision.counts):
             reason = "interrupted" if is_interrupted() else self._obstacle()
             if reason is None and time.monotonic() >= end_s:
                 reason = "budget"

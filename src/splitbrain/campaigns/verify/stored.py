@@ -6,6 +6,7 @@ import shlex
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -33,8 +34,8 @@ from splitbrain.runner.rerun import rerun_spec, stored_plugins
 from splitbrain.runner.resolve import check_options
 from splitbrain.runner.specify import options_of
 
-_SIMULATED_RUNS: Final = 20
-"""The number of other seeds that measure the failure rate of a simulation."""
+_SIMULATED_RUNS, _SIMULATED_FAILURES = 20, 3
+"""Other seeds measure the failure rate of a simulation, until either number is reached."""
 _BUILD_OPTIONS: Final = frozenset({"binaries", "image"})
 """Any other option may change the test, and with it the failure rate."""
 _REASONS: Final[dict[Reason, str]] = {
@@ -124,19 +125,25 @@ def verify(request: VerifyRequest, display: Display) -> VerifyOutput:
     else:
         plan = _run_plan(path, kind, request, display, signals, show_progress)
     display.note("finding", ", ".join(plan.record.identity.symptoms))
-    is_unmeasured = plan.is_simulated and not plan.record.rate.tried and plan.old is None
     verification = Verification(
         plan.record.identity,
         plan.record.rate,
         plan.new,
         plan.old,
         confidence=request.confidence,
-        runs_min=request.runs_min or (_SIMULATED_RUNS if is_unmeasured else 0),
+        is_measured=partial(_is_measured, plan, request.runs_min),
     )
     with _keeping_latest(request.store), signals.campaign():
         reason = verification.run(request.seconds, is_interrupted)
         recorded = _save(plan, verification, display)
     return _output(plan, verification, reason, recorded, time.monotonic() - began_s)
+
+
+def _is_measured(plan: _Plan, runs_min: int, counts: Counts) -> bool:
+    """The failure of a simulation's own seed gives no rate, so other seeds follow by default."""
+    if runs_min or not plan.is_simulated or plan.record.rate.tried or plan.old:
+        return counts.tried >= runs_min
+    return counts.tried >= _SIMULATED_RUNS or counts.failed >= _SIMULATED_FAILURES
 
 
 def _attempt_plan(path: Path, request: VerifyRequest, display: Display) -> _Plan:
@@ -306,10 +313,11 @@ def _headline(identity: Identity, verification: Verification, reason: Reason | N
         return "CANNOT TELL: the old build fails only with the original seed"
     if reason is not None:
         return f"CANNOT TELL: {_REASONS[reason]}"
+    name = identity.symptoms[0].partition(":")[0]  # without the message of a crash
     if verification.answer == "present":
-        return f"PRESENT: {identity.symptoms[0]} occurred again"
+        return f"PRESENT: {name} occurred again"
     decision = verification.decision
     return (
-        f"GONE: {identity.symptoms[0]} did not occur in {plural(decision.counts.tried, 'run')} "
+        f"GONE: {name} did not occur in {plural(decision.counts.tried, 'run')} "
         f"(confidence {percent(decision.confidence)})"
     )
