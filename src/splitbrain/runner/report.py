@@ -63,12 +63,10 @@ def cause_of(run: StoredRun, result: Result, parts: Parts) -> str:
     anomalies = findings(result)
     if not anomalies:
         return _link_diagnosis(run, result)
-    return explanation_of(anomalies[0].anomaly, run, result, parts)
+    return explanation_of(anomalies[0].anomaly, run, parts)
 
 
-def explanation_of(
-    anomaly: Anomaly, run: StoredRun | RunResult, result: Result, parts: Parts
-) -> str:
+def explanation_of(anomaly: Anomaly, run: StoredRun | RunResult, parts: Parts) -> str:
     """Return the system's explanation of an anomaly and the leaders at that time, or ""."""
     kind, settings = anomaly.kind, _server_settings(run)
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
@@ -106,7 +104,7 @@ def similar_to(anomaly: Anomaly, run: StoredRun | RunResult, parts: Parts) -> st
     bands = with_leaders(bands_of(run.history, run.faults), run.events, run.spec.nodes)
     evidence = _evidence(anomaly, run, bands)
     bugs = parts.system.similar_bugs(run.spec, anomaly.kind, settings, evidence)
-    return bugs and f"{bugs}; similar symptoms do not show that this is the same bug"
+    return bugs and f"{bugs}; this run may have found a different bug"
 
 
 def _server_settings(run: StoredRun | RunResult) -> Mapping[str, str] | None:

@@ -49,7 +49,17 @@ _SCRIPTS = (
     "data.js", "view.js", "charts.js", "timeline.js", "operations.js", "anomalies.js", "copy.js",
     "page.js",
 )  # fmt: skip
-_SHOWN_FACTS = ("cause", "command", "commands", "outside", "run", "server", "times", "version")
+_SHOWN_FACTS = (
+    "cause",
+    "command",
+    "commands",
+    "outside",
+    "run",
+    "server",
+    "similar",
+    "times",
+    "version",
+)
 _LISTED_MAX = 500
 _LINE_MAX = 300
 
@@ -164,7 +174,7 @@ def _context(page: Page) -> dict[str, Any]:
         "spec": data.spec,
         **{
             name: str(facts.get(name) or "")
-            for name in ("version", "cause", "run", "commit", "server")
+            for name in ("version", "cause", "similar", "run", "commit", "server")
         },
         "numbers": {
             "all": sum(outcome_counts),

@@ -64,7 +64,8 @@ class Suspects:
         # Nodes that recover from the same data repeat the same mistake, and then form a majority.
         if all(self._restarts(other, time_ns) for other in self._nodes if other != node):
             return None
-        return Suspect(node=node, sign="replica", time_ns=time_ns)
+        compared_ns = max((step.time_ns for step in anomaly.steps), default=time_ns)
+        return Suspect(node=node, sign="replica", time_ns=compared_ns)
 
     def of_stuck_cluster(self) -> Suspect | None:
         """Return the node that did not recover, if all others did."""

@@ -47,7 +47,7 @@ def evidence_of(run: RunResult, catalog: Catalog) -> dict[str, AnomalyEvidence]:
         is_first = kind.example == first_kinds[0].example
         verdict = run if is_first else text
         details = verdict.details
-        cause = run.cause if is_first else explanation_of(kind.example, run, run.result, parts)
+        cause = run.cause if is_first else explanation_of(kind.example, run, parts)
         if cause:
             details = (*details, f"cause   {cause} (likely, but not certain)")
         if similar := similar_to(kind.example, run, parts):
