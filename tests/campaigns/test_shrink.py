@@ -6,17 +6,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from splitbrain.campaigns.shrink import search as shrink_nodes
 from splitbrain.campaigns.shrink.execution import shrink_spec, write_small_run
-from splitbrain.campaigns.shrink.search import Search, SearchOnNodes, minimize
-from splitbrain.checkers.verdict import Anomaly, Result
-from splitbrain.contracts.spec import ScheduledFault, ScriptedOperation, TestSpec
-from splitbrain.history.history import History
-from splitbrain.history.op import NEMESIS, Op
-from splitbrain.results.runs import StoredRun, read_run
+from splitbrain.campaigns.shrink.search import Search, minimize
+from splitbrain.campaigns.shrink.spec import tidy_spec
+from splitbrain.contracts.spec import ScriptedOperation, TestSpec
+from splitbrain.harness.generator.simulate import invocations
+from splitbrain.harness.generator.threads import clients
+from splitbrain.results.runs import read_run
 from splitbrain.runner import catalog as catalogs
 from splitbrain.runner.request import ARGUMENTS, run_trial
-from splitbrain.runner.result import RunResult
 from tests.runs import run_in_memory
 
 
@@ -76,6 +74,7 @@ def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     assert shrunk.operations <= 20
     small = write_small_run(shrunk, kind, catalog, tmp_path)
     assert small.finished.report.is_file()
+    assert small.diagnosis.needs == ("partition",)
 
     test = runpy.run_path(str(small.test))[small.test.stem]
     arguments = {}
@@ -94,80 +93,26 @@ def test_lost_write_shrinks_to_a_short_pytest_file(tmp_path):
     assert "recovery-seconds" not in arguments.get("options", {})
 
 
-class Nodes:
-    """Fakes real nodes. With a partition and at least three nodes, every second run fails."""
-
-    def __init__(self):
-        self.runs = []
-
-    def run(self, spec, _catalog, *, store, on_directory, progress):
-        directory = store / "register" / str(len(self.runs))
-        directory.mkdir(parents=True)
-        on_directory(directory)
-        ops = [Op(time_ns=0, process=NEMESIS, type="info", f="phase", value={"phase": "main"})]
-        for fault in spec.schedule:
-            value = {"id": fault.id, "parameters": fault.parameters}
-            ops.append(
-                Op(time_ns=fault.time_ns, process=NEMESIS, type="info", f=fault.f, value=value)
-            )
-        for operation in spec.operations:
-            fields = {
-                "time_ns": operation.time_ns,
-                "process": operation.worker,
-                "f": operation.f,
-                "key": operation.key,
-            }
-            ops += [Op(type="invoke", **fields), Op(type="ok", **fields)]
-        history = History(sorted(ops, key=lambda op: op.time_ns))
-        evidence = tuple(op.index for op in history if op.f in ("lose", "find"))
-        has_partition = "start-partition" in {fault.f for fault in spec.schedule}
-        fails = (
-            len(evidence) == 4
-            and has_partition
-            and len(spec.nodes) > 2
-            and len(self.runs) % 2 == 0
-        )
-        anomaly = Anomaly(kind="lost-write", explanation="", ops=evidence)
-        verdict = "invalid" if fails else "valid"
-        result = Result(verdict=verdict, summary="", anomalies=(anomaly,) if fails else ())
-        self.runs.append((spec, fails))
-        recording = StoredRun(path=directory, spec=spec, history=history, faults=spec.schedule)
-        return RunResult(
-            spec=spec, directory=directory, result=result, sentence="", operations=0, seconds=1,
-            again="", in_memory=recording,
-        )  # fmt: skip
+@pytest.mark.parametrize("name", catalogs.builtin().workloads)
+def test_tidy_script_of_every_workload_differs_only_in_the_names_of_its_numbers(name):
+    workload = catalogs.make_workload(TestSpec(workload=name), catalogs.builtin())
+    ops = invocations(clients(workload.generator), max_ops=80, concurrency=5)
+    script = [ScriptedOperation(time_ns=0, f=op.f, key=op.key, value=op.value) for op in ops]
+    if name == "watch":  # its writers are further workers
+        script.append(ScriptedOperation(time_ns=0, f="write-many", value=[[3, None], [4, 10]]))
+    tidy = tidy_spec(TestSpec(workload=name, operations=tuple(script))).operations
+    pairs = {
+        pair
+        for old, new in zip(script, tidy, strict=True)
+        for pair in zip(leaves_of(old), leaves_of(new), strict=True)
+    }
+    assert len(pairs) == len({old for old, _ in pairs}) == len({new for _, new in pairs})
 
 
-def test_on_real_nodes_only_the_smallest_run_is_kept_and_its_failures_are_counted(
-    tmp_path, monkeypatch
-):
-    nodes = Nodes()
-    monkeypatch.setattr(shrink_nodes, "run", nodes.run)
-    functions = {30: "lose", 70: "find"}
-    spec = TestSpec(
-        workload="register",
-        schedule=[
-            ScheduledFault(time_ns=n * 10**9, f=f"{verb}-{word}", id=word)
-            for n, verb, word in [
-                (5, "start", "kill"),
-                (6, "stop", "kill"),
-                (8, "start", "partition"),
-                (12, "start", "pause"),
-            ]
-        ],
-        operations=[
-            ScriptedOperation(
-                time_ns=n * 10**8 + 10**10, worker=n % 10, f=functions.get(n, "read"), key=n % 4
-            )
-            for n in range(100)
-        ],
-    )
-    search = SearchOnNodes("lost-write", None, tmp_path, 1e9, lambda _best: None, attempts=5)
-    small = search.shrink(spec)
-    search.count()
-    assert (small.faults, small.nodes, small.operations) == (1, 3, 2)
-    assert small.tries < 50
-    failures = [fails for tested, fails in nodes.runs if tested == small.spec]
-    assert (search.tried, search.failed) == (5, sum(failures)) == (len(failures), sum(failures))
-    (directory,) = tmp_path.glob("register/*")
-    assert directory == search.run.directory == (tmp_path / "latest").resolve()
+def leaves_of(operation):
+    """Return the keys and the values in an operation, each with its role."""
+    if operation.f == "txn":
+        steps = operation.value
+        return [leaf for _, *step in steps for leaf in zip("kv", map(repr, step), strict=False)]
+    values = operation.value if isinstance(operation.value, list) else [operation.value]
+    return [("k", repr(operation.key)), *(("v", repr(value)) for value in values)]

@@ -8,14 +8,15 @@ import pytest
 from click.testing import CliRunner
 
 import splitbrain as sb
-from splitbrain.campaigns.shrink.reductions import Reductions
+from splitbrain.campaigns.shrink.plays import with_sequences
 from splitbrain.checkers.workloads.set_full import CHECKERS
 from splitbrain.cli import main
 from splitbrain.history.history import History
 from splitbrain.history.op import NEMESIS, Op
+from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.results.verdict_text import verdict_text
 from splitbrain.runner.catalog import builtin
-from splitbrain.runner.request import run_trial
+from splitbrain.runner.request import ARGUMENTS, run_trial
 from splitbrain.runner.specify import make_spec
 
 PLUGIN = """
@@ -69,13 +70,17 @@ def test_failure_is_explained_replayed_exported_and_shrunk(tmp_path):
     assert report.count('<small class="bad">the ') == 1
     assert "byte for byte" in cli("replay store/latest")
     assert "sequence-step" not in cli("export store/latest --format edn")
-    cli("shrink store/latest --minutes 0.05")
+    *_, cause, command = cli("shrink store/latest --minutes 0.05").splitlines()
+    assert cause.startswith(("cause   needs ", "open    "))
+    assert command.startswith("next    splitbrain verify store/register/")
     (path,) = (tmp_path / "store/latest").glob("test_*.py")
-    (marker,) = runpy.run_path(str(path))[path.stem].pytestmark
-    assert "sequence" not in str(marker.kwargs)
-    assert run_trial(
-        {"workload": "register", **marker.kwargs}, store=tmp_path, seed=marker.kwargs["seed"]
-    ).invalid
+    given = {}
+    runpy.run_path(str(path))[path.stem](
+        lambda name, **words: given.update(words, workload=name)
+    )
+    assert "sequence" not in str(given)
+    arguments = {name: given[name] for name in given.keys() & ARGUMENTS}
+    assert run_trial(arguments, store=tmp_path, seed=given["seed"]).invalid
 
 
 def test_sequence_that_does_not_count_is_reported_with_advice(tmp_path):
@@ -144,12 +149,10 @@ def test_reduction_keeps_only_what_the_remaining_sequences_use():
     }
     settings["options"] = {"tried-crash-points": "deposed-leader:a,sleeping-leader:b"}
     spec = make_spec(settings, builtin())
-    space = Reductions(spec, "lost-write", builtin(), is_invalid=True, fixed=frozenset())
-    steps = [step for step in space.of(spec) if step.setting in ("sequence", "fault")]
-    smaller = space.apply(spec, steps[:1])
+    crash_points = SequenceOptions.of(spec).crash_points
+    smaller = with_sequences(spec, ["sleeping-leader"], crash_points, builtin())
     assert (smaller.sequences, smaller.nemesis) == (("sleeping-leader",), ("pause",))
     assert smaller.options["tried-crash-points"] == "sleeping-leader:b"
-    assert space.apply(spec, steps) is None
 
 
 def test_drill_has_a_scenario_for_each_alternative(tmp_path):

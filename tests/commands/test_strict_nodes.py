@@ -153,9 +153,7 @@ def test_malformed_expression_is_rejected(run):
 
 
 @pytest.mark.deep
-def test_shrink_reduces_the_configuration_if_the_recorded_schedule_does_not_fail(
-    tmp_path, invoke
-):
+def test_shrink_finds_the_cause_of_a_failure_that_no_script_reproduces(tmp_path, invoke):
     """The server has its flaw only in runs without a script, like a race that a replay misses."""
     plugin = PLUGIN.replace("FLAW", '"" if spec.operations else "asserts"')
     (tmp_path / "pair.py").write_text(f"SERVER = {SERVER!r}\n{plugin}")
@@ -165,11 +163,12 @@ def test_shrink_reduces_the_configuration_if_the_recorded_schedule_does_not_fail
         "--option", "targets=all", "--option", "keys=2", "--results-dir", "first",
     )  # fmt: skip
     assert first.exit_code == 1, first.output
-    shrunk = invoke("shrink", "first/latest", "--minutes", 1.5, "--attempts", 2, "--json")
+    shrunk = invoke("shrink", "first/latest", "--minutes", 4, "--attempts", 2, "--json")
     assert shrunk.exit_code == 0, shrunk.output
     row = json.loads(shrunk.stdout)
-    assert row["tried"] == 2
+    assert row["failed"] == row["tried"] >= 2
     (directory,) = tmp_path.glob("store/register/*")
     test = (directory / "test_no_node_crash.py").read_text()
-    assert all(word in test for word in ('nemesis="kill"', "strict-nodes"))
-    assert not any(word in test for word in ("operations=", "seed=", '"keys"'))
+    assert all(word in test for word in ('"restart"', "strict-nodes"))
+    assert "operations=" not in test
+    assert row["diagnosis"]["needs"] == ["restart"], "the kill was stronger than necessary"

@@ -1,8 +1,9 @@
-"""``splitbrain shrink``: searches for a smaller test that reproduces a run's anomaly."""
+"""``splitbrain shrink``: searches for the cause of a finding, and for a smaller test."""
 
 from __future__ import annotations
 
 import json
+import shlex
 import sys
 import time
 from pathlib import Path
@@ -10,11 +11,11 @@ from typing import TYPE_CHECKING
 
 import click
 
-from splitbrain.commands.flags import JSON, LOAD, MINUTES, RUN, STORE
+from splitbrain.commands.flags import JSON, LOAD, MINUTES, STORE
 from splitbrain.commands.help import Command
 from splitbrain.commands.output import LiveLine, exit_with, print_finished, run_row, shrunk_text
 from splitbrain.env.platforms import LINUX_AND_MACOS
-from splitbrain.results.text import plural
+from splitbrain.results.text import plural, visible
 
 if TYPE_CHECKING:
     from splitbrain.results.hunts import Shrunk
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 @click.command(
     "shrink",
     cls=Command,
-    short_help="Reduce a failing run to a minimal test.",
+    short_help="Find the cause of a failure, and a minimal test.",
     platforms=LINUX_AND_MACOS,
     exit_codes={0: "The anomaly was reproduced.", 4: "The anomaly could not be reproduced."},
     groups={
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
     },
     examples=("splitbrain shrink store/latest --minutes 2",),
 )
-@RUN
+@click.argument("finding", metavar="FINDING")
 @click.option(
     "--minutes",
     type=MINUTES,
@@ -49,7 +50,8 @@ if TYPE_CHECKING:
     default=5,
     show_default=True,
     help="On real nodes, the maximum number of runs of each candidate test, and the number of runs "
-    "that measure the failure rate.",
+    "that measure the failure rate. Tests that are compared to establish the cause get up to three "
+    "times as many.",
 )
 @click.option(
     "--kind",
@@ -62,7 +64,7 @@ if TYPE_CHECKING:
 @LOAD
 @JSON
 def command(
-    run: Path,
+    finding: str,
     minutes: float,
     attempts: int,
     kind: str,
@@ -70,30 +72,34 @@ def command(
     load: tuple[str, ...],
     as_json: bool,
 ) -> None:
-    """Search for a smaller test that produces the same anomaly as the run in the directory RUN.
+    """Search for the cause of FINDING, and for a smaller test that shows it.
 
-    The search removes as many faults, nodes, clients and operations as it can. It then writes a
-    report of the smaller test, and a pytest file that reproduces the anomaly.
+    FINDING is the directory of a failed run, or the ID of a finding of the hunt in the results
+    directory.
 
-    On real nodes, a failure often depends on timing. If the recorded faults and operations do not
-    reproduce it reliably, the search shrinks the run's configuration instead. The result is then a
-    short command and its failure rate.
+    The search repeats the test with fewer and weaker faults, and without the system's settings. It
+    then removes as many nodes, clients and operations as it can. It writes a report of the smaller
+    test and a pytest file, and states which faults the failure needs, with the counts of the runs.
+    If those counts are too low, it states that the cause is not established.
     """
-    from splitbrain.campaigns.shrink.stored import shrink_run
+    import msgspec
+
+    from splitbrain.campaigns.shrink.stored import shrink_subject
+    from splitbrain.campaigns.subjects import locate, subject_of
     from splitbrain.results.stored_sweeps import reject_sweep
 
-    reject_sweep(run, "shrink")
+    directory, kind = locate(finding, store, kind)
+    reject_sweep(directory, "shrink")
+    subject = subject_of(directory, load, kind)
     live = LiveLine(sys.stderr)
     start_s = time.monotonic()
 
-    def progress(best: Shrunk | None) -> None:
-        text = "repeating the run"
-        if best is not None:
-            text = f"{plural(best.tries, 'test')}: {shrunk_text(best)}"
+    def progress(best: Shrunk) -> None:
+        text = f"{plural(best.tries, 'test')}: {shrunk_text(best)}"
         live.show(text, time.monotonic() - start_s)
 
-    result = shrink_run(
-        run, load, store, seconds=60 * minutes, attempts=attempts, progress=progress, kind=kind
+    result = shrink_subject(
+        subject, store, seconds=60 * minutes, attempts=attempts, progress=progress, kind=kind
     )
     live.clear()
     shrunk = result.shrunk
@@ -107,6 +113,7 @@ def command(
             "failed": result.failed,
             "tried": result.tried,
             "test": str(result.test),
+            "diagnosis": msgspec.to_builtins(result.diagnosis),
         }
         click.echo(json.dumps(row))
     else:
@@ -115,4 +122,10 @@ def command(
         if is_real and result.tried:
             click.echo(f"fails   in {result.failed} of {plural(result.tried, 'run')}")
         click.echo(f"test    {result.test}")
+        if result.diagnosis.statement:
+            click.echo(f"cause   {visible(result.diagnosis.statement)}")
+            for question in result.diagnosis.unsettled:
+                click.echo(f"open    {visible(question)}")
+            command = shlex.join(("splitbrain", "verify", str(result.finished.directory)))
+            click.echo(f"next    {command}")
     exit_with(0 if result.failed or is_real else 4)

@@ -37,6 +37,7 @@ from splitbrain.results.anomaly_kinds import KindRecord
 from splitbrain.results.compare.record import Comparison
 from splitbrain.results.drill.record import DrillRecord
 from splitbrain.results.experiment.record import ExperimentRecord
+from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.verification import VerifyOutput
 from splitbrain.results.hunts import HuntOutput, ReplayOutput, SelftestOutput
 from splitbrain.results.stored_result import StoredResult, Suspect, TriedFault
@@ -134,6 +135,7 @@ class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
         failed: the number of runs of the shrunk test in which the anomaly occurred.
         tried: the total number of runs of the shrunk test.
         test: the generated pytest file.
+        diagnosis: what the experiments have shown about the cause.
     """
 
     faults_left: int
@@ -142,6 +144,7 @@ class ShrinkOutput(VerdictOutput, frozen=True, kw_only=True):
     failed: int
     tried: int
     test: str
+    diagnosis: Diagnosis | None = None
 
 
 class SweepOutput(VerdictOutput, frozen=True, kw_only=True):

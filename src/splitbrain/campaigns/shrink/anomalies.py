@@ -7,15 +7,26 @@ acknowledged. A search therefore cannot trade the loss of acknowledged data for 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from splitbrain.checkers.kinds import kind_id
 from splitbrain.checkers.verdict import Anomaly, Result
 from splitbrain.results.anomalies import findings
-from splitbrain.results.anomaly_kinds import kinds_of
+from splitbrain.results.findings.damage import Damage
 
 
-def names_in(result: Result) -> list[str]:
-    """Return the name of each kind of anomaly, starting with the most harmful one."""
-    return [_name_of(kind.example) for kind in kinds_of(result)]
+def kind_of(damage: Damage) -> str:
+    """Return the name of the most harmful anomaly, or the reason why a cluster counts as stuck."""
+    return _name_of(damage.kinds[0].example) if damage.kinds else damage.symptoms[0]
+
+
+def damage_named(name: str, damages: Sequence[Damage]) -> Damage | None:
+    def names(damage: Damage) -> set[str]:
+        anomalies = (each.anomaly for kind in damage.kinds for each in kind.examples)
+        others = (name for kind in damage.kinds for name in (*kind.ids, *kind.names))
+        return {*damage.symptoms, *map(_name_of, anomalies), *others}
+
+    return next((damage for damage in damages if name in names(damage)), None)
 
 
 def anomalies_named(name: str, result: Result) -> list[Anomaly]:

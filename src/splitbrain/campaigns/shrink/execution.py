@@ -1,4 +1,4 @@
-"""Shrinks a simulated run, and writes the pytest file of a shrunk test."""
+"""Shrinks a failed run for ``shrink`` and ``hunt``, and writes the files of the smaller test."""
 
 from __future__ import annotations
 
@@ -6,23 +6,34 @@ from collections.abc import Callable
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
-from splitbrain.campaigns.shrink.anomalies import anomalies_named
+from splitbrain.campaigns.shrink.anomalies import damage_named
+from splitbrain.campaigns.shrink.investigation import Investigation
+from splitbrain.campaigns.shrink.promises import Promises
 from splitbrain.campaigns.shrink.pytest_file import file_name, python_test
-from splitbrain.campaigns.shrink.reductions import Reductions
 from splitbrain.campaigns.shrink.search import Search
 from splitbrain.campaigns.shrink.spec import with_options
 from splitbrain.contracts.capabilities import capabilities_of
 from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
+from splitbrain.env.signals import Signals
 from splitbrain.errors import HostError, RequestError
 from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.identity import Identity
+from splitbrain.results.findings.record import FindingRecord, record_of, write_record
 from splitbrain.results.hunts import Shrunk
 from splitbrain.runner.catalog import Catalog, make_system
+from splitbrain.runner.report import rewrite_report
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.run import run
+
+ATTEMPTS = 5
+_DIAGNOSIS_S = 3.0
+"""The CPU time in which the cause of a shrunk simulation is tested with other seeds."""
+_UNMEASURED = Counts()
 
 
 class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,7 +44,8 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
         test: the pytest file in that directory.
         failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs.
         identity: how to recognize the finding, including the symptoms that the search has seen.
-        rate: how often the returned test showed the finding, without the run that selected it.
+        rate: how often the returned test showed the finding, without the run that selected it. For
+            a simulation, it counts runs with other seeds.
         diagnosis: what the search has shown about the cause.
     """
 
@@ -44,7 +56,7 @@ class SmallRun(msgspec.Struct, frozen=True, kw_only=True):
     tried: int
     identity: Identity = Identity(symptoms=())
     rate: Counts = Counts()
-    diagnosis: Diagnosis = Diagnosis(statement="not established")
+    diagnosis: Diagnosis = Diagnosis(statement="")
 
 
 def shrink_spec(
@@ -65,23 +77,122 @@ def shrink_spec(
     Raises:
         CannotError: the original spec does not reproduce the anomaly.
     """
-    reductions = None
+    promises = None
     if capabilities_of(make_system(spec, catalog)).has_program:
-        reductions = Reductions(spec, kind, catalog, is_invalid=True, fixed=frozenset())
+        promises = Promises(spec, kind, catalog)
 
     def run_test(candidate: TestSpec) -> RunResult:
-        if reductions is not None and not reductions.permits_script(candidate):
+        if promises is not None and not promises.permits(candidate):
             raise RequestError("the smaller test exceeds what the system promises to withstand")
         return run(candidate, catalog, store=None)
 
     return Search(kind, run_test, seconds, progress).shrink(spec)
 
 
-def write_small_run(shrunk: Shrunk, kind: str, catalog: Catalog, store: Path) -> SmallRun:
-    """Run a shrunk simulated test, and write its run directory, report and pytest file."""
+def write_small_run(
+    shrunk: Shrunk, kind: str, catalog: Catalog, store: Path, seconds: float = _DIAGNOSIS_S
+) -> SmallRun:
+    """Run a shrunk simulated test, search for its cause for ``seconds``, and write its files."""
     finished = run(shrunk.spec, catalog, store=store)
-    has_failed = bool(anomalies_named(kind, finished.result))
-    return with_test(shrunk, kind, catalog, finished, failed=int(has_failed), tried=1)
+    damages = damages_of(finished.result, finished.history)
+    damage = damage_named(kind, damages)
+    if damage is None:
+        return with_test(shrunk, kind, catalog, finished, failed=0, tried=1)
+    identity = Identity.of(damage, damages)
+    investigation = Investigation(
+        finished, identity, kind, catalog, None, seconds=seconds, attempts=ATTEMPTS
+    )
+    investigation.find_cause()
+    small = replace(
+        with_test(shrunk, kind, catalog, finished, failed=1, tried=1, identity=identity),
+        rate=investigation.experiments.counts(finished.spec),
+        diagnosis=investigation.diagnosis,
+    )
+    write_records(small)
+    return small
+
+
+def shrink_on_nodes(
+    first: RunResult,
+    identity: Identity,
+    kind: str,
+    catalog: Catalog,
+    store: Path,
+    *,
+    seconds: float,
+    attempts: int = ATTEMPTS,
+    fixed: frozenset[str] = frozenset(),
+    signals: Signals | None = None,
+    progress: Callable[[Shrunk], None] = lambda _: None,
+) -> SmallRun:
+    """Search for the cause of a failed run on real nodes, and for a smaller test that shows it.
+
+    Only the returned run is left in ``store``. It is ``first`` if no other run has failed.
+    ``Investigation`` describes the arguments.
+    """
+    investigation = Investigation(
+        first,
+        identity,
+        kind,
+        catalog,
+        store,
+        seconds=seconds,
+        attempts=attempts,
+        fixed=fixed,
+        signals=signals,
+        progress=progress,
+    )
+    experiments, trials = investigation.experiments, investigation.trials
+    try:
+        investigation.find_cause()
+        investigation.reduce_script()
+    finally:
+        spec = experiments.most_reliable()
+        finished = trials.failure(spec)
+        trials.keep_only(finished)
+    assert finished.directory is not None
+    if finished is not first:
+        rewrite_report(finished.directory, catalog)
+    if damage := trials.damage(finished):
+        identity += Identity.of(damage, damages_of(finished.result, finished.history))
+    rate = experiments.counts(spec)
+    small = with_test(
+        investigation.shrunk(finished),
+        kind,
+        catalog,
+        finished,
+        failed=rate.failed,
+        tried=rate.tried,
+        identity=identity,
+    )
+    small = replace(small, rate=rate, diagnosis=investigation.diagnosis)
+    write_records(small, first.directory, experiments.counts(first.spec))
+    return small
+
+
+def write_records(
+    small: SmallRun, original: Path | None = None, repeats: Counts = _UNMEASURED
+) -> None:
+    """Record the finding in the small run's directory, and in that of the ``original`` run.
+
+    Args:
+        repeats: the outcomes of the search's runs of the original spec.
+    """
+    directory = small.finished.directory
+    assert directory is not None
+    if directory != original:
+        record = FindingRecord(
+            identity=small.identity, rate=small.rate, diagnosis=small.diagnosis
+        )
+        write_record(directory, record)
+    if original is None:
+        return
+    record = record_of(original, small.identity)
+    record = replace(record, rate=record.rate + repeats)
+    if small.diagnosis.established or not (record.diagnosis and record.diagnosis.established):
+        shrunk = record.shrunk if directory == original else str(directory.absolute())
+        record = replace(record, diagnosis=small.diagnosis, shrunk=shrunk)
+    write_record(original, record)
 
 
 def _with_final_phase(spec: TestSpec, catalog: Catalog) -> TestSpec:
@@ -100,9 +211,9 @@ def with_test(
     *,
     failed: int,
     tried: int,
-    seeded: bool = True,
+    identity: Identity | None = None,
 ) -> SmallRun:
-    """Write the pytest file into the run's directory. Unless ``seeded``, it uses random seeds."""
+    """Write the pytest file into the run's directory."""
     assert finished.directory is not None
     path = finished.directory / file_name(kind)
     system = make_system(shrunk.spec, catalog)
@@ -114,11 +225,12 @@ def with_test(
         catalog=catalog,
         failed=failed,
         tried=tried,
-        seeded=seeded,
         is_invalid=finished.invalid,
+        identity=identity,
     )
     try:
         path.write_text(text, encoding="utf-8")
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
-    return SmallRun(shrunk=shrunk, finished=finished, test=path, failed=failed, tried=tried)
+    small = SmallRun(shrunk=shrunk, finished=finished, test=path, failed=failed, tried=tried)
+    return replace(small, identity=identity or small.identity)

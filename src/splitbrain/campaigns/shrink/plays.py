@@ -3,106 +3,58 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
-import msgspec
 from msgspec.structs import replace
 
-from splitbrain.checkers.bands import phase_marks
 from splitbrain.checkers.runs.plays import PlayRecord
-from splitbrain.checkers.verdict import Anomaly
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.nemesis.sequence_options import SequenceOptions, crash_points_text
-from splitbrain.results.bands import bands_of
-from splitbrain.results.plays import plays_of, suspect_of
-from splitbrain.results.stored_result import Suspect
+from splitbrain.results.plays import plays_of
 from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.result import RunResult
 from splitbrain.runner.sequence_selection import SequenceSupport
 
-
-class RepeatRun(msgspec.Struct, frozen=True):
-    """A run that may reproduce a failure.
-
-    Attributes:
-        seconds: its expected duration.
-        part: the part of the failed run that it repeats, or "" for the whole run.
-    """
-
-    spec: TestSpec
-    seconds: float
-    part: str = ""
+_SINGLE_PLAYS = 2
+"""A failure may be noticed only in the play after the one that caused it."""
 
 
-def repeats_of(
-    run: RunResult, anomaly: Anomaly, catalog: Catalog, culprit: Suspect | None = None
-) -> tuple[RepeatRun, ...]:
-    """Return the runs that confirm an anomaly, in the order in which to try them.
-
-    The suspected play gets two attempts alone. If data was lost, a later play may be responsible, and
-    then gets the second attempt. The last run also has the earlier plays, whose state may be needed.
-    """
+def shorter_plays(
+    run: RunResult, until_ns: int, catalog: Catalog
+) -> Iterator[tuple[str, TestSpec]]:
+    """Yield the last plays before a time alone, and then with those whose state they may need."""
     plays = plays_of(run.history) if run.spec.sequences else ()
     is_overridden = (
         not SequenceOptions.declarations().keys().isdisjoint(catalog.overridden_options)
     )
-    if not plays or is_single_play(run.spec) or is_overridden:
-        return ()
-    suspect = suspect_of(anomaly, run.history, plays, bands_of(run.history), culprit)
-    candidates = (suspect.play, *suspect.alternatives) if suspect else plays[:1]
-    first = plays.index(candidates[0])
-    last = plays.index(candidates[-1])
-    repeats = [_single_play(run, plays, index, catalog) for index in (first, last)]
-    if suspect is None:
-        last = len(plays) - 1
-    if last > 0:
-        repeats.append(_first_plays(run, plays, last + 1, catalog))
-    return tuple(repeats)
+    count = sum(play.begin_ns <= until_ns for play in plays)
+    if len(plays) < 2 or is_overridden:
+        return
+    for index in reversed(range(max(0, count - _SINGLE_PLAYS), count)):
+        change = f"with only {plays[index].sequence}, variant {plays[index].variant}"
+        yield change, _single_play(run.spec, plays, index, catalog)
+    if count > 1:
+        yield f"with plays 1 to {count}", _first_plays(run.spec, count, catalog)
 
 
 def _single_play(
-    run: RunResult, plays: Sequence[PlayRecord], index: int, catalog: Catalog
-) -> RepeatRun:
+    spec: TestSpec, plays: Sequence[PlayRecord], index: int, catalog: Catalog
+) -> TestSpec:
     play = plays[index]
-    crash_points = SequenceOptions.of(run.spec).crash_points
+    crash_points = SequenceOptions.of(spec).crash_points
     for earlier in plays[:index]:
         crash_points[earlier.sequence] += earlier.crash_points
-    spec = with_sequences(run.spec, (play.sequence,), crash_points, catalog)
+    spec = with_sequences(spec, (play.sequence,), crash_points, catalog)
     options = SequenceOptions.named(sequence_rounds=1, sequence_variant=play.variant)
-    return RepeatRun(
-        replace(spec, options={**spec.options, **options}),
-        _seconds(run, plays, index, index + 1),
-        f"play {index + 1} ({play.sequence})",
-    )
+    return replace(spec, options={**spec.options, **options})
 
 
-def _first_plays(
-    run: RunResult, plays: Sequence[PlayRecord], count: int, catalog: Catalog
-) -> RepeatRun:
+def _first_plays(spec: TestSpec, count: int, catalog: Catalog) -> TestSpec:
     """Repeat at least the first ``count`` plays. After the first round, only whole rounds fit."""
-    names = run.spec.sequences[:count]
-    rounds = math.ceil(count / len(names))
-    spec = with_sequences(run.spec, names, SequenceOptions.of(run.spec).crash_points, catalog)
-    return RepeatRun(
-        replace(
-            spec, options={**spec.options, **SequenceOptions.named(sequence_rounds=rounds)}
-        ),
-        _seconds(run, plays, 0, rounds * len(names)),
-        f"plays 1 to {rounds * len(names)}",
-    )
-
-
-def _seconds(run: RunResult, plays: Sequence[PlayRecord], start: int, stop: int) -> float:
-    """Return how long the run would have taken with only ``plays[start:stop]``."""
-    heal_ns = phase_marks(run.history).get("heal", plays[-1].end_ns)
-    end_ns = plays[stop].begin_ns if stop < len(plays) else heal_ns
-    omitted_ns = (plays[start].begin_ns - plays[0].begin_ns) + (heal_ns - end_ns)
-    return run.seconds - omitted_ns / 1e9
-
-
-def is_single_play(spec: TestSpec) -> bool:
-    """Whether a run has only one play. Its seed then matters, because it selects the steps."""
-    return len(spec.sequences) == SequenceOptions.of(spec).sequence_rounds == 1
+    names = spec.sequences[:count]
+    options = SequenceOptions.named(sequence_rounds=math.ceil(count / len(names)))
+    spec = with_sequences(spec, names, SequenceOptions.of(spec).crash_points, catalog)
+    return replace(spec, options={**spec.options, **options})
 
 
 def with_sequences(

@@ -1,4 +1,4 @@
-"""The search that ``splitbrain shrink`` uses to find a smaller test.
+"""Reduces a test to a short script of faults and operations.
 
 In simulation, the random faults are first replaced by the recorded schedule, and the random
 operations by a script. Parts of the test are then removed for as long as the anomaly still occurs.
@@ -10,12 +10,9 @@ operations.
 from __future__ import annotations
 
 import bisect
-import contextlib
-import time
 from collections.abc import Callable, Iterable, Sequence
 from functools import partial, reduce
 from operator import attrgetter
-from pathlib import Path
 from typing import TypeVar
 
 import msgspec
@@ -26,13 +23,10 @@ from splitbrain.campaigns.shrink.spec import (
     at_recorded_events,
     faults_of,
     keys_of,
-    only_around,
     only_until,
     renumber_workers,
-    repeated_spec,
     scripted_spec,
     step_times,
-    tidy_spec,
     with_cut,
     with_faults,
     with_options,
@@ -48,16 +42,12 @@ from splitbrain.checkers.runs.plays import plays
 from splitbrain.contracts.shared_options import OutsideOptions, RunOptions
 from splitbrain.contracts.spec import ScriptedOperation, TestSpec
 from splitbrain.contracts.substrate_traits import substrate_of_option
-from splitbrain.env.removal import remove_directory
 from splitbrain.errors import CannotError, SplitbrainError
 from splitbrain.history.op import NEMESIS
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.races import stalls_before
-from splitbrain.results.runs import point_latest
-from splitbrain.runner.catalog import Catalog
 from splitbrain.runner.cpu_time import cpu_s
 from splitbrain.runner.result import RunResult
-from splitbrain.runner.run import Abandoned, run
 from splitbrain.substrates.sim.python.options import PythonOptions
 
 _SECOND = 1_000_000_000
@@ -497,172 +487,6 @@ def _fixed_options(spec: TestSpec) -> tuple[str, ...]:
 def _droppable_options(spec: TestSpec) -> Sequence[str]:
     """Return the options that may be reset to their defaults."""
     return [name for name in spec.options if name not in _fixed_options(spec)]
-
-
-# --- on real nodes ------------------------------------------------------------------------------
-
-_BEFORE_NS = 5_000_000_000
-"""A fault that ended up to this long before the anomaly may be its cause: failover is slow."""
-
-
-class SearchOnNodes(Search):
-    """The search on real nodes, where a run takes many seconds and may not fail every time.
-
-    There is only time for a few dozen runs, so the steps that shorten all later runs come first.
-    The search keeps only the faults and operations around the anomaly, and then only the anomaly's
-    own operations. It then removes faults and nodes, and finally individual operations. A candidate
-    gets at most one more attempt than the original test needed, because a test that rarely fails is
-    of little use. Only the run directory of the smallest test is kept.
-
-    Args:
-        store: the results directory.
-        seconds: the wall-clock time limit, which includes the runs of ``count``.
-        progress: called several times per second with the smallest test so far, or with None until
-            the anomaly has been reproduced.
-        attempts: the maximum number of runs of each candidate.
-
-    Attributes:
-        failed, tried: the anomaly occurred in ``failed`` of ``tried`` runs of the smallest test.
-    """
-
-    def __init__(
-        self,
-        kind: str,
-        catalog: Catalog,
-        store: Path,
-        seconds: float,
-        progress: Callable[[Shrunk | None], None],
-        *,
-        attempts: int,
-    ) -> None:
-        super().__init__(kind, self._run_on_nodes, seconds, progress, clock=time.monotonic)
-        self._catalog = catalog
-        self._store = store
-        self._show_progress = progress
-        self._attempts = self._runs_max = attempts
-        self._directories: list[Path] = []
-        self._run_s = 0.0
-        self._is_repeated = False
-        self.failed = self.tried = 0
-
-    def shrink(self, spec: TestSpec) -> Shrunk:
-        """Return the smallest test found within the time limit."""
-        self.repeat(spec)
-        self._is_repeated = True
-        return self.reduce()
-
-    def is_reliable(self, spec: TestSpec) -> bool:
-        """Whether a script reproduces the anomaly in two of at most three runs.
-
-        With a single attempt, one run decides. If the script fails at all, it becomes the smallest
-        test so far.
-        """
-        runs_max = min(self._attempts, 3)
-        needed = runs_max // 2 + 1
-        while self.failed < needed <= self.failed + runs_max - self.tried:
-            if self.tried and self.elapsed_s > self._limit_s:
-                break
-            self._attempt_count += 1
-            result = self._run_on_nodes(spec)
-            self.tried += 1
-            if self.has_anomaly(result):
-                self.spec, self.run, self._is_repeated = spec, result, True
-                self.failed += 1
-        if not self.failed:
-            self.discard()
-        return self.failed >= needed
-
-    def reduce(self) -> Shrunk:
-        """Shrink the script that has reproduced the anomaly."""
-        self._runs_max = min(self._attempts, self.tried - self.failed + 2)
-        scripted = repeated_spec(self.spec, self.run.history)
-        times = [self.run.history[index].time_ns for index in self.evidence()]
-        recent_steps = only_around(scripted, min(times) - _BEFORE_NS, max(times))
-        if not self.try_spec(tidy_spec(recent_steps)):
-            self.try_spec(tidy_spec(only_until(scripted, max(times))))
-        self.guess_operations()
-        self.drop_faults()
-        self.drop_nodes()
-        self.drop_options()
-        self.drop_operations()
-        self.try_spec(with_plain_faults(tidy_spec(self.spec)))
-        return self.best
-
-    def try_spec(self, spec: TestSpec, *, retry_s: float = 0.0) -> bool:
-        """Try a candidate with its own seed only, since the seed has no effect on real nodes."""
-        return super().try_spec(spec)
-
-    def drop_nodes(self) -> None:
-        """Remove nodes from the end until one is needed. The rest are then usually needed too."""
-        if self.spec.traits.has_fixed_configuration:
-            return
-        while len(self.spec.nodes) > 1:
-            if not self.try_spec(without_node(self.spec, self.spec.nodes[-1])):
-                return
-
-    def time_is_over(self) -> bool:
-        """Whether the remaining time must be reserved for ``count``."""
-        return self.elapsed_s + (self._attempts - 1) * self._run_s > self._limit_s
-
-    def failing_run(self, spec: TestSpec) -> RunResult | None:
-        """Run the test up to ``_runs_max`` times, and return the first run with the anomaly."""
-        self.remove_other_runs()
-        for number in range(1, self._runs_max + 1):
-            self._attempt_count += 1
-            result = self._run_on_nodes(spec)
-            if self.has_anomaly(result):
-                self.failed, self.tried = 1, number
-                return result
-            if self.elapsed_s > self._limit_s:
-                break
-        return None
-
-    def count(self) -> None:
-        """Use the remaining attempts to measure how often the smallest test fails."""
-        with contextlib.suppress(KeyboardInterrupt, SplitbrainError):
-            while self.tried < self._attempts and self.elapsed_s < self._limit_s:
-                self.failed += self.has_anomaly(self._run_on_nodes(self.spec))
-                self.tried += 1
-        self.remove_other_runs()
-
-    def remove_other_runs(self) -> None:
-        """Delete all run directories except that of the smallest test."""
-        if not self._is_repeated:
-            return
-        smallest_run = self.run.directory
-        assert smallest_run is not None
-        for directory in self._directories:
-            if directory != smallest_run:
-                remove_directory(directory, ignore_errors=True)
-        self._directories = [smallest_run]
-        point_latest(self._store, smallest_run)
-
-    def discard(self) -> None:
-        """Delete all run directories."""
-        while self._directories:
-            remove_directory(self._directories.pop(), ignore_errors=True)
-        if not (latest := self._store / "latest").exists():
-            latest.unlink(missing_ok=True)
-
-    def _run_on_nodes(self, spec: TestSpec) -> RunResult:
-        """Run a test. Raise KeyboardInterrupt if the user interrupts it."""
-        began_s = time.monotonic()
-        try:
-            finished = run(
-                spec,
-                self._catalog,
-                store=self._store,
-                progress=lambda _state: self._show_progress(
-                    self.best if self._is_repeated else None
-                ),
-                on_directory=self._directories.append,
-            )
-        except Abandoned as error:
-            raise KeyboardInterrupt from error
-        if finished.interrupted:
-            raise KeyboardInterrupt
-        self._run_s = time.monotonic() - began_s
-        return finished
 
 
 # --- delta debugging ----------------------------------------------------------------------------

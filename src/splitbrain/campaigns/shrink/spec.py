@@ -19,6 +19,10 @@ from splitbrain.history.op import NEMESIS
 from splitbrain.runner.script import with_recorded_operations
 
 _TIDY_NS = 10_000_000
+_PLAIN_STEPS = ("r", "w", "append")
+_PLAIN_FUNCTIONS = frozenset(
+    {"read", "write", "add", "append", "delete", "acquire", "release", "enqueue", "dequeue"}
+)
 
 Fault = tuple[ScheduledFault, ...]
 """A start and its stop, or either one alone."""
@@ -213,6 +217,10 @@ def with_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
     return replace(spec, options=options)
 
 
+def without_options(spec: TestSpec, names: Iterable[str]) -> TestSpec:
+    return with_options(spec, spec.options.keys() - set(names))
+
+
 def step_times(spec: TestSpec) -> tuple[int, ...]:
     """Return the distinct times of faults and operations, in order."""
     steps: list[ScheduledFault | ScriptedOperation] = [*spec.schedule, *spec.operations]
@@ -384,25 +392,33 @@ def renumber_workers(spec: TestSpec, *, bound: bool) -> TestSpec:
 def with_small_numbers(spec: TestSpec) -> TestSpec:
     """Renumber keys from 0 and written values from 1, in order of first use.
 
-    The final phase reads every key up to the highest, so small keys keep it short.
+    The final phase reads every key up to the highest, so small keys keep it short. A script is
+    unchanged if any of its numbers may have another meaning, such as a range of keys.
     """
+    if not all(map(_has_plain_numbers, spec.operations)):
+        return spec
     keys, values = _Renumbering(0), _Renumbering(1)
 
-    def renumber(value: Any) -> Any:
-        if isinstance(value, list | tuple) and value and isinstance(value[0], list | tuple):
-            return [
-                [kind, key, element, *rest]
-                if rest
-                else [kind, keys.of(key), values.of(element)]
-                for kind, key, element, *rest in value
-            ]
-        return values.of(value)
+    def renumber(operation: ScriptedOperation) -> Any:
+        if operation.f != "txn":
+            return values.of(operation.value)
+        return [[kind, keys.of(key), values.of(value)] for kind, key, value in operation.value]
 
     operations = tuple(
-        replace(operation, key=keys.of(operation.key), value=renumber(operation.value))
+        replace(operation, key=keys.of(operation.key), value=renumber(operation))
         for operation in spec.operations
     )
     return replace(spec, operations=operations)
+
+
+def _has_plain_numbers(operation: ScriptedOperation) -> bool:
+    """Whether the numbers of an operation only identify its keys and values."""
+    if operation.f == "txn" and isinstance(operation.value, list | tuple):
+        return all(
+            isinstance(step, list | tuple) and len(step) == 3 and step[0] in _PLAIN_STEPS
+            for step in operation.value
+        )
+    return operation.f in _PLAIN_FUNCTIONS and isinstance(operation.value, int | str | None)
 
 
 class _Renumbering:

@@ -1,108 +1,96 @@
-"""``splitbrain shrink``: chooses how to shrink a stored run."""
+"""``splitbrain shrink``: chooses how to shrink a finding of a stored run."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from pathlib import Path
 
-from splitbrain.campaigns.replay import stored_catalog, stored_run
-from splitbrain.campaigns.shrink.anomalies import anomalies_named, names_in
-from splitbrain.campaigns.shrink.configuration import ConfigurationShrinker
+from splitbrain.campaigns.shrink.anomalies import anomalies_named, kind_of
 from splitbrain.campaigns.shrink.execution import (
     SmallRun,
+    shrink_on_nodes,
     shrink_spec,
-    with_test,
+    write_records,
     write_small_run,
 )
-from splitbrain.campaigns.shrink.search import SearchOnNodes
-from splitbrain.campaigns.shrink.spec import repeated_spec
-from splitbrain.checkers.verdict import INVALID, Result
-from splitbrain.errors import CannotError, RequestError
+from splitbrain.campaigns.shrink.investigation import Investigation
+from splitbrain.campaigns.subjects import Subject
+from splitbrain.checkers.verdict import Result
+from splitbrain.errors import CannotError
 from splitbrain.results.hunts import Shrunk
 from splitbrain.results.runs import StoredRun
+from splitbrain.results.text import plural
 from splitbrain.runner.catalog import Catalog, parts_of
-from splitbrain.runner.checking.evaluation import stored_verdict
 from splitbrain.runner.report import cause_of
 from splitbrain.runner.result import RunResult
 
 
-def shrink_run(
-    directory: Path,
-    load: Sequence[str],
+def shrink_subject(
+    subject: Subject,
     store: Path,
     *,
     seconds: float,
     attempts: int,
-    progress: Callable[[Shrunk | None], None],
+    progress: Callable[[Shrunk], None],
     kind: str = "",
 ) -> SmallRun:
-    """Shrink a stored run, and write the shrunk run and a pytest file.
-
-    On real nodes, the recorded faults and operations are shrunk if they reproduce the anomaly
-    reliably. Otherwise, or if the run played fault sequences, its configuration is shrunk.
+    """Search for the cause of a finding, and write a smaller run and its pytest file.
 
     Args:
-        load: the plugin files. The default is those that the run used.
         store: the results directory for the shrunk run.
         seconds: the time limit: CPU time for a simulated run, and wall-clock time otherwise.
-        attempts: on real nodes, the maximum number of runs of each candidate script, and the number
-            of runs that measure the failure rate.
-        progress: called with the smallest test so far. On real nodes, it is called with None until
-            the anomaly has been reproduced.
-        kind: the kind of anomaly that the smaller test must have. The default is the most harmful.
+        attempts: on real nodes, the number of runs of a candidate, and of the runs that measure
+            the failure rate.
+        progress: called with the smallest test so far.
+        kind: the anomaly that a smaller simulation must have. The default is the finding's most
+            harmful one.
 
     Raises:
-        RequestError: the directory does not contain a run, or the run's verdict is not invalid.
-        CannotError: the anomaly cannot be reproduced.
+        CannotError: the finding cannot be reproduced.
     """
-    catalog = stored_catalog(directory, load)
-    original = stored_run(directory)
-    spec, result = original.spec, stored_verdict(original, catalog)
-    if result.verdict != INVALID:
-        raise RequestError(
-            f"{directory}: the verdict is {result.verdict}, so there is nothing to shrink. "
-            "Only an invalid run can be shrunk"
-        )
-    if kind and not anomalies_named(kind, result):
-        raise RequestError(
-            f"{directory}: the run has no anomaly of the kind {kind!r}. Choose --kind from "
-            f"{', '.join(names_in(result))}"
-        )
-    kind = kind or names_in(result)[0]
-    if spec.is_simulated:
-        shrunk = shrink_spec(spec, kind, catalog, seconds=seconds, progress=progress)
-        return write_small_run(shrunk, kind, catalog, store)
-    search = SearchOnNodes(kind, catalog, store, seconds, progress, attempts=attempts)
-    script = repeated_spec(spec, original.history)
-    if spec.operations:  # the run had no random configuration
-        search.shrink(script)
-    elif not spec.sequences and search.is_reliable(script):
-        search.reduce()
-    else:
-        first = _result_of(original, result, catalog)
-        shrinker = ConfigurationShrinker(
+    catalog, identity = subject.catalog, subject.record.identity
+    first = _result_of(subject.run, subject.result, catalog)
+    if not anomalies_named(kind, subject.result):
+        kind = kind_of(subject.damage)
+    if not first.spec.is_simulated:
+        small = shrink_on_nodes(
             first,
-            search.has_anomaly,
+            identity,
             kind,
             catalog,
             store,
-            seconds=seconds - search.elapsed_s,
-            progress=lambda best: progress(None if shrinker.smallest is first else best),
+            seconds=seconds,
+            attempts=attempts,
+            progress=progress,
         )
-        shrinker.shrink(frozenset(), attempts)
-        if shrinker.smallest is not first:
-            search.discard()
-            return shrinker.small_run()
-        if not search.failed:
+        if small.finished is first:
             raise CannotError(
-                f"cannot shrink the run: the {kind} anomaly did not occur when the run was "
-                f"repeated{'' if spec.sequences else ', either exactly or'} with new seeds. "
-                "Allow more runs with --minutes and --attempts"
+                f"cannot shrink the run: {kind} did not occur again in "
+                f"{plural(small.shrunk.tries, 'run')} ({small.diagnosis.statement}). Allow more "
+                "runs with --minutes and --attempts"
             )
-    search.count()
-    return with_test(
-        search.best, kind, catalog, search.run, failed=search.failed, tried=search.tried
-    )
+        return small
+    if first.invalid:
+        shrunk = shrink_spec(first.spec, kind, catalog, seconds=seconds, progress=progress)
+    else:  # a script does not wait for a stuck cluster
+        investigation = Investigation(
+            first,
+            identity,
+            kind,
+            catalog,
+            None,
+            seconds=seconds,
+            attempts=attempts,
+            progress=progress,
+        )
+        investigation.find_cause()
+        shrunk = investigation.shrunk(
+            investigation.trials.failure(investigation.experiments.best)
+        )
+    small = write_small_run(shrunk, kind, catalog, store)
+    if small.failed:
+        write_records(small, first.directory)
+    return small
 
 
 def _result_of(run: StoredRun, result: Result, catalog: Catalog) -> RunResult:

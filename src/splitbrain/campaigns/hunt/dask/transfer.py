@@ -11,8 +11,7 @@ import msgspec
 from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, ShrinkConfiguration
-from splitbrain.campaigns.shrink.execution import SmallRun, with_test
-from splitbrain.campaigns.shrink.plays import is_single_play
+from splitbrain.campaigns.shrink.execution import SmallRun, with_test, write_records
 from splitbrain.env.removal import remove_directory
 from splitbrain.results.runs import fresh_directory, write_bytes
 from splitbrain.runner.catalog import Catalog
@@ -80,15 +79,17 @@ def unpack_reply(packed: Packed[Reply], task: RealTask, worker: str, catalog: Ca
     if isinstance(value, SmallRun):
         assert isinstance(task, ShrinkConfiguration)
         finished = replace(value.finished, directory=directory or task.first.directory)
-        value = with_test(
+        written = with_test(
             value.shrunk,
             task.finding.kind,
             catalog,
             finished,
             failed=value.failed,
             tried=value.tried,
-            seeded=is_single_play(task.spec),
+            identity=value.identity,
         )
+        value = replace(value, finished=finished, test=written.test)
+        write_records(value, task.first.directory)
     elif isinstance(value, RunResult | BrokenRun):
         sentence = value.sentence.replace(str(value.directory), str(directory))
         value = replace(value, directory=directory, sentence=sentence)

@@ -10,8 +10,7 @@ from msgspec.structs import replace
 from splitbrain.campaigns.hunt.outcomes.findings import failures_of
 from splitbrain.campaigns.hunt.outcomes.observations import Observation, Observer
 from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
-from splitbrain.campaigns.shrink.configuration import shrink_configuration
-from splitbrain.campaigns.shrink.execution import SmallRun
+from splitbrain.campaigns.shrink.execution import SmallRun, shrink_on_nodes
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
 from splitbrain.env.signals import Signals
@@ -90,17 +89,10 @@ def shrink_finding(
     signals: Signals | None,
     progress: Callable[[Shrunk], None],
 ) -> SmallRun:
-    """Shrink the configuration of a failed run, for one of its kinds of anomaly."""
-
-    def fails(result: RunResult) -> bool:
-        return any(
-            failure.shows(finding) and failure.finding.cause.detail == finding.cause.detail
-            for failure in failures_of(result, result.spec)
-        )
-
-    return shrink_configuration(
+    """Search for the cause of a finding, as ``splitbrain shrink`` does."""
+    return shrink_on_nodes(
         first,
-        fails,
+        finding.pattern,
         finding.kind,
         catalog,
         store,

@@ -105,7 +105,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class ShrinkConfiguration(msgspec.Struct, frozen=True):
-    """Shrink the configuration of a failed run on real nodes, and measure its failure rate.
+    """Search for the cause of a failed run on real nodes, and for a smaller test that shows it.
 
     Attributes:
         fixed: the options that the user specified.
