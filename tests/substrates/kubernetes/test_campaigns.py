@@ -62,7 +62,7 @@ def test_hunt_finds_the_lost_writes_of_asynchronous_patroni(patroni, command, tm
         output = ""
         for line in hunt.stdout:
             output += line
-            if "will try to reproduce" in line and "lost" in output:
+            if line.startswith("found") and "lost" in line:
                 break
         hunt.terminate()
         output += hunt.stdout.read()
