@@ -140,6 +140,7 @@ def command(
 
 def _pack(path: Path, output: Path | None, kind: str, store: Path) -> None:
     from splitbrain.results.archive import SUFFIXES, pack_run
+    from splitbrain.results.runs import is_run
     from splitbrain.results.text import visible
 
     if output is not None and not output.name.endswith(SUFFIXES):
@@ -147,7 +148,7 @@ def _pack(path: Path, output: Path | None, kind: str, store: Path) -> None:
             f"the name of an archive must end in {' or '.join(SUFFIXES)}: {output}. To convert a "
             "history, add --format edn or --format jsonl."
         )
-    if not path.exists():
+    if not is_run(path):
         from splitbrain.campaigns.subjects import locate
 
         path, kind = locate(str(path), store, kind)

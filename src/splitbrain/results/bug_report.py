@@ -28,8 +28,8 @@ _STEPS_MAX: Final = 40
 _OMITTED_MAX: Final = 3
 _LINE_MAX: Final = 1000
 _NOT_KEPT: Final = (
-    "The run did not keep the configuration and data of its nodes. Only a failed run does, and only "
-    "for servers that splitbrain has started."
+    "The run has no configuration or data of its nodes. They are not kept for existing servers, "
+    "for a valid run, or by earlier versions of splitbrain."
 )
 _CONTENTS: Final = {
     MERGED_LOG: "the logs of all nodes and the faults, in order of time",
@@ -182,7 +182,7 @@ def _contents(report: BugReport) -> Iterator[str]:
     for sentence in omissions(report):
         yield from ("", escape(sentence))
     yield ""
-    yield "Logs, data, options and plugins are included as they are, and may contain private data."
+    yield "The logs, data, configuration and plugins may contain private data."
 
 
 def omissions(report: BugReport) -> list[str]:
