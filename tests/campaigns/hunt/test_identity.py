@@ -1,12 +1,15 @@
 """One bug is one finding, which keeps its ID, and which a user can mark as known."""
 
 import json
+import random
 
 import pytest
 from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.request import HuntRequest
+from splitbrain.campaigns.hunt.tracking.records import Records
 from splitbrain.campaigns.hunt.workers.tasks import Report
+from splitbrain.campaigns.shrink.execution import SmallRun
 from splitbrain.checkers.verdict import Anomaly, Result, Step
 from splitbrain.commands.hunt import Screen
 from splitbrain.errors import MalformedFile
@@ -14,6 +17,7 @@ from splitbrain.results.findings.damage import damages_of
 from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.known import KnownFinding, append_known, read_known
 from splitbrain.results.findings.lookup import hunt_finding
+from splitbrain.runner.result import RunResult
 from tests.campaigns.hunt.test_follow_ups import Failing
 from tests.campaigns.hunt.test_hunt import hunt
 
@@ -191,3 +195,61 @@ def test_a_file_saved_on_windows_can_be_extended(tmp_path):
     append_known(path, entry)
     assert read_known(path) == (entry,)
     assert "# ours" in path.read_text()
+
+
+class Random(Failing):
+    """Three fake workers whose runs fail at random, and end in any order."""
+
+    POOL = (LOST, STALE, UNORDERED, DIVERGED, crash("a"), anomaly("garbage-read", 7, key=3))
+
+    def __init__(self, rng):
+        super().__init__(self.draw)
+        self.rng, self.running, self.symptoms = rng, [], set()
+
+    def draw(self, _spec):
+        return tuple(self.rng.sample(self.POOL, self.rng.choice((0, 0, 0, 1, 1, 2))))
+
+    def start(self, task):
+        super().start(task)
+        if isinstance(self.reply.value, SmallRun):
+            need = self.rng.choice(("kill", "pause"))
+            diagnosis = Diagnosis(statement=need, established=True, needs=(need,))
+            self.reply = replace(
+                self.reply, value=replace(self.reply.value, diagnosis=diagnosis)
+            )
+        self.running.append(self.reply)
+        self.free = 3 - len(self.running)
+
+    def replies(self, _timeout_s):
+        if not self.running:
+            return []
+        reply = self.running.pop(self.rng.randrange(len(self.running)))
+        self.free = 3 - len(self.running)
+        if isinstance(reply.value, RunResult):
+            self.symptoms |= {
+                name for it in damages_of(reply.value.result) for name in it.symptoms
+            }
+        return [reply]
+
+
+@pytest.mark.parametrize("substrate", ["sim", "local"])
+@pytest.mark.parametrize("seed", range(10))
+def test_no_failure_is_lost_by_merging_or_by_being_known(tmp_path, seed, substrate):
+    rng = random.Random(seed)
+    for _ in range(3):
+        names = rng.sample(["lost-write", "stale-read", "divergence", "not-linearizable"], 2)
+        known = tuple(KnownFinding(id=it, system="minitikv", symptoms=(it,)) for it in names)
+        workers = Random(rng)
+        settings = {"substrate": substrate, "nemesis": ("kill", "pause"), "known": known}
+        result, _ = hunt(tmp_path, workers, seconds=rng.choice((3, 8, 60)), **settings)
+        listed = {
+            name
+            for finding in result.findings
+            for name in (*finding.pattern.symptoms, *finding.pattern.effects)
+        }
+        assert workers.symptoms - set(names) <= listed
+        assert (result.exit_code == 1) == bool(workers.symptoms - set(names))
+        stored = Records(tmp_path).read().findings
+        assert {each.key for each in result.findings} <= {
+            key for key, each in stored.items() if each.is_open
+        }
