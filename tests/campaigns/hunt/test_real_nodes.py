@@ -15,8 +15,8 @@ from splitbrain.campaigns.hunt.outcomes.observations import Observation
 from splitbrain.campaigns.hunt.planning.configurations import ConfigurationChoice, Target
 from splitbrain.campaigns.hunt.workers import cluster_workers
 from splitbrain.campaigns.hunt.workers.heartbeat import Heartbeat
-from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run
+from splitbrain.campaigns.recovery_watch import RecoveryWatch
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.errors import RequestError
 from splitbrain.harness.driver import Progress

@@ -9,6 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from splitbrain.campaigns.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.experiments import is_exact, key_of
 from splitbrain.campaigns.shrink.schedules import names_of, started_faults
 from splitbrain.campaigns.shrink.spec import step_times
@@ -147,13 +148,17 @@ class Trials:
             latest.unlink(missing_ok=True)
 
     def _run(self, spec: TestSpec, seed_offset: int) -> RunResult:
-        def stop_reason(_state: Progress) -> str:
-            return "the time for shrinking is over" if self.elapsed_s > self._limit_s else ""
-
         test = resolve(replace(spec, seed=spec.seed + seed_offset), self._catalog)
         if spec.is_simulated:
             self._progress()
             return run(test, self._catalog, store=None)
+        recovery = RecoveryWatch(spec.concurrency, test.workload.answers)
+
+        def stop_reason(state: Progress) -> str:
+            if self.elapsed_s > self._limit_s:
+                return "the time for shrinking is over"
+            return recovery.stop_reason(state, self._directories[-1])
+
         return run(
             replace(test, shortens_waits=True),
             self._catalog,
@@ -162,6 +167,7 @@ class Trials:
             signals=self._signals,
             on_directory=self._directories.append,
             report=False,
+            end_on_anomaly=not self._identity.beside,  # another finding would end every run
             stop_when=stop_reason,
         )
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
+from splitbrain.campaigns.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.verify.trials import Trial
 from splitbrain.checkers.kinds import NODE_CRASH
 from splitbrain.contracts.shared_options import RunOptions

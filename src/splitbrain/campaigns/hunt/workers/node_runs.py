@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from splitbrain.campaigns.hunt.outcomes.findings import failures_of
 from splitbrain.campaigns.hunt.outcomes.observations import Observation, Observer
-from splitbrain.campaigns.hunt.workers.recovery_watch import RecoveryWatch
+from splitbrain.campaigns.recovery_watch import RecoveryWatch
 from splitbrain.campaigns.shrink.execution import SmallRun, shrink_on_nodes
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.test import Test
