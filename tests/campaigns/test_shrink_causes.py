@@ -341,6 +341,7 @@ def test_first_run_is_returned_if_no_other_run_fails(obstacle, tmp_path, monkeyp
     assert list(tmp_path.glob("register/*")) == [nodes.first.directory] == [small.test.parent]
     assert (small.rate.failed, small.rate.tried > 0) == (0, obstacle == "never fails")
     assert small.diagnosis.statement.startswith("not established: ")
+    assert ("the server did not start" in small.diagnosis.statement) == (obstacle == "errors")
     assert read_records(nodes.first.directory)[0].rate == small.rate
     assert nodes.now_s <= seconds
     assert obstacle != "signal" or len(nodes.runs) == 1

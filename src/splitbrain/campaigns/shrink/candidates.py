@@ -42,6 +42,7 @@ from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.system import election_s_of
 from splitbrain.nemesis.rotation import RotationOptions
+from splitbrain.nemesis.routine import in_existing_containers
 from splitbrain.nemesis.sequence_options import SequenceOptions
 from splitbrain.results.findings.diagnosis import WEAKER, weaker_faults
 from splitbrain.runner.result import RunResult
@@ -88,6 +89,10 @@ class Candidates:
     Args:
         first: that run.
         promises: what the system has promised in it.
+
+    Attributes:
+        has_existing_nodes: whether the nodes may serve others. They then get no further kinds of
+            faults, and no higher load.
     """
 
     def __init__(self, first: RunResult, promises: Promises) -> None:
@@ -96,6 +101,9 @@ class Candidates:
         system = promises.test.system
         self._model = system.faults(spec)
         self._has_roles = capabilities_of(system).has_leaders and len(spec.nodes) > 1
+        self.has_existing_nodes = (
+            spec.traits.nodes_outlive_runs or spec.has_endpoints or in_existing_containers(spec)
+        )
         self._spares_leader = RotationOptions.of(spec).targets == ("follower",)
         self._injected = {band.fault for band in fault_bands(first.history)}
         self._election_s = election_s_of(system, spec)
@@ -169,7 +177,7 @@ class Candidates:
         load = without_options(
             spec, unused.difference(self._promises.catalog.overridden_options)
         )
-        if spec.sequences and not spec.traits.nodes_outlive_runs:  # they may serve others
+        if spec.sequences and not self.has_existing_nodes:
             options = {**RunOptions.named(spare_clients=True), **load.options}
             rate_hz = spec.rate_hz and max(spec.rate_hz, _SEQUENCE_RATE_HZ)
             load = replace(load, options=options, rate_hz=rate_hz)
@@ -265,7 +273,7 @@ class Candidates:
     ) -> TestSpec | None:
         """Return None if the user has not allowed the fault, or the system does not withstand it."""
         replaced = weakened(faults, name, weaker, spec.nodes)
-        if spec.traits.nodes_outlive_runs and weaker not in self._injected:
+        if self.has_existing_nodes and weaker not in self._injected:
             return None
         own = [fault for fault in replaced if name_of(fault) == weaker]
         if (

@@ -121,7 +121,15 @@ class Investigation:
             return Diagnosis(
                 statement="not established: splitbrain cannot repeat the faults that you marked"
             )
-        return diagnosis_of(self.experiments, self._candidates.unavailable(best))
+        if self.trials.is_broken and len(self.experiments.path) == 1:
+            return Diagnosis(
+                statement=f"not established: the tests could not run: {self.trials.error}"
+            )
+        return diagnosis_of(
+            self.experiments,
+            self._candidates.unavailable(best),
+            are_withheld=self._candidates.has_existing_nodes,
+        )
 
 
 def _fault_names(spec: TestSpec) -> set[str]:

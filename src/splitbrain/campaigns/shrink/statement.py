@@ -21,11 +21,14 @@ _ENOUGH: Final[dict[Scope, str]] = {
 }
 
 
-def diagnosis_of(experiments: Experiments, unavailable: Sequence[str] = ()) -> Diagnosis:
+def diagnosis_of(
+    experiments: Experiments, unavailable: Sequence[str] = (), *, are_withheld: bool = False
+) -> Diagnosis:
     """Claim that a part is needed only if all controls without it are harmless.
 
     Args:
         unavailable: the weaker faults that the test cannot inject.
+        are_withheld: whether the system would support them, so that one may be the real cause.
     """
     best = experiments.bases["settings"]
     if not is_scheduled(best):
@@ -45,7 +48,8 @@ def diagnosis_of(experiments: Experiments, unavailable: Sequence[str] = ()) -> D
         ),
     )
     subject = _listed([noun(name) for name in names]) or "no fault"
-    if names and not (kinds and all(each in harmless for each in kinds)):
+    is_weakest = all(each in harmless for each in kinds) and not (unavailable and are_withheld)
+    if names and not (kinds and is_weakest):
         enough = (
             f"{subject}{_ENOUGH[scope] if scope else ''} {'are' if names[1:] else 'is'} enough"
         )

@@ -83,9 +83,13 @@ class Trials:
     def elapsed_s(self) -> float:
         return self._clock() - self._began_s
 
+    @property
+    def is_broken(self) -> bool:
+        return self._errors >= _ERRORS_MAX
+
     def fits(self, spec: TestSpec, runs: int = 1) -> bool:
         """Whether these runs are expected to end in time."""
-        is_stopped = self._errors >= _ERRORS_MAX or (self._signals and self._signals.count)
+        is_stopped = self.is_broken or (self._signals and self._signals.count)
         needed_s = runs * (self._main_s(spec) + self._overhead_s)
         return not is_stopped and self.elapsed_s + needed_s <= self._limit_s
 
