@@ -72,6 +72,8 @@ class Trials:
         self._directories: list[Path] = []
         self._errors = self.count = 0
         self.error = ""
+        self._ends_early = not identity.beside
+        """Whether a run ends at its first anomaly. That of another finding would come too soon."""
         # The first run may have ended early, at its anomaly.
         marks = phase_marks(first.history)
         main_s = (marks.get("heal", first.seconds * 1e9) - marks.get("main", 0)) / 1e9
@@ -129,6 +131,7 @@ class Trials:
         if result.interrupted:
             self._limit_s = 0.0
         self._errors = 0
+        self._ends_early &= outcome != "other"
         self._seeds[key] += 1
         overhead_s = max(0.0, self._clock() - began_s - self._main_s(spec))
         self._overhead_s = (self._overhead_s + overhead_s) / 2
@@ -171,7 +174,7 @@ class Trials:
             signals=self._signals,
             on_directory=self._directories.append,
             report=False,
-            end_on_anomaly=not self._identity.beside,  # another finding would end every run
+            end_on_anomaly=self._ends_early,
             stop_when=stop_reason,
         )
 
