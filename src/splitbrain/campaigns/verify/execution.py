@@ -85,7 +85,7 @@ class Arm:
         return str(self._reports[trial.directory])
 
     def decision(self, identity: Identity, earlier: Counts, confidence: float) -> Decision:
-        """Judge all trials again, because more may be known about the finding by now."""
+        """Evaluate all trials again, because the identity may have grown since they ran."""
         decision = Decision(earlier, confidence)
         for trial in self.trials:
             if not trial.has_same_seed:
@@ -106,9 +106,9 @@ class Arm:
             errors=self._errors,
             interrupted=self._interruptions,
             same_seed=next((t.outcome(identity) for t in self.trials if t.has_same_seed), None),
-            summary=failure and failure.sentence,
-            run=failure and str(failure.directory),
-            report=failure and self._report(failure),
+            summary=failure.sentence if failure else None,
+            run=str(failure.directory) if failure else None,
+            report=self._report(failure) if failure else None,
             problem=self._problem,
             other_findings=tuple(self._others.values()),
         )
@@ -137,7 +137,7 @@ class Verification:
         is_measured: Callable[[Counts], bool] = lambda _: True,
     ) -> None:
         self.identity = identity
-        self.new, self.old = Arm(new), old and Arm(old)
+        self.new, self.old = Arm(new), Arm(old) if old else None
         self._earlier, self._confidence, self._is_measured = earlier, confidence, is_measured
 
     @property

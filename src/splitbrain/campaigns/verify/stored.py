@@ -302,7 +302,7 @@ def _output(
         passes_left=None if is_present else decision.passes_left,
         rate=decision.earlier,
         build=verification.new.summary(identity),
-        old_build=verification.old and verification.old.summary(identity),
+        old_build=verification.old.summary(identity) if verification.old else None,
         recorded=recorded,
         seconds=round(seconds, 3),
     )
