@@ -205,13 +205,11 @@ def write_system(directory, mistake="", options=""):
     (directory / "client").chmod(0o755)
 
 
-@pytest.mark.processes
-def test_a_changed_system_file_takes_effect_in_any_directory(
-    invoke, verify, tmp_path, monkeypatch
-):
-    old, new = tmp_path / "old", tmp_path / "new"
+@pytest.fixture
+def real_finding(invoke, tmp_path, monkeypatch):
+    """A failed run of the system file in ``old``, which is no longer the working directory."""
+    old = tmp_path / "old"
     write_system(old, "strings", "keys = 1\ntries = 1\nop-timeout = '5s'")
-    write_system(new)
     monkeypatch.chdir(old)
     test = "run register --load splitbrain.toml --time-limit 1 --concurrency 2 --seed 1"
     assert (
@@ -219,18 +217,28 @@ def test_a_changed_system_file_takes_effect_in_any_directory(
     )
     finding = Path("store/latest").resolve()
     monkeypatch.chdir(tmp_path)
+    return finding
 
+
+@pytest.mark.processes
+def test_a_changed_system_file_takes_effect_in_any_directory(invoke, real_finding):
     def options(*flags):
-        result = invoke("run", finding, *flags, "--dry-run", "--json")
+        result = invoke("run", real_finding, *flags, "--dry-run", "--json")
         output = json.loads(result.stdout)
         stored_options = output.get("spec", output)["options"]
         return [stored_options.get(name) for name in ("keys", "tries", "op-timeout")]
 
     assert options() == [1, 1, 6]
-    write_system(old, "strings", "keys = 2\nop-timeout = '7s'")
+    write_system(Path("old"), "strings", "keys = 2\nop-timeout = '7s'")
     assert options() == [2, None, 6]
     assert options("-o", "keys=3", "-o", "op-timeout=500ms") == [3, None, 0.5]
 
+
+@pytest.mark.deep
+@pytest.mark.processes
+def test_another_system_file_is_verified_on_real_nodes(invoke, verify, real_finding):
+    finding, new = real_finding, Path("new")
+    write_system(new)
     assert verify(finding, "--runs", 2, code=1)["recorded"] == {"failed": 2, "tried": 2}
     output = verify(finding, "--load", "new/splitbrain.toml", code=0)
     assert output["build"]["passed"] == 3

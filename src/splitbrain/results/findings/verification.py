@@ -184,7 +184,9 @@ def _advice(output: VerifyOutput) -> Iterator[tuple[str, str]]:
     if output.verdict == "present":
         yield "next", "fix the bug, and verify again"
         return
-    if output.reason == "budget":
+    if output.verdict == "gone" and output.build.other_findings:
+        yield "next", "read the reports of the other findings, which may have the same cause"
+    elif output.reason == "budget":
         left = plural(output.passes_left or 1, "more run")
         yield "next", f"allow more --minutes; at least {left} would have had to pass"
     elif output.reason == "undecided":
