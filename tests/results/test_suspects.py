@@ -181,6 +181,14 @@ def test_a_failed_restart_follows_the_fault_that_stopped_the_node(has_served):
     assert text.sequence == ("pause" if has_served else "power")
 
 
+def test_a_crash_lists_the_last_fault_on_its_node_beside_the_active_ones():
+    run = Recording()
+    run.fault("pause", "n2")
+    run.fault("kill", "n1", ["start"])
+    run.report("node-crash", run.event("node-crash", node="n2"), node="n2")
+    assert faults_of(run.text()) == ["n2 was paused", "n1 was killed"]
+
+
 def test_a_restart_that_reported_an_error_is_listed_with_the_crash():
     run = Recording()
     run.fault("kill", "n1")

@@ -66,7 +66,7 @@ class VerdictOutput(msgspec.Struct, frozen=True, kw_only=True):
         faults: for each kind of fault, how often it was injected, proven effective and masked.
         overlap: for ``run``, the fraction of the time in which two or more faults were active.
         server: for ``run``, the name and version of the tested servers.
-        suspect: the node and the faults that most likely led to the failure, if any stand out.
+        suspect: the only node on which the failure was observed, if there is one.
         tried_faults: for an invalid simulated run, the results of repeating it without individual
             faults.
         path: for ``check``, the path that was checked.

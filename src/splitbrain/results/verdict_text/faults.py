@@ -13,7 +13,7 @@ from splitbrain.checkers.runs.plays import PlayRecord
 from splitbrain.checkers.verdict import Anomaly
 from splitbrain.history.op import Op
 from splitbrain.results.anomalies import failing_operation, pick
-from splitbrain.results.bands import Application, describe
+from splitbrain.results.bands import Application, affected_nodes, describe
 from splitbrain.results.plays import SuspectPlay, faults_in, suspect_of
 from splitbrain.results.stored_result import Suspect
 from splitbrain.results.suspects import end_of_service, suspect_bands
@@ -170,6 +170,8 @@ def _fault_lines(
         bands = []
     others = [b for b in _during(bands, since_ns, until_ns) if b not in [*causes, *restarts]]
     recent = [b for b in bands if 0 <= first_ns - b.until_ns(last_ns) <= aftermath_ns]
+    if suspect and suspect.sign == "crash" and not (causes or restarts):
+        others = [b for b in recent if suspect.node in affected_nodes(b)][-1:] + others
     if not (causes or restarts or _during(bands, first_ns, last_ns)):
         others = others or sorted(recent, key=lambda band: -band.until_ns(last_ns))[:1]
         # Jumps accumulate, so a large one still matters after a later, smaller one.
