@@ -70,7 +70,7 @@ def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Sub
             f"{directory}: the verdict is {result.verdict}, so the run has no finding. Name a "
             "run that is invalid, or whose cluster did not recover"
         )
-    damage = next((each for each in damages if not kind or kind in _names(each)), None)
+    damage = next((each for each in damages if not kind or kind in each.names), None)
     for record in read_records(directory):  # a shrunk run may have another of its symptoms
         if damage is None and kind in (*record.identity.symptoms, *record.identity.effects):
             damage = record.identity.find(damages)
@@ -82,8 +82,3 @@ def subject_of(directory: Path, load: Sequence[str] = (), kind: str = "") -> Sub
         )
     record = record_of(directory, Identity.of(damage, damages))
     return Subject(run=run, catalog=catalog, result=result, damage=damage, record=record)
-
-
-def _names(damage: Damage) -> set[str]:
-    names = {name for kind in damage.kinds for name in (*kind.ids, *kind.names)}
-    return {*damage.symptoms, *names}

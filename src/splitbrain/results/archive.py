@@ -109,8 +109,7 @@ def _read_finished(directory: Path) -> StoredRun:
 
 def _chosen(damages: Sequence[Damage], kind: str, directory: Path) -> Damage | None:
     for damage in damages:
-        names = (name for each in damage.kinds for name in (*each.ids, *each.names))
-        if not kind or kind in (*damage.symptoms, *names):
+        if not kind or kind in damage.names:
             return damage
     if kind:
         raise RequestError(f"{directory}: the run has no anomaly of the kind {kind!r}")

@@ -67,6 +67,12 @@ class Damage(msgspec.Struct, frozen=True):
         return frozenset(id_ for kind in self.kinds for id_ in kind.ids)
 
     @property
+    def names(self) -> frozenset[str]:
+        """Every name by which a user can select it."""
+        names = (name for kind in self.kinds for name in kind.names)
+        return self.ids.union(self.symptoms, names)
+
+    @property
     def effects(self) -> frozenset[str]:
         """The unspecific kinds, such as a wrong total, that the symptoms explain."""
         return frozenset(filter(is_unspecific, self.ids)).difference(self.symptoms)
