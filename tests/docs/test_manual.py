@@ -7,6 +7,7 @@ An HTML comment on a line before a code block changes what happens to it:
     <!-- not run: REASON -->   It is skipped. test_commands.py still checks its flags.
 """
 
+import json
 import os
 import re
 import shutil
@@ -26,6 +27,7 @@ DOCS = ROOT / "docs"
 TUTORIALS_WITH_TESTS = {"own-service", "simulate-your-service", "sweep-your-application"}
 BLOCK = re.compile(r"((?:^<!-- [^\n]* -->\n+)*)^```(\w*)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 MINUTES = re.compile(r"(\bhunt\b.*--minutes) \S+")
+FINDING = re.compile(r"(splitbrain (?:shrink|verify|known)) [a-z][a-z-]+(?!\S)")
 SERVERS = {
     "etcd": "etcd",
     "redis": "redis-server",
@@ -76,6 +78,9 @@ def run_script(script, exit_codes, directory):
     """Run every line of the script, and stop at the first with an unexpected exit code."""
     guard = f"trap 'case $? in {'|'.join(exit_codes)}) ;; *) exit 99;; esac' ERR\n"
     path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+    if FINDING.search(script):  # the hunt may have found another symptom first
+        first, *_ = json.loads((directory / "store/hunt/hunt.json").read_text())["findings"]
+        script = FINDING.sub(rf"\1 {first}", script)
     run = subprocess.run(
         ["bash", "-c", guard + MINUTES.sub(r"\1 0.5", script)],
         cwd=directory,

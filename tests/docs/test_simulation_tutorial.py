@@ -53,6 +53,10 @@ def test_the_generated_test_fails_until_the_bug_is_fixed(tmp_path):
         for node in ("n1", "n2", "n3")
     )
     execute(example, documented("cp store/"), 0)
+    assert "PRESENT" in execute(example, documented("splitbrain verify"), 1)
+    (example / "server.py").write_text((EXAMPLE / "server.py").read_text().replace(BUG, FIX))
+    assert "GONE" in execute(example, documented("splitbrain verify"), 0)
+    shutil.copy(EXAMPLE / "server.py", example)
 
     moved = example.rename(tmp_path / "moved")
     assert "splitbrain: 1 invalid" in execute(moved, documented("pytest test_"), 1)

@@ -214,7 +214,9 @@ def test_supported_command_works(platform, name, files, tmp_path):
         return
     code, output = splitbrain(platform, tmp_path, line)
     # The stored run is invalid and has ended, and the hunt finds its bug.
-    assert code == {"check": 1, "hunt": 1, "known": 2, "mark": 2, "verify": 1}.get(name, 0), output
+    assert code == {"check": 1, "hunt": 1, "known": 2, "mark": 2, "verify": 1}.get(name, 0), (
+        output
+    )
 
 
 @both_platforms

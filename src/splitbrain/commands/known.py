@@ -21,7 +21,10 @@ from splitbrain.errors import RequestError
 )
 @click.argument("finding")
 @click.option(
-    "--reason", default="", help="Comment to store, such as a link to the bug report."
+    "--reason",
+    metavar="TEXT",
+    default="",
+    help="Comment to store, such as a link to the bug report.",
 )
 @click.option(
     "--known",
