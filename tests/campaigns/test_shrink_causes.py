@@ -210,7 +210,7 @@ def claim_after(runs, has_bug, rate, seed):
 
 @pytest.mark.parametrize(
     ("rate", "runs", "right_min"),
-    [(0.9, 30, 0.8), (0.7, 30, 0.6), (0.5, 60, 0.7), (0.3, 60, 0.25)],
+    [(0.9, 30, 0.8), (0.7, 30, 0.6), (0.5, 60, 0.65), (0.3, 60, 0.25)],
 )
 def test_claims_are_mostly_established_and_hardly_ever_wrong(rate, runs, right_min):
     outcomes = Counter()
@@ -315,6 +315,23 @@ def test_control_that_cannot_show_the_finding_establishes_nothing(
     assert diagnosis.unsettled == (
         "whether it fails with a graceful restart instead (no result)",
     )
+
+
+def test_weaker_fault_that_failed_only_once_prevents_a_claim_but_is_not_returned(
+    tmp_path, monkeypatch
+):
+    lucky_runs = iter(["lost-write"])
+
+    def kind_of(spec):
+        if has(spec, "kill"):
+            return "lost-write"
+        return next(lucky_runs, "") if has(spec, "restart") else ""
+
+    small = Nodes(monkeypatch, tmp_path, kind_of).shrink(600)
+    assert small.diagnosis.statement.startswith("not established: a graceful restart")
+    assert "it failed once, but in 0 of 5 further runs" in small.diagnosis.statement
+    assert has(small.finished.spec, "kill")
+    assert small.rate == Counts(5, 5)
 
 
 def test_stuck_cluster_keeps_its_recovery_time(tmp_path, monkeypatch):

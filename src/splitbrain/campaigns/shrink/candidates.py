@@ -67,8 +67,9 @@ _FIRST_GUESSES: Final = 3
 """This many tests with one kind of fault come before the longer ones that have all kinds."""
 _LENGTH_T, _LENGTH_MIN_S = 16.0, 8.0
 """One kind of fault is repeated for this many election timeouts, and at least this long."""
-_GAP_T: Final = 2.0
-"""Between two faults, a cluster gets this many election timeouts beyond its startup time."""
+_GAP_T, _GAP_MIN_S = 2.0, 1.0
+"""After it has restarted or elected a leader, a cluster works for this many election timeouts."""
+_WITHOUT_RESTART: Final = frozenset({"pause", "partition", "transfer"})
 _SEQUENCE_RATE_HZ: Final = 200.0
 """The rate of the random operations that replace those that a sequence has directed."""
 _FOLLOW_LEADER: Final = RotationOptions.named(follow_leader=True)
@@ -107,8 +108,7 @@ class Candidates:
         self._spares_leader = RotationOptions.of(spec).targets == ("follower",)
         self._injected = {band.fault for band in fault_bands(first.history)}
         self._election_s = election_s_of(system, spec)
-        startup_s = phase_marks(first.history).get("main", 0) / 1e9
-        self._gap_ns = round(round(startup_s + _GAP_T * self._election_s, 1) * 1e9)
+        self._startup_s = phase_marks(first.history).get("main", 0) / 1e9
 
     def of(self, spec: TestSpec, run: RunResult, until_ns: int) -> list[Candidate]:
         """Return the candidates of a test, given a run in which it had failed by ``until_ns``."""
@@ -152,7 +152,7 @@ class Candidates:
         if exact:
             together = with_faults(load, exact)
             if not spec.operations:
-                together = self._with_packed(load, packed(exact, self._gap_ns))
+                together = self._with_packed(load, packed(exact, self._gap_ns(exact)))
             recorded.append(("with the recorded faults", together))
         if run.invalid and not spec.operations:  # a script does not wait for a stuck cluster
             script = at_recorded_events(repeated_spec(spec, run.history), run.history)
@@ -184,6 +184,12 @@ class Candidates:
         load = replace(load, nemesis=(), nemesis_interval_s=None, sequences=(), schedule=())
         return _without_required(load)
 
+    def _gap_ns(self, faults: Sequence[Fault]) -> int:
+        """Return the time that a cluster gets to recover between two of these faults."""
+        keeps_running = _WITHOUT_RESTART.issuperset(names_of(faults))
+        restart_s = self._election_s if keeps_running else self._startup_s
+        return round(round(max(_GAP_MIN_S, restart_s + _GAP_T * self._election_s), 1) * 1e9)
+
     def _length_s(self, failed_after_s: float) -> float:
         return round(max(_LENGTH_MIN_S, min(failed_after_s, _LENGTH_T * self._election_s)), 1)
 
@@ -202,11 +208,11 @@ class Candidates:
             ]
             for text, kept in ((" of several nodes", wide if wide != own else ()), ("", own)):
                 if kept:
-                    repeated = packed(kept, self._gap_ns, round(length_s * 1e9))
+                    repeated = packed(kept, self._gap_ns(kept), round(length_s * 1e9))
                     yield f"with only {noun(name)}{text}", self._with_packed(spec, repeated)
 
     def _with_packed(self, spec: TestSpec, faults: Sequence[Fault]) -> TestSpec:
-        limit_s = round(end_ns(faults) / 1e9 + max(1.0, _GAP_T * self._election_s), 1)
+        limit_s = round(end_ns(faults) / 1e9 + max(_GAP_MIN_S, _GAP_T * self._election_s), 1)
         if spec.is_simulated:  # by default, its times include the startup
             faults = [tuple(replace(event, ready_ns=0) for event in fault) for fault in faults]
         # Faults that follow a changing leader could strike more nodes together than they did.

@@ -132,9 +132,13 @@ class Experiments:
         return None
 
     def measurement(self, fits: Callable[[TestSpec], bool]) -> TestSpec | None:
-        """Return the best test while its failure rate needs further runs."""
-        is_open = self._may_run(self.best, self._attempts) and fits(self.best)
-        return self.best if is_open else None
+        """Return the last test that does not fail only rarely, while its rate needs further runs."""
+        for spec in reversed(self.path[1:] or self.path):
+            counts = self.counts(spec)
+            is_rare = 2 * (counts.tried - counts.failed) > max(counts.tried, self._attempts)
+            if not is_rare:
+                return spec if self._may_run(spec, self._attempts) and fits(spec) else None
+        return None
 
     def most_reliable(self) -> TestSpec:
         """Return the smallest test that failed in half of its runs, or else most often."""
@@ -147,10 +151,15 @@ class Experiments:
 
     def _open_arms(self, base: TestSpec, candidates: Sequence[Candidate]) -> list[TestSpec]:
         limit = _COMPARISON_FACTOR * self._attempts
+        counts = self.counts(base)
+        is_too_rare = (
+            not counts.failed and counts.tried >= self._attempts and not is_exact(base)
+        )
         controls = [
             each.spec
             for each in candidates
             if each.is_control
+            and not is_too_rare
             and not self.is_harmless(each)
             and self._may_run(each.spec, limit)
         ]

@@ -91,6 +91,8 @@ class Investigation:
     def reduce_script(self) -> None:
         """Spend the remaining time on a script of the best test's faults and operations."""
         best = self.experiments.best
+        if best != self.experiments.most_reliable():  # its scripts would fail even more rarely
+            return
         if not (self.trials.evidence(self.trials.failure(best)) and is_scheduled(best)):
             return
         search = _ScriptSearch(best, self.trials, self._promises, self._attempts)

@@ -124,7 +124,9 @@ def _comparison(
         passes = f", but 0 of {seeds} seeds failed {changes}" if controls else ""
         return f"the smallest test always fails with its seed{passes}"
     counts = experiments.counts(base)
-    parts = [f"{counts} {runs} failed" if counts.tried else "it has failed once"]
+    parts = [f"{counts} {runs} failed"]
+    if not counts.failed:
+        parts = ["it failed once" + (f", but in {counts} further runs" if counts.tried else "")]
     parts += (f"{experiments.counts(each.spec)} {each.change}" for each in controls)
     return ", ".join(parts[:-1]) + ", and " + parts[-1] if controls else parts[0]
 
