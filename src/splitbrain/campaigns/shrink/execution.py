@@ -154,7 +154,7 @@ def shrink_on_nodes(
     if finished is not first:
         rewrite_report(finished.directory, catalog)
     if damage := trials.damage(finished):
-        identity += Identity.of(damage, damages_of(finished.result, finished.history))
+        identity += Identity.of(damage)
     rate = experiments.counts(spec)
     small = with_test(
         investigation.shrunk(finished),
