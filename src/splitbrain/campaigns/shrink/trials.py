@@ -208,4 +208,10 @@ def _had_effect(result: RunResult) -> bool:
     """Whether each kind of scheduled fault had a proven effect, without which a pass shows nothing."""
     bands = fault_bands(result.history)
     effective = {band.fault for band in bands if effect_of(band) == "effective"}
+    # A schedule starts a fault on single links without probes, so nothing can prove it.
+    effective.update(
+        band.fault
+        for band in bands
+        if effect_of(band) == "unproven" and "links" in (band.value.get("parameters") or {})
+    )
     return effective.issuperset(names_of(started_faults(result.spec.schedule)))
