@@ -166,8 +166,8 @@ _CHANGE_THE_TOTAL: Final = frozenset({
 })  # fmt: skip
 SYMPTOMS_OF_A_KEY: Final = frozenset({"not-linearizable", "incompatible-order"})
 """Symptoms that are reported once per key, so any anomaly on that key can be their cause."""
-_CONTRADICTIONS: Final = frozenset({"version-order", "wrong-previous-value"})
-"""In these kinds, two results disagree, and either the data or one of the results may be wrong."""
+ORDER_KINDS: Final = frozenset({"not-linearizable", "version-order", "wrong-previous-value"})
+"""Each of these kinds only shows that no single order explains the results on a key."""
 DELIVERY_KINDS: Final = frozenset({
     "lost-event", "duplicate-event", "event-order", "false-progress", "stale-progress",
     "split-revision",
@@ -232,7 +232,7 @@ def can_explain(cause_id: str, kind: str) -> bool:
 
 def is_unspecific(id_: str) -> bool:
     """Return whether a kind shows that something is wrong, but not what."""
-    return _base_kind(id_) in _SYMPTOMS or id_ in _CONTRADICTIONS
+    return _base_kind(id_) in _SYMPTOMS or id_ in ORDER_KINDS
 
 
 def concerns_stored_data(id_: str) -> bool:

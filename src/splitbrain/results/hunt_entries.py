@@ -54,8 +54,7 @@ def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
             cause = "not established"
         else:
             next_command = shlex.join(("splitbrain", "shrink", argument))
-    names = (*finding.pattern.symptoms, *finding.pattern.effects)
-    others = (name for name in names if name != finding.symptom)
+    others = (name for name in finding.pattern.symptoms if name != finding.symptom)
     return Entry(
         name=finding.key,
         damage=damage_text(finding),

@@ -46,7 +46,9 @@ def crash(message):
         ((DIVERGED, STALE), [("divergence",), ("stale-read",)]),
         ((DIVERGED, replace(STALE, key=1)), [("divergence",)]),
         ((LOST, anomaly("lost-event", 3.5, key=7)), [("lost-write",)]),
-        ((DIVERGED, anomaly("lost-event", 5, key=1)), [("lost-event",), ("divergence",)]),
+        ((DIVERGED, anomaly("lost-event", 5, key=1)), [("divergence",)]),
+        ((LOST, anomaly("lost-event", 1, key=1)), [("lost-write",), ("lost-event",)]),
+        ((DIVERGED, anomaly("event-order", 5, key=1)), [("divergence",), ("event-order",)]),
         ((LOST, anomaly("garbage-read", 3.5, key=1)), [("lost-write", "garbage-read")]),
         ((LOST, anomaly("garbage-read", 3.5, key=2)), [("lost-write",), ("garbage-read",)]),
         (

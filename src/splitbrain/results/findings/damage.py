@@ -21,6 +21,7 @@ from splitbrain.checkers.kinds import (
     DELIVERY_KINDS,
     NODE_CRASH,
     NOT_RECOVERED,
+    ORDER_KINDS,
     REPLICAS,
     concerns_stored_data,
     is_unspecific,
@@ -74,8 +75,14 @@ class Damage(msgspec.Struct, frozen=True):
 
     @property
     def effects(self) -> frozenset[str]:
-        """The unspecific kinds, such as a wrong total, that the symptoms explain."""
-        return frozenset(filter(is_unspecific, self.ids)).difference(self.symptoms)
+        """The unspecific kinds, such as a wrong total, that the symptoms explain.
+
+        The workload determines which of ``ORDER_KINDS`` is reported, so each implies the others.
+        """
+        effects = frozenset(filter(is_unspecific, self.ids))
+        if not effects.isdisjoint(ORDER_KINDS):
+            effects |= ORDER_KINDS
+        return effects.difference(self.symptoms)
 
 
 def damages_of(result: Result, history: Sequence[Op] = ()) -> tuple[Damage, ...]:
@@ -111,6 +118,8 @@ def _damage(kinds: Sequence[AnomalyKind]) -> Damage:
 def _are_linked(kind: AnomalyKind, other: AnomalyKind) -> bool:
     if NODE_CRASH in (kind.id, other.id):
         return False
+    if {kind.id, other.id} <= ORDER_KINDS:
+        return True
     if _explains(kind, other) or _explains(other, kind):
         return True
     if not DELIVERY_KINDS.isdisjoint((kind.id, other.id)):
@@ -124,13 +133,15 @@ def _are_linked(kind: AnomalyKind, other: AnomalyKind) -> bool:
 
 def _explains(damage: AnomalyKind, kind: AnomalyKind) -> bool:
     """Whether one kind is damage to the stored data, and the other follows from it."""
+    # Events count as lost by comparison with the revisions that other nodes have reported.
+    depends_on_data = is_unspecific(kind.id) or kind.id == "lost-event"
     if damage.id == _DIVERGENCE:
-        return concerns_stored_data(kind.id) or is_unspecific(kind.id) or _differs(kind, damage)
+        return concerns_stored_data(kind.id) or depends_on_data or _differs(kind, damage)
     if not concerns_stored_data(damage.id) or concerns_stored_data(kind.id):
         return False
     damage_ns, kind_ns = _first_ns(damage), _first_ns(kind)
     is_later = 0 <= damage_ns <= kind_ns
-    return _is_same_time(damage_ns, kind_ns) or (is_later and is_unspecific(kind.id))
+    return _is_same_time(damage_ns, kind_ns) or (is_later and depends_on_data)
 
 
 def _differs(kind: AnomalyKind, divergence: AnomalyKind) -> bool:
