@@ -47,12 +47,15 @@ def entry_of(finding: Finding, hunt: Path, *, is_known: bool = False) -> Entry:
     next_command = finding.short_command
     if is_anomaly or is_stuck:
         next_command = verify_command = shlex.join(("splitbrain", "verify", argument))
-        cause = "not established, because the finding was not shrunk"
-        if finding.diagnosis is not None:
-            cause = finding.diagnosis.statement
-        elif finding.test:
-            cause = "not established"
-        else:
+        diagnosis = finding.diagnosis
+        cause = "not established" if finding.test else "not established; it was not shrunk"
+        if diagnosis is not None:
+            cause = diagnosis.statement
+        # On real nodes, more time can settle what the hunt has left open.
+        is_settled = finding.spec.is_simulated or (
+            diagnosis is not None and diagnosis.established
+        )
+        if not (is_settled and (finding.test or diagnosis)):
             next_command = shlex.join(("splitbrain", "shrink", argument))
     others = (name for name in finding.pattern.symptoms if name != finding.symptom)
     return Entry(
