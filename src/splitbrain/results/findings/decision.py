@@ -15,6 +15,8 @@ from splitbrain.results.findings.identity import Outcome, counts_of
 Answer = Literal["present", "gone", "unknown"]
 UNDECIDED_MAX: Final = 10
 """After this many runs in a row that count neither way, further runs are unlikely to help."""
+ORIGINAL_PASSES: Final = 3
+"""A shrunk test can miss the bug after any change of timing, so its original must pass this often."""
 
 
 class Decision:
