@@ -59,7 +59,12 @@ def command(finding: str, reason: str, file: Path | None, store: Path) -> None:
     path = file or DEFAULT_FILE
     entries = read_known(path) if path.exists() else ()
     needs = found.diagnosis.needs if found.diagnosis else ()
-    same = [each for each in entries if each.id == found.key and each.needs in ((), needs)]
+    same = [
+        each
+        for each in entries
+        if (each.id, each.system) == (found.key, found.spec.system)
+        and each.needs in ((), needs)
+    ]
     if covers(same, found.pattern):
         click.echo(f"{found.key} is already in {path}")
         return

@@ -85,7 +85,8 @@ def pack_run(directory: Path, to: Path | None = None, kind: str = "") -> Packed:
         _write(to, name, files, mtime_s=int((directory / "result.json").stat().st_mtime))
     except OSError as error:
         raise HostError(f"cannot pack {directory} into {to}: {error.strerror}") from error
-    return Packed(path=to, summary=f"{name}/{SUMMARY_FILE}", notes=omissions(report))
+    links = [f"{path} is a link, so it was left out." for path in _links(directory)]
+    return Packed(path=to, summary=f"{name}/{SUMMARY_FILE}", notes=[*omissions(report), *links])
 
 
 def _read_finished(directory: Path) -> StoredRun:
@@ -126,6 +127,13 @@ def _files(directory: Path) -> Iterator[tuple[str, Path]]:
     for path in sorted(paths):
         if path.is_file() and not path.is_symlink():
             yield path.relative_to(directory).as_posix(), path
+
+
+def _links(directory: Path) -> list[str]:
+    paths = [directory / name for name in (*_RUN_FILES, *_RUN_DIRECTORIES)]
+    if not (directory / "logs").is_symlink():
+        paths += sorted(directory.glob("logs/*"))
+    return [path.relative_to(directory).as_posix() for path in paths if path.is_symlink()]
 
 
 def _read_nodes(directory: Path) -> Mapping[str, NodeRecord]:

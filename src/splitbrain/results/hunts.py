@@ -15,6 +15,7 @@ from splitbrain.checkers import kinds as anomaly_kinds
 from splitbrain.checkers.runs.plays import NO_NEW_CALL
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.results.findings.confidence import Counts
+from splitbrain.results.findings.damage import masked
 from splitbrain.results.findings.diagnosis import Diagnosis
 from splitbrain.results.findings.identity import Identity
 from splitbrain.results.provenance import Build
@@ -170,7 +171,8 @@ class Finding(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     @property
     def symptom(self) -> str:
         """The symptom of its first failure."""
-        return f"{self.identity}: {self.cause.detail}" if self.cause.detail else self.identity
+        message = masked(self.cause.detail)
+        return f"{self.identity}: {message}" if message else self.identity
 
     @property
     def pattern(self) -> Identity:

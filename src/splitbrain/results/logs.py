@@ -110,7 +110,7 @@ def log_lines_around(
     if not windows or not directory.is_dir():
         return {}
     by_node: dict[str, Sequence[LogLine]] = {}
-    for path in sorted(directory.glob("*.log")):
+    for path in sorted(filter(Path.is_file, directory.glob("*.log"))):
         try:
             arrivals = _read_arrivals(path, wall_ns)
             with path.open("rb") as file:

@@ -76,7 +76,7 @@ def _logs(run: StoredRun) -> dict[str, Path]:
     prefixes = tuple(f"{node}." for node in run.spec.nodes)
     logs = {
         path.stem: path
-        for path in sorted((run.path / "logs").glob("*.log"))
+        for path in sorted(filter(Path.is_file, (run.path / "logs").glob("*.log")))
         if (run.spec.is_simulated or path.name.startswith(prefixes)) and not path.is_symlink()
     }
     return logs if any(map(run.log_tails.get, logs)) else {}

@@ -523,7 +523,7 @@ def _read_tails(directory: Path) -> dict[str, Sequence[str]]:
     tails: dict[str, Sequence[str]] = {}
     if not directory.is_dir():
         return tails
-    for path in sorted(directory.glob("*.log")):
+    for path in sorted(filter(Path.is_file, directory.glob("*.log"))):
         with path.open("rb") as file:
             file.seek(max(0, path.stat().st_size - _TAIL_BYTES))
             lines = file.read().decode(errors="replace").splitlines()

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
+from splitbrain.contracts.shared_options import RunOptions
 from splitbrain.contracts.spec import Scalar, TestSpec
 from splitbrain.results.runs import read_spec
 from splitbrain.runner.catalog import Catalog
@@ -68,3 +69,13 @@ def _file_note(name: str, before: Scalar | None, now: Scalar | None) -> str:
     if now is None:
         return f"the system file no longer sets {name}={before}"
     return f"the system file now sets {name}={now}"
+
+
+def with_later_seed(spec: TestSpec, offset: int) -> TestSpec:
+    """Return a simulation with another seed, whose verdict can be valid."""
+    options = dict(spec.options)
+    if not RunOptions.of(spec).recovery_seconds:
+        # Shrinking has removed the final phase, without which no run is valid.
+        for name in RunOptions.named(recovery_seconds=0):
+            del options[name]
+    return replace(spec, seed=spec.seed + offset, options=options)

@@ -264,7 +264,9 @@ def test_next_hunt_retries_earlier_findings_first(tmp_path: Path) -> None:
         assert (finding.directory, finding.gone == "") == ("of 77", still_fails)
         assert hunt_result.exit_code == watcher.figures.findings == still_fails
     knowledge = Records(tmp_path).read()
-    assert (knowledge.runs, knowledge.places["leader-changed"].runs) == (9, 9)
+    assert knowledge.runs == knowledge.places["leader-changed"].runs == 9 + 19 + 3, (
+        "19 other seeds and 3 runs of the original test have passed"
+    )
     assert knowledge.places.keys() == {"leader-changed"}
 
 

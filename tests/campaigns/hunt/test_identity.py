@@ -117,9 +117,20 @@ def test_a_later_hunt_keeps_the_id_even_if_the_first_test_no_longer_fails(tmp_pa
     assert (later.id, later.spec.seed) == (first.id, 3)
 
 
+def test_a_simulated_finding_is_not_gone_while_another_seed_fails(tmp_path):
+    hunt_with(tmp_path, (LOST,))
+    result = hunt_with(tmp_path, *[()] * 9, (LOST,), seconds=3)
+    assert (ids(result.findings), result.exit_code) == (["minitikv-lost-write"], 1)
+
+
+def test_a_crash_keeps_its_identity_if_ids_and_directories_vary(tmp_path):
+    messages = ("/a/20270105T0/n1/wal: lost 9f3a-beef", "/b/c/n2/wal: lost ac1c2de")
+    assert len(hunt_with(tmp_path, *((crash(text),) for text in messages)).findings) == 1
+
+
 def test_another_finding_does_not_show_that_an_earlier_one_is_gone(tmp_path):
     hunt_with(tmp_path, (LOST,))
-    result = hunt_with(tmp_path, (STALE,))
+    result, _ = hunt(tmp_path, Failing(lambda _: (STALE,)), shrink=False)
     assert ids(result.unsettled) == ["minitikv-lost-write"]
 
 

@@ -176,7 +176,27 @@ def crash_message(anomaly: Anomaly) -> str:
     """Return the part of a crash that is the same in every run, or "" for any other anomaly."""
     if anomaly.kind != NODE_CRASH:
         return ""
-    return without_numbers(anomaly.crash_signature or anomaly.explanation)
+    return masked(anomaly.crash_signature or anomaly.explanation)
+
+
+def masked(message: str) -> str:
+    """Remove the directories from a message, and mask each word that contains a digit.
+
+    Both can differ between runs or builds, as an ID, a hash or a line number does.
+
+    >>> masked("panic: /tmp/run-7/n2/wal: unknown session 9f3a-beef at I/O error 0x3f")
+    'panic: wal: unknown session # at I/O error #'
+    """
+    names = (
+        word.rpartition("/")[2] if word.count("/") > 1 else word for word in message.split()
+    )
+    text = re.sub(r"[\w#-]+", _mask_word, " ".join(names))
+    return text[:_MESSAGE_MAX].rstrip()
+
+
+def _mask_word(word: re.Match[str]) -> str:
+    """Earlier versions stored messages in which only the digits were masked."""
+    return "#" if re.search(r"[\d#]", word[0]) else word[0]
 
 
 def without_numbers(text: str) -> str:

@@ -16,7 +16,6 @@ from splitbrain.errors import HostError, MalformedFile
 from splitbrain.history.text import read_text
 from splitbrain.results.findings.diagnosis import could_meet
 from splitbrain.results.findings.identity import Identity
-from splitbrain.results.runs import write_bytes
 
 DEFAULT_FILE: Final = Path("splitbrain-known.toml")
 _TABLE: Final = "finding"
@@ -101,7 +100,7 @@ def append_known(path: Path, entry: KnownFinding) -> None:
         problem = f"cannot add a finding, unless each one begins with [[{_TABLE}]]"
         raise MalformedFile(path, None, problem) from error
     try:
-        write_bytes(path.resolve(), text.encode(errors="replace"))
+        path.write_bytes(text.encode(errors="replace"))  # in place, which keeps its permissions
     except OSError as error:
         raise HostError(f"cannot write {path}: {error.strerror}") from error
 

@@ -10,6 +10,7 @@ import msgspec
 
 from splitbrain.env.nesting import decode_record
 from splitbrain.errors import HostError, MalformedFile, RequestError
+from splitbrain.results.findings.confidence import Counts
 from splitbrain.results.findings.record import record_of, write_record
 from splitbrain.results.hunts import Finding
 
@@ -74,6 +75,11 @@ def with_record(finding: Finding, hunt: Path) -> Finding:
         rate=record.rate if is_better else finding.rate,
         diagnosis=record.diagnosis or finding.diagnosis,
     )
+
+
+def stored_rate(finding: Finding, hunt: Path) -> Counts:
+    directory = run_directory(finding.directory, hunt)
+    return Counts() if directory is None else record_of(directory, finding.pattern).rate
 
 
 def store_record(finding: Finding, hunt: Path) -> None:

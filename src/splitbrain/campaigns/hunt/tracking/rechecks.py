@@ -1,7 +1,6 @@
 """Repeats the tests of earlier hunts' findings, until each has failed again or counts as gone.
 
-On real nodes, the rule is that of ``verify``, and the passes of several hunts add up. A simulation
-repeats exactly, so one run decides, and the rest of the hunt tries other seeds.
+The rule is that of ``verify``, and the passes of several hunts add up.
 """
 
 from __future__ import annotations
@@ -14,10 +13,12 @@ from splitbrain.contracts.binaries import BinariesOptions
 from splitbrain.contracts.shared_options import OutsideOptions
 from splitbrain.contracts.spec import TestSpec
 from splitbrain.contracts.substrate_traits import node_settings
-from splitbrain.results.findings.decision import Answer, Decision
+from splitbrain.results.findings.confidence import passes_needed
+from splitbrain.results.findings.decision import ORIGINAL_PASSES, Answer, Decision
 from splitbrain.results.findings.identity import Outcome
-from splitbrain.results.findings.lookup import with_record
+from splitbrain.results.findings.lookup import stored_rate, with_record
 from splitbrain.results.hunts import Finding
+from splitbrain.runner.rerun import with_later_seed
 
 
 class Rechecks:
@@ -49,11 +50,14 @@ class Rechecks:
         if not (has_same_target and finding.is_open and self.may_repeat(finding.spec)):
             return
         finding = with_record(finding, self._state.records.directory)
-        decision = self._decisions[finding.key] = Decision(finding.repetitions)
+        # In a simulation, a hunt's own repetitions have the same seed, so they give no rate.
+        rate = finding.repetitions
+        if finding.spec.is_simulated:
+            rate = stored_rate(finding, self._state.records.directory)
+        decision = self._decisions[finding.key] = Decision(rate)
         for _ in range(finding.passes):
             decision.add("passed")
-        spec = finding.spec if finding.small is None else finding.small.spec
-        self._state.retry(finding, self._on_this_build(spec))
+        self._state.retry(finding, self._on_this_build(repeated_spec(finding)))
 
     def may_repeat(self, spec: TestSpec) -> bool:
         """A hunt must not touch servers that only an earlier hunt was given."""
@@ -69,20 +73,30 @@ class Rechecks:
 
     def add(self, finding: Finding, spec: TestSpec, outcome: Outcome) -> Answer:
         """Take in the outcome of a run, and queue the next one if it is needed and there is time."""
+        if outcome == "failed":
+            return "present"
         decision = self._decisions[finding.key]
-        decision.add(outcome)
-        answer = decision.answer
-        if spec.is_simulated:
-            # A shrunk simulation is too short for a valid verdict.
-            is_clean = outcome == "unknown" and finding.small is not None
-            if outcome == "passed" or is_clean:
-                answer = "gone"
-        elif not decision.is_finished and self._state.seconds < self._state.follow_up_limit_s:
-            self._state.retry(finding, spec)
-        return answer
+        # Any change may shift the schedule of a simulation, so its own seed proves nothing.
+        if not (spec.is_simulated and spec == self._on_this_build(repeated_spec(finding))):
+            decision.add(outcome)
+        test = repeated_spec(finding)
+        if decision.answer == "gone":
+            further_passes = decision.counts.tried - passes_needed(decision.earlier)
+            if finding.small is None or further_passes >= ORIGINAL_PASSES:
+                return "gone"
+            test = finding.spec
+        if not decision.is_stalled and self._state.seconds < self._state.follow_up_limit_s:
+            if test.is_simulated:
+                test = with_later_seed(test, 1 + len(decision.outcomes))
+            self._state.retry(finding, self._on_this_build(test))
+        return "unknown"
 
     def end(self, key: str) -> None:
         del self._decisions[key]
+
+
+def repeated_spec(finding: Finding) -> TestSpec:
+    return finding.spec if finding.small is None else finding.small.spec
 
 
 def _target_of(spec: TestSpec) -> tuple[object, ...]:

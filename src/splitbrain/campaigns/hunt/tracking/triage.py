@@ -30,7 +30,7 @@ from splitbrain.campaigns.hunt.request import HuntReporter
 from splitbrain.campaigns.hunt.tracking.cases import OpenCase, outcome_of
 from splitbrain.campaigns.hunt.tracking.follow_ups import FollowUps
 from splitbrain.campaigns.hunt.tracking.policies import HuntPolicy
-from splitbrain.campaigns.hunt.tracking.rechecks import Rechecks
+from splitbrain.campaigns.hunt.tracking.rechecks import Rechecks, repeated_spec
 from splitbrain.campaigns.hunt.tracking.state import HuntState
 from splitbrain.campaigns.hunt.workers.tasks import Reply, Run, Task, command_of
 from splitbrain.campaigns.shrink.execution import SmallRun
@@ -92,6 +92,8 @@ class Triage:
             return failures
         outcome = outcome_of(finding, task, reply, failures)
         answer = self._rechecks.add(finding, task.spec, outcome)
+        if answer == "unknown" and task.spec.is_simulated and finding.key in self._postponed:
+            answer = "gone"  # its seed no longer fails, so the new failure is the better test
         if answer == "unknown":
             passes = self._rechecks.passes(finding.key)
             self._state.add_earlier(replace(finding, runs=0, last_seen=_today(), passes=passes))
@@ -104,6 +106,9 @@ class Triage:
         elif answer == "gone":
             self._record(replace(finding, gone=_today()))
             self._report_finding(replace(finding, gone=_today()))
+        elif task.spec.is_simulated and task.spec.seed != repeated_spec(finding).seed:
+            # Its own seed no longer fails, so this failure reopens it with a new test.
+            self._record(replace(finding, runs=0, gone=_today()))
         else:
             same = next(failure for failure in failures if failure.shows(finding))
             self._record(replace(finding, signature=same.finding.signature))

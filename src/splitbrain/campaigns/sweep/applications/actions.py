@@ -11,7 +11,6 @@ from __future__ import annotations
 import contextlib
 import functools
 import os
-import resource
 import select
 import shutil
 import socket
@@ -64,6 +63,8 @@ class _Children(NamedTuple):
 
     @classmethod
     def now(cls) -> _Children:
+        import resource  # the pytest plugin also loads this module on Windows
+
         pids = set[str]()
         for thread in set(os.listdir("/proc/self/task")) - {str(threading.get_native_id())}:
             with contextlib.suppress(OSError):  # it may have ended
